@@ -128,11 +128,12 @@ impl Groups {
         };
         let (applier, applied) = Applier::start(context)?;
         let captures = Arc::new(Captures::default());
+        let raft_log = Log::new(log.clone(), self.config.append_bytes_max);
         let raft = RaftHandle::new(
             self.identity.node,
             Arc::new(openraft_config(&self.config)?),
-            Factory { shard, peers: self.peers.clone(), log: self.log.clone() },
-            Log::new(log.clone(), self.config.append_bytes_max),
+            Factory { shard, peers: self.peers.clone(), log: self.log.clone(), appended: raft_log.appended() },
+            raft_log,
             Machine::new(store.clone(), applier, captures.clone()),
         )
         .await

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::{stream, Stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::codec;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
@@ -22,11 +22,17 @@ pub struct Log {
     log: Arc<ShardLog>,
     /// Maximum bytes of entries in one message to a follower.
     append_bytes_max: usize,
+    appended: watch::Sender<u64>,
 }
 
 impl Log {
     pub fn new(log: Arc<ShardLog>, append_bytes_max: usize) -> Self {
-        Self { log, append_bytes_max }
+        Self { log, append_bytes_max, appended: watch::Sender::new(0) }
+    }
+
+    /// Returns a receiver of the last appended entry's index.
+    pub fn appended(&self) -> watch::Receiver<u64> {
+        self.appended.subscribe()
     }
 
     /// Reads entries without blocking the runtime: the newest are in memory, older ones are read on a blocking thread.
@@ -135,9 +141,14 @@ impl RaftLogStorage<TypeConfig> for Log {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(codec::entry_to_store).collect();
+        let entries: Vec<_> = entries.into_iter().map(codec::entry_to_store).collect();
+        let last = entries.last().map(|entry| entry.id.index);
         self.log.wait_for_room().await;
-        Ok(self.log.append(entries, Box::new(move || callback.io_completed(Ok(()))))?)
+        self.log.append(entries, Box::new(move || callback.io_completed(Ok(()))))?;
+        if let Some(last) = last {
+            self.appended.send_replace(last);
+        }
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {

@@ -122,6 +122,8 @@ mod scripts_test;
 #[cfg(test)]
 mod short_disk_test;
 #[cfg(test)]
+mod stale_read_test;
+#[cfg(test)]
 mod stalled_disk_test;
 #[cfg(test)]
 mod suite_test;

@@ -54,11 +54,12 @@ impl EffectSink for Sink {
     }
 }
 
-/// A TCP proxy from one node to another. While it is blocked, connections stay open but carry nothing.
+/// A TCP proxy from one node to another. While a direction is blocked, connections stay open and their bytes wait.
 pub struct Proxy {
     address: String,
     target: watch::Sender<String>,
-    blocked: watch::Sender<bool>,
+    requests_blocked: watch::Sender<bool>,
+    answers_blocked: watch::Sender<bool>,
     severed: watch::Sender<()>,
     answers_lost: watch::Sender<()>,
 }
@@ -68,7 +69,9 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let (target, target_now) = watch::channel(String::new());
-        let (blocked, blocked_now) = watch::channel(false);
+        let (requests_blocked, requests) = watch::channel(false);
+        let (answers_blocked, answers) = watch::channel(false);
+        let blocked_now = Blocked { requests, answers };
         let (severed, severed_now) = watch::channel(());
         let (answers_lost, lost_now) = watch::channel(());
         tokio::spawn(async move {
@@ -86,19 +89,25 @@ impl Proxy {
                 });
             }
         });
-        Self { address, target, blocked, severed, answers_lost }
+        Self { address, target, requests_blocked, answers_blocked, severed, answers_lost }
     }
 }
 
-async fn carry(from: TcpStream, target: String, blocked: watch::Receiver<bool>, answers_lost: watch::Receiver<()>) {
+#[derive(Clone)]
+struct Blocked {
+    requests: watch::Receiver<bool>,
+    answers: watch::Receiver<bool>,
+}
+
+async fn carry(from: TcpStream, target: String, blocked: Blocked, answers_lost: watch::Receiver<()>) {
     let Ok(to) = TcpStream::connect(target).await else { return };
     from.set_nodelay(true).expect("a socket");
     to.set_nodelay(true).expect("a socket");
     let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
     let (_never, nothing_lost) = watch::channel(());
     tokio::select! {
-        () = copy(from_read, to_write, blocked.clone(), nothing_lost) => {}
-        () = copy(to_read, from_write, blocked, answers_lost) => {}
+        () = copy(from_read, to_write, blocked.requests, nothing_lost) => {}
+        () = copy(to_read, from_write, blocked.answers, answers_lost) => {}
     }
 }
 
@@ -161,11 +170,22 @@ impl Proxies {
         self.0[&(from, to)].answers_lost.send_replace(());
     }
 
+    /// Delays everything that `to` answers to `from`, until `deliver_answers`.
+    pub fn delay_answers(&self, from: u64, to: u64) {
+        self.0[&(from, to)].answers_blocked.send_replace(true);
+    }
+
+    /// Delivers the answers of `to` to `from`, even if one of them is cut off.
+    pub fn deliver_answers(&self, from: u64, to: u64) {
+        self.0[&(from, to)].answers_blocked.send_replace(false);
+    }
+
     /// Cuts a node off from all others, or connects it again.
     pub fn isolate(&self, node: u64, cut: bool) {
         for ((from, to), proxy) in &self.0 {
             if *from == node || *to == node {
-                proxy.blocked.send_replace(cut);
+                proxy.requests_blocked.send_replace(cut);
+                proxy.answers_blocked.send_replace(cut);
             }
         }
     }

@@ -1,19 +1,21 @@
 //! Streams log entries to one follower of one shard. Requests are pipelined: they do not wait for the answers to earlier ones.
+//!
+//! A new commit index travels with the next entries. It gets a request of its own only when the follower has answered everything.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Future, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use proto::everstep::peer::v1 as peer;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::connection::Connection;
-use super::silence::Silence;
+use super::unanswered::{Sent, Unanswered};
 use crate::raft::codec;
 use crate::raft::types::TypeConfig;
 
@@ -48,29 +50,6 @@ pub fn result_from_peer(reply: peer::AppendReply) -> Item {
     }
 }
 
-/// The requests of a stream that have no answer yet. The end of the stream counts as one: the peer answers it by ending its side.
-#[derive(Default)]
-struct Unanswered {
-    requests: u64,
-    silence: Silence,
-}
-
-impl Unanswered {
-    fn add(&mut self) {
-        self.requests += 1;
-        self.silence.request_sent();
-    }
-
-    fn remove(&mut self) {
-        self.requests = self.requests.saturating_sub(1);
-        self.silence.answer_received(self.requests > 0);
-    }
-}
-
-fn lock(unanswered: &Mutex<Unanswered>) -> MutexGuard<'_, Unanswered> {
-    unanswered.lock().expect("nothing panics while holding the unanswered requests")
-}
-
 /// State of one stream. Dropping it ends the stream in both directions.
 struct Session {
     connection: Arc<Connection>,
@@ -78,17 +57,19 @@ struct Session {
     /// Moves requests from openraft to the connection; `None` once openraft has ended the stream.
     pump: Option<Pump>,
     replies: Streaming<peer::AppendReply>,
-    unanswered: Arc<Mutex<Unanswered>>,
+    unanswered: watch::Sender<Unanswered>,
     answer_timeout: Duration,
     failed: bool,
 }
 
 /// Opens the stream once there is something to send: after a failure, openraft delays its first request, and until then a peer that is down
-/// must not be contacted. The stream ends when `input` has ended and everything is answered, or with the first error.
+/// must not be contacted. The stream ends when `input` has ended and everything is answered, or with the first error. `appended` holds
+/// the index of the last entry in the leader's log.
 pub async fn open<S>(
     connection: Arc<Connection>,
     shard: u32,
     mut input: S,
+    mut appended: watch::Receiver<u64>,
     answer_timeout: Duration,
 ) -> Result<impl Stream<Item = Item> + Send, RPCError<TypeConfig>>
 where
@@ -101,15 +82,24 @@ where
     }
     let mut connected = connection.connect().map_err(unreachable)?;
     let (requests, queue) = mpsc::channel(QUEUE_MAX);
-    let first = futures::stream::iter([request_to_peer(shard, &first)]);
-    let call = connection.request(first.chain(ReceiverStream::new(queue)));
-    let unanswered = Arc::new(Mutex::new(Unanswered::default()));
-    lock(&unanswered).add();
+    let head = futures::stream::iter([request_to_peer(shard, &first)]);
+    let call = connection.request(head.chain(ReceiverStream::new(queue)));
+    let (unanswered, mut answers) = watch::channel(Unanswered::default());
+    unanswered.send_modify(|unanswered| unanswered.add(Sent::of(&first)));
+    let mut last_sent = last_index(&first);
     let sent = unanswered.clone();
     let cut_off = connection.clone();
     let pump: Pump = Box::pin(async move {
-        while let Some(request) = input.next().await {
-            lock(&sent).add();
+        loop {
+            // openraft builds a request when it is asked for one, with the newest commit index.
+            tokio::select! {
+                biased;
+                _ = appended.wait_for(|last| Some(*last) > last_sent) => {}
+                _ = answers.wait_for(|unanswered| unanswered.oldest().is_none()) => {}
+            }
+            let Some(request) = input.next().await else { break };
+            last_sent = last_index(&request);
+            sent.send_modify(|unanswered| unanswered.add(Sent::of(&request)));
             if cut_off.is_cut() {
                 // Simulates a network partition: the request is lost, and no answer arrives.
                 std::future::pending::<()>().await;
@@ -118,7 +108,7 @@ where
                 break;
             }
         }
-        lock(&sent).add();
+        sent.send_modify(|unanswered| unanswered.add(Sent::End));
     });
     let opened = tokio::time::timeout(answer_timeout, connected.client.append(call)).await;
     let replies = match opened {
@@ -130,7 +120,7 @@ where
         }
     };
     // The peer has answered the call, but not yet the first request.
-    lock(&unanswered).silence.answer_received(true);
+    unanswered.send_modify(|unanswered| unanswered.silence.answer_received(true));
     let session = Session {
         connection,
         epoch: connected.epoch,
@@ -147,23 +137,35 @@ where
     Ok(items.right_stream())
 }
 
+/// Returns the index at which the follower's log ends after this request.
+fn last_index(request: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id).map(|id| id.index)
+}
+
 impl Session {
+    /// Returns the next answer, but leaves out an acknowledgement if the request after it has no entries. Both name the same entry, so
+    /// openraft would take the first for the answer to the later request, and with it confirm reads that began after it was sent.
     async fn next(&mut self) -> Option<Item> {
-        if self.failed {
-            return None;
+        while !self.failed {
+            let item = self.answer().await?;
+            self.failed = !matches!(item, Ok(Ok(_)));
+            if self.failed || self.unanswered.borrow().oldest() != Some(Sent::CommitIndex) {
+                return Some(item);
+            }
         }
-        let item = self.answer().await?;
-        self.failed = !matches!(item, Ok(Ok(_)));
-        Some(item)
+        None
+    }
+
+    fn silence(&self) -> Duration {
+        self.unanswered.borrow().silence.elapsed()
     }
 
     async fn answer(&mut self) -> Option<Item> {
         loop {
-            let check =
-                tokio::time::sleep(self.answer_timeout.saturating_sub(lock(&self.unanswered).silence.elapsed()));
+            let check = tokio::time::sleep(self.answer_timeout.saturating_sub(self.silence()));
             tokio::select! {
                 reply = self.replies.message() => {
-                    lock(&self.unanswered).remove();
+                    self.unanswered.send_modify(Unanswered::remove_oldest);
                     return match reply {
                         Ok(Some(_)) if self.connection.is_cut() => {
                             Some(Err(RPCError::Unreachable(Unreachable::from_string("cut off"))))
@@ -178,11 +180,11 @@ impl Session {
                 }
                 () = run(&mut self.pump) => self.pump = None,
                 () = check => {
-                    if lock(&self.unanswered).silence.elapsed() < self.answer_timeout {
+                    if self.silence() < self.answer_timeout {
                         continue;
                     }
                     self.connection.discard(self.epoch);
-                    if self.pump.is_none() && lock(&self.unanswered).requests == 1 {
+                    if self.unanswered.borrow().oldest() == Some(Sent::End) {
                         // Only the end of the stream was lost. No request lacks an answer, and openraft sends nothing else to this node
                         // until the stream ends.
                         return None;

@@ -1,4 +1,4 @@
-//! Tests append streams whose other side stops answering at the worst moments.
+//! Tests append streams whose other side answers late, or stops answering at the worst moments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use openraft::raft::AppendEntriesRequest;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::raft_server::{Raft, RaftServer};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -95,8 +96,8 @@ async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
     let connection = connection_to(Peer { answers, delay: Duration::ZERO }).await;
     let epoch = connection.connect().expect("an address").epoch;
     let input = futures::stream::iter((1..=requests).map(request));
-    let results =
-        append::open(connection.clone(), SHARD, input, ANSWER_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
+    let (_log, appended) = watch::channel(0);
+    let results = append::open(connection.clone(), SHARD, input, appended, ANSWER_TIMEOUT).await.expect("it opens");
     let items = tokio::time::timeout(TEST_TIMEOUT, results.map(|item| matches!(item, Ok(Ok(_)))).collect::<Vec<_>>());
     (items.await.expect("it ends"), connection.connect().expect("an address").epoch > epoch)
 }
@@ -118,8 +119,8 @@ async fn pause_between_requests(pause: Duration, delay: Duration) {
     let (requests, input) = tokio::sync::mpsc::channel(1);
     requests.send(request(1)).await.expect("it is open");
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
-    let results =
-        append::open(connection.clone(), SHARD, input, ANSWER_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
+    let (_log, appended) = watch::channel(0);
+    let results = append::open(connection.clone(), SHARD, input, appended, ANSWER_TIMEOUT).await.expect("it opens");
     let mut results = Box::pin(results);
     assert!(matches!(results.next().await, Some(Ok(Ok(_)))));
     let silent = tokio::time::timeout(pause, results.next()).await;
@@ -138,4 +139,28 @@ async fn a_stream_that_has_nothing_to_send_goes_on() {
 #[tokio::test]
 async fn a_request_after_a_pause_has_the_whole_time_for_its_answer() {
     pause_between_requests(ANSWER_TIMEOUT * 3 / 4, ANSWER_TIMEOUT / 2).await;
+}
+
+/// Offers two requests without entries to a slow follower, while the leader's log ends at `appended`. Returns the number of requests that
+/// were taken before the first result, and the entry which that result names.
+async fn first_result(appended: u64) -> (usize, Option<u64>) {
+    let connection = connection_to(Peer { answers: 2, delay: ANSWER_TIMEOUT / 5 }).await;
+    let (count, taken) = watch::channel(0);
+    let input = futures::stream::iter([1, 2].map(request)).inspect(move |_| count.send_modify(|count| *count += 1));
+    let (_log, appended) = watch::channel(appended);
+    let results = append::open(connection, SHARD, input, appended, TEST_TIMEOUT).await.expect("it opens");
+    let Some(Ok(Ok(last))) = Box::pin(results).next().await else { panic!("nothing was acknowledged") };
+    let taken = *taken.borrow();
+    (taken, last.map(|id| id.index))
+}
+
+#[tokio::test]
+async fn without_new_entries_the_next_request_waits_for_the_answer() {
+    assert_eq!(first_result(1).await, (1, Some(1)));
+}
+
+/// The log has a new entry, but openraft's replication does not know it yet, and sends the commit index alone.
+#[tokio::test]
+async fn an_acknowledgement_is_left_out_if_a_request_without_entries_follows() {
+    assert_eq!(first_result(2).await, (2, Some(2)));
 }

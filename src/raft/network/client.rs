@@ -15,6 +15,7 @@ use openraft::raft::{
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request};
+use tokio::sync::watch;
 
 use super::append::{self, request_to_peer, result_from_peer};
 use super::control::Failure;
@@ -34,6 +35,8 @@ pub struct Factory {
     pub peers: Arc<Peers>,
     /// This node's log store, which is marked as damaged if its disk turns out to have changed data.
     pub log: Arc<LogStore>,
+    /// Index of the last entry that was appended to the shard's log.
+    pub appended: watch::Receiver<u64>,
 }
 
 impl Factory {
@@ -45,6 +48,7 @@ impl Factory {
             answer_timeout: self.peers.answer_timeout,
             peer: self.peers.peer(target),
             log: self.log.clone(),
+            appended: self.appended.clone(),
             is_heartbeat,
             acknowledged: None,
         }
@@ -70,6 +74,7 @@ pub struct Client {
     answer_timeout: Duration,
     peer: Arc<Peer>,
     log: Arc<LogStore>,
+    appended: watch::Receiver<u64>,
     /// Heartbeats are appends without entries; they use the control connection.
     is_heartbeat: bool,
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
@@ -202,7 +207,8 @@ impl RaftNetworkV2<C> for Client {
             }
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
-            let results = append::open(self.peer.bulk.clone(), self.shard, input, answer_timeout).await?;
+            let results =
+                append::open(self.peer.bulk.clone(), self.shard, input, self.appended.clone(), answer_timeout).await?;
             let acknowledged = &mut self.acknowledged;
             Ok(Box::pin(results.map(move |answer| check_acknowledged(acknowledged, answer))) as Results<'s>)
         })

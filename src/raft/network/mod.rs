@@ -18,6 +18,7 @@ mod control;
 mod lost_entries;
 mod silence;
 mod snapshot;
+mod unanswered;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

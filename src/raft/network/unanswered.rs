@@ -1,0 +1,51 @@
+//! The requests of an append stream that have no answer yet.
+
+use std::collections::VecDeque;
+
+use openraft::raft::AppendEntriesRequest;
+
+use super::silence::Silence;
+use crate::raft::types::TypeConfig;
+
+/// Something that the follower has to answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sent {
+    Entries,
+    /// A request without entries.
+    CommitIndex,
+    /// The end of the stream, which the follower answers by ending its side.
+    End,
+}
+
+impl Sent {
+    pub(super) fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        if request.entries.is_empty() {
+            Self::CommitIndex
+        } else {
+            Self::Entries
+        }
+    }
+}
+
+/// Answers arrive in the order of the requests. The connection's flow control limits their number.
+#[derive(Default)]
+pub(super) struct Unanswered {
+    requests: VecDeque<Sent>,
+    pub(super) silence: Silence,
+}
+
+impl Unanswered {
+    pub(super) fn add(&mut self, sent: Sent) {
+        self.requests.push_back(sent);
+        self.silence.request_sent();
+    }
+
+    pub(super) fn remove_oldest(&mut self) {
+        self.requests.pop_front();
+        self.silence.answer_received(!self.requests.is_empty());
+    }
+
+    pub(super) fn oldest(&self) -> Option<Sent> {
+        self.requests.front().copied()
+    }
+}

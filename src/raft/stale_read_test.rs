@@ -1,0 +1,47 @@
+//! Tests that answers which followers sent before a read began do not confirm it.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::test_kit::{proposal, Cluster, TEST_TIMEOUT};
+use super::RaftConfig;
+
+/// Time for a node to act on what it has received.
+const STEP: Duration = Duration::from_millis(50);
+
+async fn until(condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, waiting).await.expect("it happens in time");
+}
+
+/// The first late answer commits an entry, which the old leader wants to tell the second follower. That follower's late answer names the
+/// same entry as an answer to this news would.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_answers_do_not_confirm_a_read_at_a_replaced_leader() {
+    let mut cluster = Cluster::start(3, RaftConfig::default()).await;
+    let index = cluster.propose("first").await;
+    cluster.all_equal_at(index).await;
+    let leader = cluster.leader().await;
+    let old = cluster.nodes.remove(&leader).expect("it runs");
+
+    cluster.nodes.keys().for_each(|follower| cluster.proxies.delay_answers(leader, *follower));
+    let group = old.group.clone();
+    tokio::spawn(async move { group.propose(proposal("answered late")).await });
+    until(|| cluster.nodes.values().all(|node| node.group.log.synced() > Some(index))).await;
+    cluster.proxies.isolate(leader, true);
+    let acknowledged = cluster.propose("at the new leader").await;
+
+    let deliver = async {
+        for follower in cluster.nodes.keys() {
+            sleep(STEP).await;
+            cluster.proxies.deliver_answers(leader, *follower);
+        }
+    };
+    let (read, ()) = tokio::join!(old.group.read_index(), deliver);
+    assert!(read.is_err(), "the old leader reads at {read:?}, but entry {acknowledged} was acknowledged before");
+}
