@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use statemachine::op::{answer, op, Op, Tick};
 use statemachine::tables::DeadlineKey;
+use statemachine::time::MILLISECOND;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -17,6 +18,10 @@ const TICK_MAX: u32 = 256;
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// Delay after a Tick that was not committed or fired nothing, and after a failed read.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Time for which deadlines are read ahead after a Tick, ns. It doubles whenever there is none. Reading further would step over the deleted
+/// timeouts of all tasks that were answered in time.
+const LOOKAHEAD_MIN: i64 = 100 * MILLISECOND;
 
 /// The earliest due time known, lowered from apply threads.
 #[derive(Debug)]
@@ -61,17 +66,24 @@ impl Alarm {
 
 /// Runs while this node leads the shard.
 pub(super) async fn keep_deadlines(shard: u32, router: Arc<Router>, alarm: Arc<Alarm>) {
+    let mut lookahead = LOOKAHEAD_MIN;
     loop {
         alarm.clear();
         let Some(rows) = router.directory.local(shard) else { return };
-        match DeadlineKey::first(&rows) {
-            Ok(Some(first)) if first.due <= router.directory.time(shard) => {
+        let now = router.directory.time(shard);
+        let horizon = now.saturating_add(lookahead);
+        match DeadlineKey::due(&rows, horizon, 1).map(|mut found| found.pop()) {
+            Ok(Some((first, _))) if first.due <= now => {
                 drop(rows);
                 tick(shard, &router).await;
+                lookahead = LOOKAHEAD_MIN;
                 continue; // More rows may be due.
             }
-            Ok(Some(first)) => alarm.set(first.due),
-            Ok(None) => {}
+            Ok(Some((first, _))) => alarm.set(first.due),
+            Ok(None) => {
+                alarm.set(horizon);
+                lookahead = lookahead.saturating_mul(2);
+            }
             Err(fault) => {
                 tracing::error!(shard, %fault, "cannot read the deadlines");
                 sleep(RETRY_DELAY).await;

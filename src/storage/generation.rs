@@ -2,35 +2,65 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 
 use rocksdb::{Options, DB};
 
+use super::queue_heads::QueueHeads;
 use super::{Resources, StoreError};
+
+/// Share of deleted payloads in the blob files above which compactions move the others out of old files.
+const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
 
 /// An open database. The files of an old generation are removed when its last reader drops it.
 pub(super) struct Generation {
     // Fields are dropped in this order: the database is closed before its files are removed.
     pub(super) db: DB,
+    pub(super) queue_heads: QueueHeads,
     compactions: CompactionSwitch,
+    collects_blobs: Mutex<bool>,
     directory: RemovableDirectory,
 }
 
 impl Generation {
+    fn new(db: DB, directory: PathBuf) -> Self {
+        Self {
+            db,
+            queue_heads: QueueHeads::default(),
+            compactions: CompactionSwitch::default(),
+            collects_blobs: Mutex::new(false),
+            directory: RemovableDirectory::new(directory),
+        }
+    }
+
     pub(super) fn open(directory: PathBuf, resources: &Resources) -> Result<Self, StoreError> {
         let db = DB::open(&resources.state_options(), &directory)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self { db, compactions: CompactionSwitch::default(), directory: RemovableDirectory::new(directory) })
+        Ok(Self::new(db, directory))
     }
 
     /// Opens the database for reading. It does not change the files.
     pub(super) fn open_stopped(directory: PathBuf) -> Result<Self, StoreError> {
         let db = DB::open_for_read_only(&Options::default(), &directory, false)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self { db, compactions: CompactionSwitch::default(), directory: RemovableDirectory::new(directory) })
+        Ok(Self::new(db, directory))
     }
 
     pub(super) fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {
         self.compactions.allow(allowed, |options| self.db.set_options(options))
+    }
+
+    /// Switches the collection of old blob files on while there is garbage to collect. RocksDB would copy them even without any.
+    pub(super) fn adapt_blob_collection(&self) -> Result<(), rocksdb::Error> {
+        let bytes = |property| self.db.property_int_value(property).map(Option::unwrap_or_default);
+        let (garbage, all) = (bytes("rocksdb.live-blob-file-garbage-size")?, bytes("rocksdb.live-blob-file-size")?);
+        let is_wanted = garbage * 100 > all * BLOB_GARBAGE_PERCENT_MAX;
+        let mut collects = self.collects_blobs.lock().expect("nothing panics while setting an option");
+        if *collects != is_wanted {
+            self.db.set_options(&[("enable_blob_garbage_collection", &is_wanted.to_string())])?;
+            *collects = is_wanted;
+        }
+        Ok(())
     }
 
     pub(super) fn retire(&self) {
@@ -98,6 +128,36 @@ impl Drop for RemovableDirectory {
 mod tests {
     use super::*;
     use crate::storage::StorageConfig;
+
+    #[test]
+    fn payloads_are_moved_only_to_free_the_space_of_deleted_ones() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let resources = Resources::new(StorageConfig::default());
+        let generation = Generation::open(directory.path().to_owned(), &resources).expect("it opens");
+        let db = &generation.db;
+        let compact = || {
+            generation.adapt_blob_collection().expect("the option is set");
+            let mut options = rocksdb::CompactOptions::default();
+            options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+            db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
+        };
+        let number = |property: &str| db.property_int_value(property).expect("it is known").expect("a number");
+        for file in 0..30_u8 {
+            for row in 0..4 {
+                let payload: Vec<u8> = (0..8192).map(|_| rand::random()).collect();
+                db.put([row, file], payload).expect("written");
+            }
+            db.flush().expect("flushed");
+        }
+        compact();
+        assert_eq!(number("rocksdb.num-blob-files"), 30);
+        let before = number("rocksdb.live-blob-file-size");
+        for key in (0..30).flat_map(|file| [[0, file], [1, file], [2, file]]) {
+            db.delete(key).expect("deleted");
+        }
+        (0..30).for_each(|_| compact());
+        assert!(number("rocksdb.live-blob-file-size") < before / 2);
+    }
 
     #[test]
     fn tables_are_left_as_they_are_until_compactions_are_allowed() {

@@ -7,7 +7,7 @@
 //!   install: links in a new directory ─► an atomic rename makes it the live one
 //! ```
 //!
-//! Entries and rows are opaque bytes here.
+//! Entries and rows are opaque bytes here, except that `queue_heads` asks which keys belong to queues.
 //!
 //! Invariants:
 //! * **Callbacks run only after the fsync that covers their write.** One fsync covers the writes of all shards.
@@ -33,6 +33,7 @@ mod log_store;
 mod lost_log_marker;
 pub mod metric;
 mod options;
+mod queue_heads;
 mod receive;
 mod restoring;
 mod send;
@@ -67,6 +68,8 @@ mod log_race_test;
 mod log_store_test;
 #[cfg(test)]
 mod power_loss_test;
+#[cfg(test)]
+mod queue_heads_test;
 #[cfg(test)]
 mod state_store_test;
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options, WriteBufferManager};
+use rocksdb::{
+    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options, WriteBatch, WriteBufferManager,
+};
 use rustix::fs::{Mode, OFlags};
 
 use super::StoreError;
@@ -167,6 +169,9 @@ impl Resources {
         options.set_write_buffer_manager(&self.write_buffers);
         options.set_write_buffer_size(32 << 20);
         options.set_max_write_buffer_number(3);
+        // Each new workflow looks for rows that do not exist.
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.01);
         options.set_target_file_size_base(16 << 20);
         options.set_level_compaction_dynamic_level_bytes(true);
         // Run keys are random, so these two settings determine write amplification (docs/performance.md).
@@ -174,7 +179,7 @@ impl Resources {
         options.set_max_bytes_for_level_multiplier(5.0);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_blob_compression_type(DBCompressionType::Lz4);
-        options.set_enable_blob_gc(true);
+        // These two apply while `Generation::adapt_blob_collection` has switched the collection on.
         options.set_blob_gc_force_threshold(0.5);
         // Most payloads are deleted in the order of their age, which empties whole files. So few need to be moved.
         options.set_blob_gc_age_cutoff(0.1);
@@ -183,6 +188,11 @@ impl Resources {
         options.add_compact_on_deletion_collector_factory(128, 64, 0.5);
         options
     }
+}
+
+/// Returns a batch with room for so many rows with so many bytes in all, and for their headers. A batch that grows is copied.
+pub(super) fn batch_with_room(rows: usize, bytes: usize) -> WriteBatch {
+    WriteBatch::with_capacity_bytes(bytes + 64 * (rows + 1))
 }
 
 /// Returns true if the file system of `directory` can write files without the page cache (O_DIRECT).

@@ -82,11 +82,16 @@ impl Kv for Snapshot {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
-        if from >= to {
+        let (heads, snapshot) = (&self.0.borrow_owner().queue_heads, self.0.borrow_dependent());
+        let head = heads.empty_until(from, snapshot.sequence_number());
+        let begin = head.as_deref().unwrap_or(from);
+        if begin >= to {
             return Ok(());
         }
-        let mut rows = self.0.borrow_dependent().raw_iterator_opt(Self::bounded(from, to));
+        let mut rows = snapshot.raw_iterator_opt(Self::bounded(begin, to));
         rows.seek_to_first();
+        rows.status().map_err(fault)?;
+        heads.note_empty(from, rows.key().unwrap_or(to), snapshot.sequence_number());
         while let Some((key, value)) = rows.item() {
             if !visit(key, value) {
                 return Ok(());

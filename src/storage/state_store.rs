@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use proto::everstep::peer::v1 as peer;
-use rocksdb::{WriteBatch, WriteOptions};
+use rocksdb::WriteOptions;
 
 use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
-use super::options::{create_dir, sync_dir};
+use super::options::{batch_with_room, create_dir, sync_dir};
 use super::{failpoint, log_rows, metric, Checkpoint, LogId, Resources, Snapshot, SnapshotReceiver, StoreError};
 
 /// Prefix of the store's own keys. All keys of the state machine sort before it.
@@ -108,9 +108,11 @@ impl StateStore {
         log_bytes: u64,
     ) -> Result<(), StoreError> {
         let io = |error: std::io::Error| StoreError::io("writing a state store", error);
-        // About the size of the rows, most of which are parts of the entries.
-        let mut batch = WriteBatch::with_capacity_bytes(usize::try_from(log_bytes).unwrap_or_default());
-        for (key, value) in rows {
+        let rows: Vec<_> = rows.into_iter().collect();
+        let size =
+            |(key, value): &(B, Option<B>)| key.as_ref().len() + value.as_ref().map_or(0, |value| value.as_ref().len());
+        let mut batch = batch_with_room(rows.len(), rows.iter().map(size).sum());
+        for (key, value) in &rows {
             if key.as_ref().starts_with(META_PREFIX) {
                 return Err(StoreError::corrupt("row", "its key is in the store's own range"));
             }
@@ -134,10 +136,12 @@ impl StateStore {
         }
         failpoint::hit("apply.before_write").map_err(io)?;
         let write_lock = self.lock_writes();
-        self.generation()
-            .db
-            .write_opt(batch, &options)
-            .map_err(|error| StoreError::io("writing a state store", error))?;
+        let generation = self.generation();
+        let sequence = generation.db.latest_sequence_number() + 1;
+        for (key, _) in rows.iter().filter(|(_, value)| value.is_some()) {
+            generation.queue_heads.add(key.as_ref(), sequence);
+        }
+        generation.db.write_opt(batch, &options).map_err(|error| StoreError::io("writing a state store", error))?;
         {
             let mut progress = self.lock_progress();
             progress.applied = Some(applied);
@@ -159,6 +163,9 @@ impl StateStore {
         failpoint::hit("state.before_flush").map_err(io)?;
         let started = Instant::now();
         self.generation().db.flush().map_err(|error| StoreError::io("flushing a state store", error))?;
+        if let Err(error) = self.generation().adapt_blob_collection() {
+            tracing::warn!(%error, "cannot switch the collection of blob files; the next flush will try again");
+        }
         #[cfg(test)]
         super::test_disk::synced(&self.directory);
         failpoint::hit("state.after_flush").map_err(io)?;

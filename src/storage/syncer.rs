@@ -9,6 +9,7 @@ use rocksdb::{WriteBatch, WriteOptions, DB};
 use tokio::sync::Notify;
 
 use super::log_rows::{self, Field, ENTRIES, META};
+use super::options::batch_with_room;
 use super::{failpoint, fatal, metric, LogEntry, LogId, ShardLog, StoreError, Vote};
 
 /// Callback that runs once its write is durable.
@@ -186,7 +187,7 @@ fn run(db: &DB, queue: &Queue) {
 
 fn write(db: &DB, queue: &Queue, jobs: Vec<Job>) -> Result<(), StoreError> {
     let io = |error: std::io::Error| StoreError::io("writing the log", error);
-    let mut batch = WriteBatch::with_capacity_bytes(jobs.iter().map(Job::size).sum());
+    let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum());
     let mut kinds = Kinds::default();
     for job in &jobs {
         add(db, &mut batch, job, &mut kinds)?;

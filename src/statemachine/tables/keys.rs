@@ -1,6 +1,7 @@
 //! Encodes and decodes keys.
 
 use super::Table;
+use crate::slot::SHARD_WIDE;
 use crate::Fault;
 
 /// Key of a run: its slot and its run id as 16 bytes.
@@ -141,6 +142,19 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
         }
     }
     vec![u8::MAX; prefix.len() + 1]
+}
+
+/// Returns the table of a key if it is a queue: its first rows are read and deleted again and again.
+pub fn queue_of_key(key: &[u8]) -> Option<Table> {
+    const QUEUES: [Table; 5] = [Table::Deadline, Table::Ready, Table::Lane, Table::Outbox, Table::CallbackReady];
+    let table = *key.strip_prefix(&SHARD_WIDE.to_be_bytes())?.first()?;
+    QUEUES.into_iter().find(|queue| *queue as u8 == table)
+}
+
+/// Returns the queue that contains all keys of `[from, to)`.
+pub fn queue_of_range(from: &[u8], to: &[u8]) -> Option<Table> {
+    let [high, low] = SHARD_WIDE.to_be_bytes();
+    queue_of_key(from).filter(|queue| to <= [high, low, *queue as u8 + 1].as_slice())
 }
 
 /// Parses a UUID in its usual text form.
