@@ -12,6 +12,8 @@ use crate::matching::{Matching, Reservation, Task};
 
 /// Maximum number of due deadlines read for one Tick.
 const DUE_MAX: usize = 16;
+/// Maximum number of waiting tasks that one answer starts. The second makes up for answers that found none.
+const WAITING_TASKS_MAX: usize = 2;
 
 pub struct PollerReservations {
     directory: Arc<Directory>,
@@ -115,7 +117,7 @@ impl Reservations for PollerReservations {
             }
         }
         if let Some(queue) = hints.answered.as_ref().filter(|_| format >= Format::V2) {
-            reserved.extend(self.reserve_for_waiting(shard, queue));
+            reserved.extend(std::iter::from_fn(|| self.reserve_for_waiting(shard, queue)).take(WAITING_TASKS_MAX));
         }
         reserved
     }

@@ -96,16 +96,24 @@ impl Worker {
         (self.polls, self.polls_before) = (0, 0);
     }
 
-    /// Returns how many more polls can be reserved. A quarter of the expected ones stays free.
-    fn available(&self, now: i64) -> usize {
+    /// Returns how many polls can be reserved in all: those of the last window, of which a quarter stays free.
+    fn expected(&self, now: i64) -> usize {
         let since = now.div_euclid(COUNT_WINDOW) - self.window;
         let polls = match since {
             0 => self.polls_before,
             1 => self.polls,
             _ => 0,
         };
-        let expected = if polls < POLLS_MIN { 0 } else { polls * 3 / 4 };
-        expected.saturating_sub(self.reserved.len() + self.held.len())
+        if polls < POLLS_MIN {
+            0
+        } else {
+            polls * 3 / 4
+        }
+    }
+
+    /// Returns how many more polls can be reserved.
+    fn available(&self, now: i64) -> usize {
+        self.expected(now).saturating_sub(self.reserved.len() + self.held.len())
     }
 
     fn is_idle(&self) -> bool {
@@ -173,9 +181,9 @@ impl ExpectedPolls {
         Some(busiest.poller.clone())
     }
 
-    /// Returns the number of polls that are expected within half a window and not reserved.
-    pub(super) fn expected_soon(&self, now: i64) -> usize {
-        self.workers.iter().map(|worker| worker.available(now)).sum::<usize>() / 2
+    /// Returns the number of polls that can be reserved in all.
+    pub(super) fn expected(&self, now: i64) -> usize {
+        self.workers.iter().map(|worker| worker.expected(now)).sum()
     }
 
     /// Releases a reserved poll of this worker: its proposal has an outcome.

@@ -11,7 +11,6 @@ use super::messages::{Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
 use super::service::Matching;
 use super::topology::{Call, Reply};
-use super::types::Task;
 use super::wire;
 
 /// Interval for checking where the home is. Known moves are noticed at once.
@@ -60,10 +59,7 @@ impl Matching {
 
     /// Registers the poller once. Returns when the home answers or has moved.
     async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
-        let prefetch = self.with_inner(|inner, now| {
-            inner.core.registered_at_home(now, id);
-            inner.core.wanted_prefetch(now, &poll.queue)
-        });
+        self.with_inner(|inner, now| inner.core.registered_at_home(now, id));
         let remaining = deadline.saturating_duration_since(Instant::now());
         let request = peer::PollTaskRequest {
             node: self.shared.topology.this_node(),
@@ -72,7 +68,6 @@ impl Matching {
             poller: Some(poll.poller.clone()),
             max_tasks_per_second: poll.rate,
             timeout: remaining.as_nanos() as i64,
-            prefetch: prefetch as u32,
         };
         // The spawned call outlives this future, so that it can return a task that the home is already sending.
         let (_registered, ended) = oneshot::channel();
@@ -138,14 +133,8 @@ impl Matching {
             }
         };
         let Some(Ok((task, _))) = response.task.map(wire::task_from) else { return CallEnd::NoTask };
-        let queue = task.queue.clone();
         if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
             self.offer_each(vec![*task], Reason::Returned);
-        }
-        let prefetched: Vec<Task> =
-            response.prefetched.into_iter().filter_map(|task| Some(wire::task_from(task).ok()?.0)).collect();
-        if !prefetched.is_empty() {
-            self.with_inner(|inner, now| inner.core.keep_prefetched(now, &queue, prefetched));
         }
         CallEnd::TaskReceived
     }

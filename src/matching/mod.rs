@@ -5,7 +5,7 @@
 //! ```text
 //!   api: poll ──► this node: Core ◄── effects: offer (tasks of the shards this node leads)
 //!                   │   ▲  a task goes to a poller of the same node at once
-//!      PollTask     │   │        OfferTasks (batches), PullTasks
+//!      PollTask     │   │        OfferTasks (batches), PullTasks, PrefetchTasks
 //!                   ▼   │
 //!               home of the queue: Core: bounded buffer, ordered by priority, fairness and ready time
 //! ```

@@ -160,6 +160,23 @@ impl Matching {
         self.with_inner(|inner, now| inner.core.pulled(now, node, &queue, tasks, max));
     }
 
+    /// Fetches waiting tasks from the home for this node's next polls. Tasks of an answer that is lost are offered again from the ready
+    /// table.
+    pub(super) async fn prefetch(self, queue: QueueKey, home: u64, max: usize) {
+        let topology = &self.shared.topology;
+        let request = peer::PrefetchTasksRequest {
+            node: topology.this_node(),
+            queue: Some(wire::queue(&queue)),
+            max: max as u32,
+        };
+        let tasks = match timeout(CALL_TIMEOUT, topology.call(home, Call::PrefetchTasks(request))).await {
+            Ok(Ok(Reply::PrefetchTasks(response))) => response.tasks,
+            _ => Vec::new(),
+        };
+        let tasks = tasks.into_iter().filter_map(|task| Some(wire::task_from(task).ok()?.0)).collect();
+        self.with_inner(|inner, now| inner.core.keep_prefetched(now, &queue, tasks));
+    }
+
     async fn call_pull(&self, queue: &QueueKey, node: u64, max: usize) -> Option<Vec<Task>> {
         let request = peer::PullTasksRequest { queue: Some(wire::queue(queue)), max: max as u32 };
         match timeout(CALL_TIMEOUT, self.shared.topology.call(node, Call::PullTasks(request))).await {

@@ -31,6 +31,7 @@ pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
         Call::CancelPolls(request) => Reply::CancelPolls(client.cancel_polls(request).await?.into_inner()),
         Call::OfferTasks(request) => Reply::OfferTasks(client.offer_tasks(request).await?.into_inner()),
         Call::PullTasks(request) => Reply::PullTasks(client.pull_tasks(request).await?.into_inner()),
+        Call::PrefetchTasks(request) => Reply::PrefetchTasks(client.prefetch_tasks(request).await?.into_inner()),
         Call::RefundTask(request) => Reply::RefundTask(client.refund_task(*request).await?.into_inner()),
         Call::CompleteQuery(request) => Reply::CompleteQuery(client.complete_query(*request).await?.into_inner()),
         Call::EndWorkerPolls(request) => Reply::EndWorkerPolls(client.end_worker_polls(request).await?.into_inner()),
@@ -82,6 +83,13 @@ impl MatchingRpc for PeerService {
         request: Request<peer::PullTasksRequest>,
     ) -> Result<Response<peer::PullTasksResponse>, Status> {
         self.matching.pull_for_peer(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn prefetch_tasks(
+        &self,
+        request: Request<peer::PrefetchTasksRequest>,
+    ) -> Result<Response<peer::PrefetchTasksResponse>, Status> {
+        self.matching.prefetch_for_peer(request.into_inner()).map(Response::new)
     }
 
     async fn refund_task(
@@ -163,21 +171,18 @@ impl Matching {
         };
         Ok(match delivery {
             Delivery::Task(task) => {
-                let wanted = request.prefetch as usize;
-                let is_led_there = |task: &Task| self.shared.topology.leader_of(&task.task) == Some(request.node);
-                let prefetched = match wanted {
-                    0 => Vec::new(),
-                    _ => self.with_inner(|inner, now| inner.core.prefetch(now, &task.queue, wanted, &is_led_there)),
-                };
-                peer::PollTaskResponse {
-                    task: Some(wire::task(&task, Reason::Ready)),
-                    prefetched: prefetched.iter().map(|task| wire::task(task, Reason::Ready)).collect(),
-                    moved: false,
-                }
+                peer::PollTaskResponse { task: Some(wire::task(&task, Reason::Ready)), moved: false }
             }
             Delivery::Moved => peer::PollTaskResponse { moved: true, ..Default::default() },
             Delivery::Empty | Delivery::Started(_) => peer::PollTaskResponse::default(),
         })
+    }
+
+    fn prefetch_for_peer(&self, request: peer::PrefetchTasksRequest) -> Result<peer::PrefetchTasksResponse, Status> {
+        let queue = wire::queue_from(request.queue)?;
+        let is_led_there = |task: &Task| self.shared.topology.leader_of(&task.task) == Some(request.node);
+        let tasks = self.with_inner(|inner, now| inner.core.prefetch(now, &queue, request.max as usize, &is_led_there));
+        Ok(peer::PrefetchTasksResponse { tasks: tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect() })
     }
 
     fn cancel_for_peer(&self, request: peer::CancelPollsRequest) -> peer::CancelPollsResponse {

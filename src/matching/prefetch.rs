@@ -1,4 +1,4 @@
-//! Tasks that the home of a queue sends to a node along with the task for a poll, because the node will need them within
+//! Tasks that a node fetches from the home of a queue with a backlog, because its workers will need them within
 //! milliseconds. They belong to shards that the node leads, so it can start them without calling another node, and its
 //! proposals can start them along with their own op.
 
@@ -10,23 +10,24 @@ use super::types::{span, Task};
 
 /// Maximum number of tasks in one answer.
 const PREFETCH_MAX: usize = 32;
-/// Minimum time between two polls of a queue that ask for more than one task, ns.
+/// Minimum time from an answer to the next request, ns.
 const INTERVAL_MIN: i64 = span::SECOND / 100;
 /// Tasks that the node has not dispatched after this time return to the home, ns.
 const KEPT_MAX: i64 = span::SECOND / 10;
 
 impl Core {
-    /// Returns how many tasks this node wants from the home along with the one for a poll.
-    pub(super) fn wanted_prefetch(&mut self, now: i64, key: &QueueKey) -> usize {
-        let Some(queue) = self.queues.get_mut(key) else { return 0 };
-        if now < queue.last_prefetch + INTERVAL_MIN {
-            return 0;
+    /// Returns how many tasks to fetch, if tasks wait at the home and this node has few left. [`Core::keep_prefetched`] must follow.
+    pub(super) fn begin_prefetch(&mut self, now: i64, key: &QueueKey) -> Option<usize> {
+        let queue = self.queues.get_mut(key).filter(|queue| queue.next_prefetch <= now && queue.is_home_short(now))?;
+        let (wanted, left) = (queue.expected_polls.expected(now), queue.buffer.len());
+        if self.draining || left * 2 >= wanted {
+            return None;
         }
-        queue.last_prefetch = now;
-        queue.expected_polls.expected_soon(now).saturating_sub(queue.buffer.len())
+        queue.next_prefetch = i64::MAX;
+        Some(wanted - left)
     }
 
-    /// Takes waiting tasks for a node that has just got one. `may_go` accepts tasks of the shards that it leads.
+    /// Takes waiting tasks for another node. `may_go` accepts tasks of the shards that it leads.
     pub(super) fn prefetch(
         &mut self,
         now: i64,
@@ -47,6 +48,9 @@ impl Core {
     /// Keeps the tasks that the home sent for the next polls of this node.
     pub(super) fn keep_prefetched(&mut self, now: i64, key: &QueueKey, tasks: Vec<Task>) {
         let Some(queue) = self.queues.get_mut(key) else { return };
+        queue.next_prefetch = now + INTERVAL_MIN;
+        let Some(oldest) = tasks.first() else { return };
+        queue.home_served(now, now + self.skew, oldest);
         let before = queue.buffer.len();
         for task in tasks {
             queue.buffer.insert(task, usize::MAX);

@@ -52,8 +52,8 @@ pub(super) struct Queue {
     pub(super) expected_polls: ExpectedPolls,
     /// The buffer of a queue with another home has prefetched tasks, which stay until this time.
     pub(super) prefetched_until: Option<i64>,
-    /// Time of the last poll that asked for more of them.
-    pub(super) last_prefetch: i64,
+    /// Earliest time to ask for more of them; never while a request has no answer.
+    pub(super) next_prefetch: i64,
     /// Until this time, tasks are assumed to wait for pollers at the home.
     home_short_until: Option<i64>,
     /// Until this time, they are assumed to wait long.
@@ -219,11 +219,16 @@ impl Queue {
         self.expected_polls.take_held(poller, self.buffer.oldest().map(|oldest| oldest - skew))
     }
 
+    /// Returns whether tasks are assumed to wait for pollers at the home.
+    pub(super) fn is_home_short(&self, now: i64) -> bool {
+        self.home_short_until.is_some_and(|until| now < until)
+    }
+
     /// Returns whether another poller of this node should register at the home: either tasks are assumed to wait there,
     /// or no poller of this node has been there lately to find out.
     pub(super) fn home_wants_poller(&self, now: i64) -> bool {
-        let behind = self.home_short_until.is_some_and(|until| now < until);
-        behind || (self.local_at_home.is_empty() && self.last_home_registration + HOME_PROBE_INTERVAL <= now)
+        self.is_home_short(now)
+            || (self.local_at_home.is_empty() && self.last_home_registration + HOME_PROBE_INTERVAL <= now)
     }
 
     /// Takes the next buffered task that the rate limits allow now.

@@ -222,13 +222,20 @@ impl Matching {
         self.with_inner(|inner, now| inner.core.reserve(now, queue))
     }
 
-    /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op.
+    /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op. Fetches more
+    /// of them from the home before they run out.
     pub fn reserve_for_waiting(
         &self,
         queue: &peer::MatchingQueue,
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
         let queue = wire::queue_from(Some(queue.clone())).ok()?;
+        let topology = &self.shared.topology;
+        if let Some(home) = topology.home(&queue).filter(|&home| home != topology.this_node()) {
+            if let Some(max) = self.with_inner(|inner, now| inner.core.begin_prefetch(now, &queue)) {
+                self.shared.runtime.spawn(self.clone().prefetch(queue.clone(), home, max));
+            }
+        }
         self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start))
     }
 

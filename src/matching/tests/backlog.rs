@@ -139,11 +139,21 @@ fn prefetched(bench: &Bench, run_id: &str) -> Task {
 }
 
 #[test]
-fn a_node_prefetches_tasks_for_half_of_its_polls() {
+fn a_node_prefetches_before_its_tasks_run_out() {
     let mut bench = busy(&["w"]);
-    let wanted = |bench: &mut Bench| bench.core.wanted_prefetch(bench.now, &queue("q"));
-    assert_eq!(wanted(&mut bench), 3);
-    assert_eq!(wanted(&mut bench), 0, "another poll has just asked");
+    let wanted = |bench: &mut Bench| bench.core.begin_prefetch(bench.now, &queue("q"));
+    assert_eq!(wanted(&mut bench), None, "nothing is known to wait at the home");
+    let poller = bench.park("w", Origin::Local);
+    bench.core.deliver(bench.now, poller, prefetched(&bench, "old")).expect("the poll waits");
+    assert_eq!(wanted(&mut bench), Some(7));
+    bench.pass(20);
+    assert_eq!(wanted(&mut bench), None, "the request has no answer yet");
+    let tasks = ["a", "b", "c", "d"].map(|run| prefetched(&bench, run)).to_vec();
+    bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
+    bench.pass(20);
+    assert_eq!(wanted(&mut bench), None, "more than half is left");
+    assert_eq!(bench.poll("w").as_deref(), Some("a"));
+    assert_eq!(wanted(&mut bench), Some(4));
 }
 
 #[test]

@@ -85,6 +85,9 @@ async fn answer(service: PeerService, call: Call) -> Result<Reply, tonic::Status
         }
         Call::OfferTasks(request) => Reply::OfferTasks(service.offer_tasks(Request::new(request)).await?.into_inner()),
         Call::PullTasks(request) => Reply::PullTasks(service.pull_tasks(Request::new(request)).await?.into_inner()),
+        Call::PrefetchTasks(request) => {
+            Reply::PrefetchTasks(service.prefetch_tasks(Request::new(request)).await?.into_inner())
+        }
         Call::RefundTask(request) => Reply::RefundTask(service.refund_task(Request::new(*request)).await?.into_inner()),
         Call::CompleteQuery(request) => {
             Reply::CompleteQuery(service.complete_query(Request::new(*request)).await?.into_inner())
@@ -239,6 +242,9 @@ async fn a_busy_worker_finds_the_next_tasks_on_its_own_node() {
     cluster.nodes[2].offer(["a", "b", "c"].map(|run| led_by(2, &q, run)).to_vec());
     moment().await;
     assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await.as_deref(), Some("a"));
+    // The worker's answer finds no task here, so the node fetches some.
+    assert_eq!(cluster.nodes[1].reserve_for_waiting(&crate::matching::wire::queue(&q), &|_| true), None);
+    moment().await;
     cluster.net.nodes.lock().expect("test").remove(&1);
     assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await.as_deref(), Some("b"), "the home has gone");
 }
