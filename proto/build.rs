@@ -55,6 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)
+        .codec_path("crate::codec::Codec")
         .generate_default_stubs(true)
         .include_file("all.rs")
         .compile_fds_with_config(all.file_descriptor_set(), config)?;

@@ -14,7 +14,7 @@ const EVENTS: u32 = 1;
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Events as they are encoded: History messages one after the other are a longer one.
-    pub encoded: Vec<u8>,
+    pub encoded: Vec<Vec<u8>>,
     /// The events after those.
     pub events: Vec<HistoryEvent>,
 }
@@ -23,11 +23,7 @@ impl History {
     /// Adds an encoded History. Nothing decoded may come before it.
     pub fn append(&mut self, encoded: Vec<u8>) {
         assert!(self.events.is_empty(), "encoded events come first");
-        if self.encoded.is_empty() {
-            self.encoded = encoded;
-        } else {
-            self.encoded.extend_from_slice(&encoded);
-        }
+        self.encoded.push(encoded);
     }
 
     /// All events, decoded.
@@ -35,7 +31,7 @@ impl History {
         if self.encoded.is_empty() {
             return Ok(self.events);
         }
-        let mut events = Self::decode(self.encoded.as_slice())?.events;
+        let mut events = Self::decode(self.encoded.concat().as_slice())?.events;
         events.extend(self.events);
         Ok(events)
     }
@@ -55,7 +51,7 @@ impl PartialEq for History {
 
 impl Message for History {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
-        buffer.put_slice(&self.encoded);
+        self.encoded.iter().for_each(|part| buffer.put_slice(part));
         message::encode_repeated(EVENTS, &self.events, buffer);
     }
 
@@ -73,7 +69,7 @@ impl Message for History {
     }
 
     fn encoded_len(&self) -> usize {
-        self.encoded.len() + message::encoded_len_repeated(EVENTS, &self.events)
+        self.encoded.iter().map(Vec::len).sum::<usize>() + message::encoded_len_repeated(EVENTS, &self.events)
     }
 
     fn clear(&mut self) {

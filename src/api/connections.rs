@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
@@ -15,6 +15,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::Server;
 use tower::Service;
 
+use super::gathered_writes::GatheredWrites;
 use crate::listener::Listener;
 
 /// Maximum age of a connection. Clients then reconnect, and so spread to nodes that joined later (Temporal:
@@ -56,7 +57,14 @@ where
 {
     let age = AGE.mul_f64(rand::random_range(AGE_SPREAD));
     let over = stop.child_token();
-    let connection = Connection { stream, _over: over.clone().drop_guard() };
+    let info = stream.connect_info();
+    let (reader, writer) = tokio::io::split(stream);
+    let connection = Connection {
+        info: Box::new(info),
+        reader,
+        writer: GatheredWrites::new(writer),
+        _over: over.clone().drop_guard(),
+    };
     // Keep the stream of connections open: a tonic server stops, with its connections, when the stream ends.
     let only = stream::iter([Ok::<_, io::Error>(connection)]).chain(stream::pending());
     let served = server.max_connection_age(age).serve_with_incoming_shutdown(service, only, over.cancelled_owned());
@@ -68,8 +76,11 @@ where
 }
 
 /// An open connection. Cancels the token when it is closed.
-struct Connection<T> {
-    stream: T,
+struct Connection<T: Connected> {
+    /// Boxed, so that the connection is `Unpin`.
+    info: Box<T::ConnectInfo>,
+    reader: ReadHalf<T>,
+    writer: GatheredWrites,
     _over: DropGuard,
 }
 
@@ -77,19 +88,19 @@ impl<T: Connected> Connected for Connection<T> {
     type ConnectInfo = T::ConnectInfo;
 
     fn connect_info(&self) -> T::ConnectInfo {
-        self.stream.connect_info()
+        (*self.info).clone()
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Connection<T> {
+impl<T: AsyncRead + Connected> AsyncRead for Connection<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Connection<T> {
+impl<T: Connected> AsyncWrite for Connection<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        Pin::new(&mut self.writer).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -97,19 +108,19 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Connection<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        Pin::new(&mut self.writer).poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.writer.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        Pin::new(&mut self.writer).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        Pin::new(&mut self.writer).poll_shutdown(cx)
     }
 }
 

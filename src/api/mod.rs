@@ -19,6 +19,7 @@ mod connections;
 mod errors;
 mod fast_lane;
 mod frontend;
+mod gathered_writes;
 mod health;
 mod interceptor;
 mod operator_service;

@@ -31,6 +31,8 @@ use crate::telemetry::requests::MetricsLayer;
 const STREAMS_MAX: u32 = 10_000;
 /// Same limit as in gRPC for Go: tokens in `authorization` can be large.
 const HEADER_BYTES_MAX: u32 = 16 << 20;
+/// Largest HTTP/2 frame that a client may send. SDKs with the Rust core need a system call for each frame.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. A page of history holds 256 batches, which only the size of their events limits.
@@ -54,6 +56,7 @@ pub async fn serve(
     let service = MetricsLayer::default().layer(interceptor.layer(FastLane::new(workflow).layer(routes)));
     let server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
+        .max_frame_size(FRAME_BYTES_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT));
