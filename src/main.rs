@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-/// Faster than the system allocator with many threads; see docs/performance.md.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Replaces `malloc` for the whole process (docs/adr/0005-cheaper-calls.md). As Rust's global allocator, it would take its slower path for
+// aligned blocks every time.
+use mimalloc as _;
 
 fn main() -> ExitCode {
     everstep::cli::main()
