@@ -4,12 +4,14 @@ import argparse
 import asyncio
 import json
 import logging
+import os
 import socket
 import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -29,19 +31,30 @@ from temporalio.converter import (
 from temporalio.worker import Worker
 
 HERE = Path(__file__).parent
+CLOCK_SHIM = HERE.parent / "jepsen" / "clock" / "shim.c"
 CITY = SearchAttributeKey.for_keyword("City")
 QUERIES = ["", "ExecutionStatus = 'Running'", "ExecutionStatus = 'Failed'", "City = 'Wien'", "WorkflowId = 'order-3'"]
 CLOSED = 12
 OPEN = 4
+# The time between writing a data directory and opening it, on the server's clock. Closed workflows are retained for a day.
+DOWNTIME_SECONDS = 3600
+
+
+def clock_set_to(moment: float, folder: Path) -> dict[str, str]:
+    """Returns an environment in which the wall clock starts at a Unix time."""
+    library, offset = folder / "clock.so", folder / "clock"
+    subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, CLOCK_SHIM], check=True)
+    offset.write_text(str(round((moment - time.time()) * 1e9)))
+    return {**os.environ, "LD_PRELOAD": str(library), "JEP_CLOCK": str(offset)}
 
 
 @contextmanager
-def served(program: str, data: Path) -> Iterator[str]:
+def served(program: str, data: Path, environment: Mapping[str, str] | None = None) -> Iterator[str]:
     """Runs a development server on a data directory, and returns its address."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     flags = ["--db", str(data), "--port", str(port), "--headless", "--search-attribute", "City=Keyword"]
-    server = subprocess.Popen([program, "dev", *flags], stdout=subprocess.PIPE, text=True)
+    server = subprocess.Popen([program, "dev", *flags], stdout=subprocess.PIPE, text=True, env=environment)
     try:
         assert server.stdout
         if not any(line.startswith("Ready") for line in server.stdout):
@@ -94,7 +107,7 @@ async def finish(client: Client) -> list[str]:
     wrong = []
     async with Worker(client, task_queue=QUEUE, workflows=[Order], activities=[charge]):
         async for run in client.list_workflows("ExecutionStatus = 'Running'"):
-            handle = client.get_workflow_handle_for(Order.run, run.id)
+            handle = client.get_workflow_handle(run.id)
             await handle.execute_update(Order.note, "packed")
             await handle.signal(Order.deliver)
             try:
@@ -133,7 +146,9 @@ async def check(program: str, archive: Path) -> list[str]:
     with tempfile.TemporaryDirectory() as folder:
         with tarfile.open(archive) as stored:
             stored.extractall(folder, filter="data")
-        with served(program, Path(folder) / "data") as address:
+            written = max(entry.mtime for entry in stored)
+        environment = clock_set_to(written + DOWNTIME_SECONDS, Path(folder))
+        with served(program, Path(folder) / "data", environment) as address:
             client = await Client.connect(address)
             found = await answers(client)
             wrong = [f"{name}: another answer" for name in expected if expected[name] != found[name]]
