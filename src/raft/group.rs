@@ -19,8 +19,8 @@ use tokio::task::JoinHandle;
 use super::captures::Captures;
 use super::network::Peers;
 use super::shard_time::ShardTime;
-use super::types::{Command, LeaderId, RaftHandle, TypeConfig, Written};
-use super::{metric, ChangeError, GroupStatus, ProposeError, RaftConfig, ReadError, Snapshot};
+use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
+use super::{codec, metric, ChangeError, GroupStatus, ProposeError, RaftConfig, ReadError, Snapshot};
 use crate::storage::{DiskWatch, LogId, LogMark, ShardLog, StateStore, Work};
 
 /// Result of a proposal that was committed and applied.
@@ -220,8 +220,11 @@ impl Group {
         self.is_leader.load(Ordering::Relaxed)
     }
 
-    /// Records that a message from the group's leader has arrived.
-    pub(super) fn record_contact(&self) {
+    /// Records that a message from the group's leader has arrived. One of a replaced leader does not count.
+    pub(super) fn record_contact(&self, from: &RaftVote) {
+        if self.log.vote().is_some_and(|own| codec::vote_from_store(own).leader_id > from.leader_id) {
+            return;
+        }
         let now = u64::try_from(self.opened_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.last_contact.store(now, Ordering::Relaxed);
     }

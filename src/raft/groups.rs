@@ -23,7 +23,7 @@ use super::network::{Factory, Peers, MESSAGE_BYTES_MAX};
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
-    group, maintenance, runtime, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory, RaftConfig,
+    group, heartbeats, maintenance, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory, RaftConfig,
     RaftOptions, Snapshot,
 };
 use crate::storage::{blocking, DiskState, DiskWatch, LogMark, LogStore, Resources, ShardLog, StateStore, StoreError};
@@ -43,6 +43,8 @@ pub struct Groups {
     opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
     /// Held while a group starts, so that no group starts twice.
     starting: tokio::sync::Mutex<()>,
+    /// Heartbeats of all groups count from this time, so that the node wakes up once for them.
+    opened_at: tokio::time::Instant,
     _maintenance: DropGuard,
 }
 
@@ -70,6 +72,7 @@ impl Groups {
             groups: Mutex::default(),
             opened: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
+            opened_at: tokio::time::Instant::now(),
             _maintenance: stop.clone().drop_guard(),
         });
         tokio::spawn(maintenance::run(Arc::downgrade(&groups), stop));
@@ -169,6 +172,7 @@ impl Groups {
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),
         });
+        tokio::spawn(heartbeats::run(Arc::downgrade(&group), self.opened_at, self.config.heartbeat));
         self.lock().insert(shard, group.clone());
         self.identity.open();
         Ok(group)
@@ -298,8 +302,6 @@ async fn run_blocking<T: Send + 'static>(
 fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let heartbeat = millis(config.heartbeat);
-    // Twice openraft's `Config::tick_interval`. Every third common tick sends a heartbeat, 1.22 intervals after the last one.
-    runtime::register_tick_interval(config.heartbeat * 13 / 32);
     openraft::Config {
         cluster_name: "everstep".to_owned(),
         heartbeat_interval: heartbeat,
@@ -311,8 +313,7 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: config.log_entries_kept,
         purge_batch_size: config.log_entries_kept.clamp(1, 1024),
-        // Skips a heartbeat if replication has reached the follower this recently. `RaftConfig::check` relies on the resulting distance:
-        // at most 1.39 intervals.
+        // Skips a heartbeat if replication has reached the follower this recently. 
         heartbeat_min_interval: Some(heartbeat / 6),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),

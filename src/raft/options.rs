@@ -46,7 +46,7 @@ impl RaftConfig {
     /// Refuses values that cannot work. The error names the key.
     pub fn check(&self) -> Result<(), String> {
         self.check_minimums()?;
-        // Heartbeats may be up to 1.39 intervals apart (`groups.rs`), and openraft refuses a timeout shorter than that.
+        // openraft refuses a shorter timeout: it adds a tick and `heartbeat_min_interval` (`groups.rs`) to the interval.
         if self.election_min * 5 < self.heartbeat * 7 {
             return Err("raft.election_min: must be at least 1.4 times raft.heartbeat".into());
         }

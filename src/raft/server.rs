@@ -159,7 +159,7 @@ fn append(
             if request.shard != shard {
                 return Err(Status::invalid_argument("all requests of a stream must be for the same shard"));
             }
-            group.record_contact();
+            group.record_contact(&codec::vote_from_peer(request.vote.as_ref()));
             // Empty entries are accepted even when the disk is full: a new leader's first entry is empty, and reads wait for it.
             let adds = request.entries.iter().any(|entry| !entry.payload.is_empty());
             if adds && groups.disk() == DiskState::Full {
@@ -219,7 +219,7 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
     let raft = group.raft();
     match request.kind {
         Some(control_request::Kind::Heartbeat(request)) => {
-            group.record_contact();
+            group.record_contact(&codec::vote_from_peer(request.vote.as_ref()));
             let request = request_from_peer(request).map_err(|error| error.to_string())?;
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             let previous = request.prev_log_id;

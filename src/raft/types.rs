@@ -46,7 +46,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Command, u64, EmptyNode>;
     type Entry = openraft::impls::Entry<Self::LeaderId, Self::Payload>;
-    type AsyncRuntime = super::runtime::Runtime;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
         = ProgressResponder<Self, T>
     where
