@@ -6,7 +6,7 @@ use statemachine::op;
 
 use super::buffer::Buffer;
 use super::core::ParkedPoller;
-use super::expected_polls::ExpectedPolls;
+use super::expected_polls::{same_worker, ExpectedPolls};
 use super::messages::{Origin, PollerId};
 use super::poller_history::PollerHistory;
 use super::rate_limits::RateLimits;
@@ -138,7 +138,7 @@ impl Queue {
         pollers: &HashMap<PollerId, ParkedPoller>,
     ) -> bool {
         let started = self.expected_polls.being_started(now, worker);
-        let is_its = |id: &PollerId| ExpectedPolls::is_same_worker(worker, &pollers[id].poller);
+        let is_its = |id: &PollerId| same_worker(worker, &pollers[id].poller);
         started > 0
             && !self.buffer.is_empty()
             && self.buffer.is_ordered_by_age()

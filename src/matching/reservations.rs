@@ -4,7 +4,7 @@
 use statemachine::{op, QueueKey};
 
 use super::core::Core;
-use super::expected_polls::ExpectedPolls;
+use super::expected_polls::same_worker;
 use super::messages::{Delivery, Output, PollerId};
 use super::types::{Reservation, Started, Task};
 
@@ -33,23 +33,19 @@ pub(super) enum Holder {
     Expected(op::Poller),
 }
 
+/// Who gets a task that was started for a reservation.
+enum Recipient<'r> {
+    Poller(PollerId),
+    NextPoll(&'r op::Poller),
+}
+
 impl Core {
     /// Reserves a parked poller of this node, or else an expected poll, for a proposal that may create a task.
     pub(super) fn reserve(&mut self, now: i64, key: &QueueKey) -> Option<Reservation> {
-        let queue = self.queues.get_mut(key)?;
-        if queue.rate_limits.is_limited() {
-            return None;
-        }
-        let parked = queue.first_local().filter(|_| queue.buffer.is_empty());
-        let expected = match parked {
-            Some(_) => None,
-            None if self.draining => return None,
-            None => Some(queue.reserve_expected(now)?),
-        };
         let id = self.new_reservation_id();
-        let queue = self.queues.get_mut(key)?;
-        let (holder, poller) = match (parked, expected) {
-            (Some(poller), _) => {
+        let queue = self.queues.get_mut(key).filter(|queue| !queue.rate_limits.is_limited())?;
+        let (holder, poller) = match queue.first_local().filter(|_| queue.buffer.is_empty()) {
+            Some(poller) => {
                 queue.unpark(now, poller);
                 queue.reserved += 1;
                 let parked = self.pollers.get_mut(&poller).expect("parked pollers are known");
@@ -57,11 +53,12 @@ impl Core {
                 queue.expected_polls.count_served(now, &parked.poller, now - parked.since);
                 (Holder::Parked(poller), parked.poller.clone())
             }
-            (None, Some(worker)) => {
+            None if self.draining => return None,
+            None => {
+                let worker = queue.reserve_expected(now)?;
                 let poller = expected_poller(id, &worker);
                 (Holder::Expected(worker), poller)
             }
-            (None, None) => return None,
         };
         self.reservations.insert(id, Reserved { queue: key.clone(), holder, waiting: None });
         Some(Reservation { id, queue: key.clone(), poller, task: None })
@@ -123,23 +120,29 @@ impl Core {
         }
     }
 
-    /// Removes a reservation. Returns its poller and the poller's queue, unless the poller was only expected or has left.
+    /// Removes a reservation that started no task. Returns its poller and the poller's queue, if the poller waits here.
     fn unreserve(&mut self, now: i64, reservation: u64) -> Option<(QueueKey, PollerId)> {
+        let reserved = self.remove_reservation(reservation)?;
+        if let Holder::Parked(id) = reserved.holder {
+            return Some((reserved.queue, id));
+        }
+        self.revisit(now, &reserved.queue);
+        None
+    }
+
+    /// Removes a reservation from the core, its queue and its poller. Returns `None` if it or its queue is unknown.
+    fn remove_reservation(&mut self, reservation: u64) -> Option<Reserved> {
         let reserved = self.reservations.remove(&reservation)?;
         let queue = self.queues.get_mut(&reserved.queue)?;
-        match reserved.holder {
-            Holder::Gone => None,
-            Holder::Expected(worker) => {
-                queue.expected_polls.release(&worker);
-                self.revisit(now, &reserved.queue);
-                None
-            }
+        match &reserved.holder {
+            Holder::Gone => {}
+            Holder::Expected(worker) => queue.expected_polls.release(worker),
             Holder::Parked(id) => {
-                self.pollers.get_mut(&id).expect("reserved pollers are known").reservation = None;
+                self.pollers.get_mut(id).expect("reserved pollers are known").reservation = None;
                 queue.reserved -= 1;
-                Some((reserved.queue, id))
             }
         }
+        Some(reserved)
     }
 
     /// Delivers the task that a proposal started for a reservation. If the poller left, another poller of the queue
@@ -148,55 +151,41 @@ impl Core {
         if started.answer.id >> 32 != u64::from(self.epoch) {
             return Ok(());
         }
-        let Some(reserved) = self.reservations.remove(&started.answer.id) else { return Err(Box::new(started)) };
-        let is_new = reserved.waiting.is_none();
-        if let Some(waiting) = &reserved.waiting {
-            (started.more_pollers, started.backlog) = (waiting.task.more_pollers, waiting.task.backlog);
+        let Some(reserved) = self.remove_reservation(started.answer.id) else { return Err(Box::new(started)) };
+        let Some(recipient) = self.recipient(now, &reserved) else { return Err(Box::new(started)) };
+        let queue = self.queues.get_mut(&reserved.queue).expect("the reservation was just removed from it");
+        match &reserved.waiting {
+            Some(Waiting { task, .. }) => (started.more_pollers, started.backlog) = (task.more_pollers, task.backlog),
+            None => queue.started(now, &started),
         }
-        let stops = match &reserved.holder {
-            Holder::Expected(worker) => self.draining || self.is_shut_down(now, &reserved.queue.namespace_id, worker),
-            Holder::Parked(_) | Holder::Gone => false,
-        };
-        let Some(queue) = self.queues.get_mut(&reserved.queue) else { return Err(Box::new(started)) };
-        let stops = stops || queue.worker_gone;
-        let poller = match reserved.holder {
-            Holder::Parked(poller) => {
-                let parked = self.pollers.get_mut(&poller).expect("reserved pollers are known");
-                parked.reservation = None;
-                queue.reserved -= 1;
-                poller
-            }
-            Holder::Gone => match queue.first_local() {
-                Some(poller) => poller,
-                None => return Err(Box::new(started)),
-            },
-            Holder::Expected(worker) => {
-                queue.expected_polls.release(&worker);
-                let its = |id: &PollerId| ExpectedPolls::is_same_worker(&worker, &self.pollers[id].poller);
-                let waits = queue.locals().find(its);
-                match waits {
-                    Some(poller) => {
-                        queue.expected_polls.count_served(now, &worker, 0);
-                        poller
-                    }
-                    None if stops => return Err(Box::new(started)),
-                    None => {
-                        if is_new {
-                            queue.started(now, &started);
-                        }
-                        let ready = reserved.waiting.map_or(now, |waiting| waiting.oldest);
-                        queue.expected_polls.hold(now, &worker, ready, started);
-                        self.revisit(now, &reserved.queue);
-                        return Ok(());
-                    }
+        match recipient {
+            Recipient::Poller(poller) => {
+                if let Holder::Expected(worker) = &reserved.holder {
+                    queue.expected_polls.count_served(now, worker, 0);
                 }
+                self.serve(now, poller, Delivery::Started(Box::new(started)));
             }
-        };
-        if is_new {
-            queue.started(now, &started);
+            Recipient::NextPoll(worker) => {
+                let ready = reserved.waiting.as_ref().map_or(now, |waiting| waiting.oldest);
+                queue.expected_polls.hold(now, worker, ready, started);
+                self.revisit(now, &reserved.queue);
+            }
         }
-        self.serve(now, poller, Delivery::Started(Box::new(started)));
         Ok(())
+    }
+
+    fn recipient<'r>(&self, now: i64, reserved: &'r Reserved) -> Option<Recipient<'r>> {
+        let queue = &self.queues[&reserved.queue];
+        match &reserved.holder {
+            Holder::Parked(poller) => Some(Recipient::Poller(*poller)),
+            Holder::Gone => queue.first_local().map(Recipient::Poller),
+            Holder::Expected(worker) => {
+                let arrived = queue.locals().find(|id| same_worker(worker, &self.pollers[id].poller));
+                let stops =
+                    self.draining || queue.worker_gone || self.is_shut_down(now, &reserved.queue.namespace_id, worker);
+                arrived.map(Recipient::Poller).or((!stops).then_some(Recipient::NextPoll(worker)))
+            }
+        }
     }
 
     /// Ends a reservation whose proposal has an unknown outcome. The poll returns empty, and the worker polls again.

@@ -1,28 +1,25 @@
-//! Starts tasks for polls that are expected but have not arrived yet. A worker that polls dozens of times a second
-//! will poll again within milliseconds, so a proposal may start a task for its next poll. This saves the log entry of a
-//! separate `StartTask`. Without it, one node completes 24 % fewer workflows per second, and three nodes 14 % fewer
-//! (64 in flight, two cores, `scripts/bench-compare`).
+//! Starts tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/adr/0006-expected-polls.md). A
+//! worker that polls dozens of times a second will poll again within milliseconds.
 //!
-//! In a queue with a backlog, the task is the one that waits longest, and it starts in the entry of a worker's answer.
-//!
-//! Only polls that hardly waited for a task to become ready count as a sign of a busy worker. Others are also
-//! registered at other nodes, where proposals can reserve it, and the worker's next poll may never reach this node.
-//!
-//! A started task is held for a poll of the same worker. If none arrives in time, the task returns to its queue, and
-//! the queue expects no polls for a while.
+//! ```text
+//!  expected ── reserve ─► reserved ── hold ─► held ── take_held ─► the worker's poll has the task
+//!  (Forecast)               │                  └───── take_overdue ─► the task returns to its queue (Backoff)
+//!                           └── release: the proposal started nothing, or the poll came first
+//! ```
+
+mod backoff;
+mod forecast;
 
 use std::collections::VecDeque;
 
 use statemachine::op;
 
+use self::backoff::Backoff;
+use self::forecast::Forecast;
 use super::types::{span, Started};
 
-/// Polls are counted in windows of this length; each window predicts the next, ns.
-const COUNT_WINDOW: i64 = span::SECOND / 10;
-/// Maximum wait of a poll that counts, ns.
+/// Maximum wait of a poll that counts as a sign of a busy worker, ns. After a longer one, its next poll may go to another node.
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
-/// Minimum number of such polls in a window for a worker to count as busy.
-const POLLS_MIN: usize = 4;
 /// At least one poll in this time stays free for buffered tasks and tasks at the home, ns.
 const FREE_POLL_INTERVAL: i64 = span::SECOND / 5;
 /// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
@@ -31,32 +28,19 @@ const WORKERS_MAX: usize = 8;
 const HOLD_TIMEOUT: i64 = span::SECOND / 4;
 /// Time that a proposal usually takes at most, ns. A poll waits no longer for the task that it starts.
 const START_MAX: i64 = span::SECOND / 10;
-/// Pause after an expected poll did not arrive, ns. It doubles up to `PAUSE_MAX` if this happens again within
-/// `PAUSE_MEMORY` after the last pause, and before `KEPT_MIN` other expected polls arrived.
-const PAUSE_MIN: i64 = span::SECOND;
-const PAUSE_MAX: i64 = 3600 * span::SECOND;
-const PAUSE_MEMORY: i64 = 60 * span::SECOND;
-const KEPT_MIN: u32 = 200;
 
 #[derive(Debug, Default)]
 pub(super) struct ExpectedPolls {
     workers: Vec<Worker>,
     /// Time of the last poll for which no task was held, and which could take any other.
     last_free_poll: i64,
-    /// No poll is reserved before this time.
-    paused_until: i64,
-    /// Length of the last pause.
-    last_pause: i64,
-    /// Number of expected polls that arrived after it.
-    kept: u32,
+    backoff: Backoff,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Worker {
     poller: op::Poller,
-    window: i64,
-    polls: usize,
-    polls_before: usize,
+    forecast: Forecast,
     /// Times at which polls were reserved for proposals that have no outcome yet.
     reserved: VecDeque<i64>,
     /// Tasks started for polls that have not arrived yet, the oldest first.
@@ -72,48 +56,9 @@ struct HeldTask {
 }
 
 impl Worker {
-    fn new(poller: &op::Poller) -> Self {
-        Self {
-            poller: op::Poller { request_id: String::new(), ..poller.clone() },
-            window: 0,
-            polls: 0,
-            polls_before: 0,
-            reserved: VecDeque::new(),
-            held: VecDeque::new(),
-        }
-    }
-
-    fn count_poll(&mut self, now: i64) {
-        let window = now.div_euclid(COUNT_WINDOW);
-        if window != self.window {
-            self.polls_before = if window == self.window + 1 { self.polls } else { 0 };
-            (self.window, self.polls) = (window, 0);
-        }
-        self.polls += 1;
-    }
-
-    fn forget_polls(&mut self) {
-        (self.polls, self.polls_before) = (0, 0);
-    }
-
-    /// Returns how many polls can be reserved in all: those of the last window, of which a quarter stays free.
-    fn expected(&self, now: i64) -> usize {
-        let since = now.div_euclid(COUNT_WINDOW) - self.window;
-        let polls = match since {
-            0 => self.polls_before,
-            1 => self.polls,
-            _ => 0,
-        };
-        if polls < POLLS_MIN {
-            0
-        } else {
-            polls * 3 / 4
-        }
-    }
-
     /// Returns how many more polls can be reserved.
     fn available(&self, now: i64) -> usize {
-        self.expected(now).saturating_sub(self.reserved.len() + self.held.len())
+        self.forecast.expected(now).saturating_sub(self.reserved.len() + self.held.len())
     }
 
     fn is_idle(&self) -> bool {
@@ -122,7 +67,7 @@ impl Worker {
 }
 
 /// Returns whether two polls come from the same worker. Their request ids always differ.
-fn same_worker(a: &op::Poller, b: &op::Poller) -> bool {
+pub(super) fn same_worker(a: &op::Poller, b: &op::Poller) -> bool {
     a.worker_instance_key == b.worker_instance_key
         && a.identity == b.identity
         && a.deployment == b.deployment
@@ -131,21 +76,22 @@ fn same_worker(a: &op::Poller, b: &op::Poller) -> bool {
 }
 
 impl ExpectedPolls {
-    /// Counts a poll of this node that got a task or was reserved for a proposal `waited`: time until its task was ready.
+    /// Counts a poll of this node that got a task or was reserved for a proposal, after it `waited` so long for the task.
     pub(super) fn count_served(&mut self, now: i64, poller: &op::Poller, waited: i64) {
         if waited > COUNTED_WAIT_MAX {
             return;
         }
         if let Some(worker) = self.find(poller) {
-            worker.count_poll(now);
+            worker.forecast.count_poll(now);
             return;
         }
         if self.workers.len() >= WORKERS_MAX {
             self.workers.retain(|worker| !worker.is_idle() || worker.available(now) > 0);
         }
         if self.workers.len() < WORKERS_MAX {
-            let mut worker = Worker::new(poller);
-            worker.count_poll(now);
+            let poller = op::Poller { request_id: String::new(), ..poller.clone() };
+            let mut worker = Worker { poller, ..Worker::default() };
+            worker.forecast.count_poll(now);
             self.workers.push(worker);
         }
     }
@@ -157,7 +103,7 @@ impl ExpectedPolls {
     /// Stops expecting polls of a worker that cancelled one: its connection may be broken, and answers to it lost.
     pub(super) fn poll_cancelled(&mut self, poller: &op::Poller) {
         if let Some(worker) = self.find(poller) {
-            worker.forget_polls();
+            worker.forecast = Forecast::default();
         }
     }
 
@@ -169,7 +115,7 @@ impl ExpectedPolls {
     /// Reserves the next poll of the worker with the most expected polls. `waiting` buffered tasks are served before. At
     /// least one poll per `FREE_POLL_INTERVAL` stays free, so that tasks waiting at the home are found.
     pub(super) fn reserve(&mut self, now: i64, waiting: usize) -> Option<op::Poller> {
-        if now < self.paused_until || self.last_free_poll + FREE_POLL_INTERVAL < now {
+        if self.backoff.is_paused(now) || self.last_free_poll + FREE_POLL_INTERVAL < now {
             return None;
         }
         let available: usize = self.workers.iter().map(|worker| worker.available(now)).sum();
@@ -183,7 +129,7 @@ impl ExpectedPolls {
 
     /// Returns the number of polls that can be reserved in all.
     pub(super) fn expected(&self, now: i64) -> usize {
-        self.workers.iter().map(|worker| worker.expected(now)).sum()
+        self.workers.iter().map(|worker| worker.forecast.expected(now)).sum()
     }
 
     /// Releases a reserved poll of this worker: its proposal has an outcome.
@@ -218,7 +164,7 @@ impl ExpectedPolls {
             return None;
         }
         let held = worker.held.pop_front()?;
-        self.kept = self.kept.saturating_add(1);
+        self.backoff.poll_arrived();
         Some(held.started)
     }
 
@@ -229,7 +175,9 @@ impl ExpectedPolls {
             let count = worker.held.partition_point(|held| held.since + HOLD_TIMEOUT <= now);
             overdue.extend(worker.held.drain(..count).map(|held| held.started));
         }
-        self.pause_after(now, &overdue);
+        if !overdue.is_empty() {
+            self.backoff.poll_missed(now);
+        }
         overdue
     }
 
@@ -241,28 +189,19 @@ impl ExpectedPolls {
     /// Stops expecting any polls and returns all held tasks: this node, or the worker of this sticky queue, shuts down.
     pub(super) fn stop_all(&mut self, now: i64) -> Vec<Started> {
         let held = self.stop(|_| true);
-        self.pause_after(now, &held);
+        if !held.is_empty() {
+            self.backoff.poll_missed(now);
+        }
         held
     }
 
     fn stop(&mut self, stops: impl Fn(&op::Poller) -> bool) -> Vec<Started> {
         let mut returned = Vec::new();
         for worker in self.workers.iter_mut().filter(|worker| stops(&worker.poller)) {
-            worker.forget_polls();
+            worker.forecast = Forecast::default();
             returned.extend(worker.held.drain(..).map(|held| held.started));
         }
         returned
-    }
-
-    /// Expects no polls for a while after these tasks had to be returned.
-    fn pause_after(&mut self, now: i64, returned: &[Started]) {
-        // Polls that fail to arrive during the pause have the same cause: they don't prolong it.
-        if !returned.is_empty() && now >= self.paused_until {
-            let is_repeated = self.last_pause > 0 && now < self.paused_until + PAUSE_MEMORY && self.kept < KEPT_MIN;
-            self.last_pause = if is_repeated { (self.last_pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
-            self.paused_until = now + self.last_pause;
-            self.kept = 0;
-        }
     }
 
     /// Returns the time at which the oldest held task has to be returned.
@@ -273,9 +212,5 @@ impl ExpectedPolls {
 
     pub(super) fn is_idle(&self) -> bool {
         self.workers.iter().all(Worker::is_idle)
-    }
-
-    pub(super) fn is_same_worker(reserved_for: &op::Poller, poller: &op::Poller) -> bool {
-        same_worker(reserved_for, poller)
     }
 }
