@@ -27,7 +27,7 @@ use crate::audit::{self, AuditLog};
 use crate::auth::{Access, Authenticator, Grant};
 use crate::cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Target};
 use crate::config::Config;
-use crate::effects::Watchers;
+use crate::effects::{Watch, Watchers};
 use crate::listener::Client;
 use crate::matching::Matching;
 use crate::raft::Snapshot;
@@ -242,6 +242,11 @@ impl Frontend {
             .directory
             .local(shard)
             .ok_or_else(|| ApiError::Unavailable(format!("shard {shard} is not on this node")))
+    }
+
+    /// Starts to watch a run on this node's replica.
+    pub fn watch(&self, namespace_id: &str, workflow_id: &str, run_id: &str) -> Watch {
+        self.watchers.watch(run_id, self.router.directory.add_reader(Target::Workflow { namespace_id, workflow_id }))
     }
 
     /// Returns a linearizable snapshot of each data shard. The snapshots are not taken at the same moment.

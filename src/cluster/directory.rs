@@ -2,7 +2,7 @@
 //! rows of local replicas. Never proposes anything, so the parts of a node that the proposer needs can be built with it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock, Weak};
+use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use statemachine::{state, tables, Format, Kv};
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::members::Rows;
 use super::{Lane, Peer, Peers, RowVersions, SlotMap, Target, SYSTEM_SHARD};
-use crate::raft::{Group, Leadership, Snapshot};
+use crate::raft::{Group, Leadership, Reader, Snapshot};
 
 pub struct Directory {
     pub(super) peers: Arc<Peers>,
@@ -19,6 +19,8 @@ pub struct Directory {
     /// Groups started on this node. Their owner is `raft::Groups`: nothing here keeps a stopped group alive.
     groups: RwLock<BTreeMap<u32, Weak<Group>>>,
     map: RwLock<Arc<ClusterMap>>,
+    /// Rows of the system shard are read all the time, and without a read barrier.
+    system_reader: OnceLock<Reader>,
 }
 
 /// Rows of the system shard, as last read by this node.
@@ -33,11 +35,20 @@ struct ClusterMap {
 
 impl Directory {
     pub fn new(peers: Arc<Peers>) -> Arc<Self> {
-        Arc::new(Self { peers, row_versions: RowVersions::new(), groups: RwLock::default(), map: RwLock::default() })
+        Arc::new(Self {
+            peers,
+            row_versions: RowVersions::new(),
+            groups: RwLock::default(),
+            map: RwLock::default(),
+            system_reader: OnceLock::new(),
+        })
     }
 
     /// Adds a group that was started on this node.
     pub(super) fn add(&self, group: &Arc<Group>) {
+        if group.shard() == SYSTEM_SHARD {
+            self.system_reader.get_or_init(|| group.add_reader());
+        }
         self.groups.write().expect("no panic while held").insert(group.shard(), Arc::downgrade(group));
     }
 
@@ -134,6 +145,11 @@ impl Directory {
     /// Returns the rows of the local replica without a read barrier: they may be stale.
     pub fn local(&self, shard: u32) -> Option<Snapshot> {
         self.group(shard).map(|group| group.snapshot())
+    }
+
+    /// Keeps the rows of the local replica as new as possible while the result lives.
+    pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
+        self.group(self.shard_of(target)).map(|group| group.add_reader())
     }
 
     fn map(&self) -> Arc<ClusterMap> {

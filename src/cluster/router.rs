@@ -141,7 +141,7 @@ impl Router {
                         if leader == self.directory.this_node() {
                             self.propose_here(group, call, known.term).await
                         } else {
-                            self.forward(leader, call, known.term).await
+                            self.forward(&group, leader, call, known.term).await
                         }
                     }
                 },
@@ -173,7 +173,7 @@ impl Router {
         }
     }
 
-    async fn forward(&self, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+    async fn forward(&self, group: &Group, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
         use peer::propose_response::Outcome;
         metrics::counter!("everstep_router_forwards").increment(1);
         let Ok(mut client) = self.directory.peers.client(leader) else { return Attempt::NotLeader(None) };
@@ -191,12 +191,15 @@ impl Router {
             Err(Failure::Unsent | Failure::NeedsUnaryCall) => return Attempt::NotLeader(None),
         };
         match response.outcome {
-            Some(Outcome::Committed(committed)) => Attempt::Done(Committed {
-                shard: call.shard,
-                index: committed.index,
-                answer: committed.answer.unwrap_or_default(),
-                queries: committed.queries,
-            }),
+            Some(Outcome::Committed(committed)) => {
+                group.note_committed(term, leader, committed.index);
+                Attempt::Done(Committed {
+                    shard: call.shard,
+                    index: committed.index,
+                    answer: committed.answer.unwrap_or_default(),
+                    queries: committed.queries,
+                })
+            }
             Some(Outcome::NotLeader(other)) => Attempt::NotLeader((other.leader > 0).then_some(other.leader)),
             Some(Outcome::Unknown(why)) => Attempt::Unknown(why),
             Some(Outcome::DiskFull(_)) => Attempt::Full,

@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::raft::Reader;
+
 /// Maximum number of runs watched on one node. Further watches only wake up regularly.
 const WATCHED_MAX: usize = 200_000;
 /// Maximum time between two wake-ups of a watch, as an Effect may be lost.
@@ -32,8 +34,8 @@ struct Watched {
 }
 
 impl Watchers {
-    /// Starts to watch a run. Callers must read the run after this call, so that they miss no change.
-    pub fn watch(self: &Arc<Self>, run_id: &str) -> Watch {
+    /// Starts to watch a run, with a `reader` of its shard. Callers must read the run after this call, so that they miss no change.
+    pub fn watch(self: &Arc<Self>, run_id: &str, reader: Option<Reader>) -> Watch {
         let mut runs = self.runs.lock().expect("no panic while held");
         if !runs.contains_key(run_id) && runs.len() >= WATCHED_MAX {
             return Watch { registered: None };
@@ -43,7 +45,14 @@ impl Watchers {
             .or_insert_with(|| Watched { progress: watch::Sender::new(Progress::default()), watches: 0 });
         watched.watches += 1;
         let progress = watched.progress.subscribe();
-        Watch { registered: Some(Registered { progress, watchers: self.clone(), run_id: run_id.to_owned() }) }
+        Watch {
+            registered: Some(Registered {
+                progress,
+                watchers: self.clone(),
+                run_id: run_id.to_owned(),
+                _reader: reader,
+            }),
+        }
     }
 
     pub(super) fn changed(&self, run_id: &str, progress: Progress) {
@@ -69,6 +78,7 @@ struct Registered {
     progress: watch::Receiver<Progress>,
     watchers: Arc<Watchers>,
     run_id: String,
+    _reader: Option<Reader>,
 }
 
 impl Watch {
@@ -105,7 +115,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_watch_wakes_on_its_run_and_leaves_nothing_behind() {
         let watchers = Arc::new(Watchers::default());
-        let (mut one, mut two) = (watchers.watch("run"), watchers.watch("run"));
+        let (mut one, mut two) = (watchers.watch("run", None), watchers.watch("run", None));
         let progress = Progress { next_event_id: 4, closed: false };
         watchers.changed("other", Progress::default());
         watchers.changed("run", progress);
@@ -119,7 +129,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_change_between_watch_and_wait_is_not_missed() {
         let watchers = Arc::new(Watchers::default());
-        let mut watch = watchers.watch("run");
+        let mut watch = watchers.watch("run", None);
         watchers.changed("run", Progress { next_event_id: 9, closed: true });
         let before = tokio::time::Instant::now();
         watch.changed().await;

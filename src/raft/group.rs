@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::captures::Captures;
+use super::deferred_commit::{DeferredCommit, Reader};
 use super::network::Peers;
 use super::shard_time::ShardTime;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
@@ -57,6 +58,7 @@ pub struct Group {
     /// Index of the entry that could not be applied on this node and stopped the group.
     pub(super) failed_entry: Arc<OnceLock<u64>>,
     pub(super) captures: Arc<Captures>,
+    pub(super) deferred_commit: DeferredCommit,
     pub(super) disk: DiskWatch,
     pub(super) peers: Arc<Peers>,
     /// `ShardLog::appended_bytes` when the last snapshot was requested.
@@ -187,9 +189,29 @@ impl Group {
 
     /// Waits until this replica has applied `index`.
     pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {
-        let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied.index >= index)).await;
+        let has_reached = |applied: &Option<LogId>| applied.is_some_and(|applied| applied.index >= index);
+        if has_reached(&self.applied.borrow()) {
+            return Ok(());
+        }
+        let (_reader, mut applied) = (self.add_reader(), self.applied.clone());
+        let reached = applied.wait_for(has_reached).await;
         reached.map(|_| ()).map_err(|_| ReadError::Stopped { why: "the apply thread has ended".to_owned() })
+    }
+
+    /// Keeps this replica's rows as new as possible while the result lives. Without readers, a follower applies entries in batches.
+    pub fn add_reader(&self) -> Reader {
+        let (reader, heartbeat) = self.deferred_commit.add_reader();
+        if let Some(heartbeat) = heartbeat {
+            let raft = self.raft.clone();
+            // Fails only if the group has stopped, which readers notice themselves.
+            tokio::spawn(async move { raft.append_entries(heartbeat).await.ok() });
+        }
+        reader
+    }
+
+    /// Notes that `leader` has appended and committed the entry `index` in `term`. `wait_applied` then needs no further message from it.
+    pub fn note_committed(&self, term: u64, leader: u64, index: u64) {
+        self.deferred_commit.note(codec::log_id_from_store(LogId { term, leader, index }));
     }
 
     /// Returns a consistent view of this replica's rows as of its last applied batch.

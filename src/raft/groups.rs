@@ -15,6 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::applier::{self, Applier};
 use super::captures::Captures;
+use super::deferred_commit::DeferredCommit;
 use super::leadership::LeadershipWatcher;
 use super::log::Log;
 use super::log_repair::repair;
@@ -23,8 +24,8 @@ use super::network::{Factory, Peers, MESSAGE_BYTES_MAX};
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
-    group, heartbeats, maintenance, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory, RaftConfig,
-    RaftOptions, Snapshot,
+    group, heartbeats, maintenance, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory,
+    RaftConfig, RaftOptions, Snapshot,
 };
 use crate::storage::{blocking, DiskState, DiskWatch, LogMark, LogStore, Resources, ShardLog, StateStore, StoreError};
 
@@ -165,6 +166,7 @@ impl Groups {
             time,
             failed_entry,
             captures,
+            deferred_commit: DeferredCommit::default(),
             disk: self.disk.clone(),
             peers: self.peers.clone(),
             bytes_at_snapshot: AtomicU64::new(0),
@@ -313,7 +315,7 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: config.log_entries_kept,
         purge_batch_size: config.log_entries_kept.clamp(1, 1024),
-        // Skips a heartbeat if replication has reached the follower this recently. 
+        // Skips a heartbeat if replication has reached the follower this recently.
         heartbeat_min_interval: Some(heartbeat / 6),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),

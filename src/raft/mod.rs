@@ -35,6 +35,7 @@ mod applier;
 mod captures;
 mod codec;
 mod copy;
+mod deferred_commit;
 mod early_election;
 mod error;
 mod flow_control;
@@ -62,6 +63,7 @@ use statemachine::Effect;
 
 use crate::frames;
 pub use crate::storage::{DiskState, Snapshot, Work};
+pub use deferred_commit::Reader;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use group::{Applied, Group, Leadership};
 pub use groups::Groups;
@@ -107,6 +109,10 @@ mod cluster_test;
 mod crash_test;
 #[cfg(test)]
 mod damaged_snapshot_test;
+#[cfg(test)]
+mod deferred_commit_test;
+#[cfg(test)]
+mod heartbeats_test;
 #[cfg(test)]
 mod log_repair_test;
 #[cfg(test)]

@@ -150,7 +150,7 @@ fn append(
     let (refuse, refused) = tokio::sync::oneshot::channel();
     let (raft, shard) = (group.raft().clone(), first.shard);
     let (window, releaser) = window();
-    let disk = group.disk.clone();
+    let (disk, deferred_commit) = (group.disk.clone(), group.deferred_commit.clone());
     let input = futures::stream::iter([Ok(first)]).chain(requests).scan(Some(refuse), move |refuse, request| {
         let taken = request.and_then(|request| {
             if groups.is_cut(from) {
@@ -166,7 +166,9 @@ fn append(
                 return Err(Status::resource_exhausted("the disk is full"));
             }
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
-            let request = request_from_peer(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let mut request =
+                request_from_peer(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            group.deferred_commit.defer(&mut request, bytes);
             Ok((request, bytes))
         });
         let taken = match taken {
@@ -186,7 +188,10 @@ fn append(
     let results = raft.stream_append(input).map(move |result| {
         releaser.release_oldest();
         match result {
-            Ok(result) => Ok(result_to_peer(result, disk.state())),
+            Ok(result) => Ok(peer::AppendReply {
+                commit_can_wait: !deferred_commit.has_readers(),
+                ..result_to_peer(result, disk.state())
+            }),
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         }
     });
@@ -210,7 +215,7 @@ fn result_to_peer(result: StreamAppendResult<TypeConfig>, disk: DiskState) -> pe
         Err(StreamAppendError::Conflict(id)) => Kind::Conflict(codec::log_id_to_peer(&id)),
         Err(StreamAppendError::HigherVote(vote)) => Kind::HigherVote(codec::vote_to_peer(&vote)),
     };
-    peer::AppendReply { result: Some(kind), disk: disk.number() }
+    peer::AppendReply { result: Some(kind), disk: disk.number(), commit_can_wait: false }
 }
 
 /// Answers one control message. An error is a text for the caller's log.

@@ -2,22 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::test_kit::{proposal, Cluster, TEST_TIMEOUT};
+use super::test_kit::{proposal, until, Cluster};
 use super::RaftConfig;
 
 /// Time for a node to act on what it has received.
 const STEP: Duration = Duration::from_millis(50);
-
-async fn until(condition: impl Fn() -> bool) {
-    let waiting = async {
-        while !condition() {
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(TEST_TIMEOUT, waiting).await.expect("it happens in time");
-}
 
 /// The first late answer commits an entry, which the old leader wants to tell the second follower. That follower's late answer names the
 /// same entry as an answer to this news would.

@@ -38,6 +38,15 @@ pub fn proposal(name: &str) -> Bytes {
 pub const SHARD: u32 = 0;
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+pub async fn until(condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, waiting).await.expect("it happens in time");
+}
+
 #[derive(Default)]
 pub struct Sink {
     pub effects: Mutex<usize>,

@@ -66,7 +66,7 @@ pub async fn get(
         };
         match &mut watch {
             // Read again after the watch began, so that no change in between is missed.
-            None => watch = Some(frontend.watchers.watch(&run_id)),
+            None => watch = Some(frontend.watch(&namespace.id, &request.workflow_id, &run_id)),
             Some(watch) => {
                 let draining = frontend.router.draining();
                 let over = tokio::select! {

@@ -56,7 +56,7 @@ pub async fn query(
             run_id.clone_from(&run.run_id);
             match &mut watch {
                 // Read again after the watch began, so that no change in between is missed.
-                None => watch = Some(frontend.watchers.watch(&run_id)),
+                None => watch = Some(frontend.watch(&namespace.id, &execution.workflow_id, &run_id)),
                 Some(watch) => drop(timeout_at(deadline, watch.changed()).await),
             }
             continue;

@@ -189,7 +189,7 @@ async fn wait<T, M>(
         Step::Wait { run_id } => run_id,
     };
     let _waiting = frontend.quotas.enter(namespace, LongPoll::Activity)?;
-    let mut watch = frontend.watchers.watch(&run_id);
+    let mut watch = frontend.watch(&namespace.id, activity_id, &run_id);
     let shard =
         frontend.router.directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id: activity_id });
     loop {

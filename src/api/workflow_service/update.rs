@@ -179,7 +179,7 @@ async fn wait(
         }
         match &mut watch {
             // Read again after the watch began, so that no change in between is missed.
-            None => watch = Some(frontend.watchers.watch(run_id)),
+            None => watch = Some(frontend.watch(wanted.namespace_id, wanted.workflow_id, run_id)),
             Some(watch) => {
                 let draining = frontend.router.draining();
                 let over = tokio::select! {

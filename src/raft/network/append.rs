@@ -1,6 +1,7 @@
 //! Streams log entries to one follower of one shard. Requests are pipelined: they do not wait for the answers to earlier ones.
 //!
-//! A new commit index travels with the next entries. It gets a request of its own only when the follower has answered everything.
+//! A new commit index travels with the next entries. It gets a request of its own only when the follower has answered everything, and
+//! either has readers or gets no entries for a while.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use crate::raft::types::TypeConfig;
 
 /// Maximum requests queued between openraft and the connection. Small, so that waiting entries are combined into larger requests.
 const QUEUE_MAX: usize = 2;
+/// Time for which a commit index waits for entries, if the follower has no readers.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type Pump = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -95,7 +98,7 @@ where
             tokio::select! {
                 biased;
                 _ = appended.wait_for(|last| Some(*last) > last_sent) => {}
-                _ = answers.wait_for(|unanswered| unanswered.oldest().is_none()) => {}
+                () = commit_is_due(&mut answers) => {}
             }
             let Some(request) = input.next().await else { break };
             last_sent = last_index(&request);
@@ -137,6 +140,14 @@ where
     Ok(items.right_stream())
 }
 
+/// Waits until a commit index may be sent without entries.
+async fn commit_is_due(answers: &mut watch::Receiver<Unanswered>) {
+    let all_answered = answers.wait_for(|unanswered| unanswered.oldest().is_none());
+    if all_answered.await.is_ok_and(|unanswered| unanswered.commit_can_wait) {
+        tokio::time::sleep(COMMIT_DELAY).await;
+    }
+}
+
 /// Returns the index at which the follower's log ends after this request.
 fn last_index(request: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id).map(|id| id.index)
@@ -165,7 +176,8 @@ impl Session {
             let check = tokio::time::sleep(self.answer_timeout.saturating_sub(self.silence()));
             tokio::select! {
                 reply = self.replies.message() => {
-                    self.unanswered.send_modify(Unanswered::remove_oldest);
+                    let commit_can_wait = matches!(&reply, Ok(Some(reply)) if reply.commit_can_wait);
+                    self.unanswered.send_modify(|unanswered| unanswered.remove_oldest(commit_can_wait));
                     return match reply {
                         Ok(Some(_)) if self.connection.is_cut() => {
                             Some(Err(RPCError::Unreachable(Unreachable::from_string("cut off"))))
@@ -202,5 +214,22 @@ async fn run(pump: &mut Option<Pump>) {
     match pump {
         Some(pump) => pump.await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_index_waits_only_if_the_follower_allows_it() {
+        for (commit_can_wait, delay) in [(false, Duration::ZERO), (true, COMMIT_DELAY)] {
+            let mut unanswered = Unanswered::default();
+            unanswered.add(Sent::Entries);
+            unanswered.remove_oldest(commit_can_wait);
+            let began = tokio::time::Instant::now();
+            commit_is_due(&mut watch::channel(unanswered).1).await;
+            assert_eq!(began.elapsed(), delay);
+        }
     }
 }

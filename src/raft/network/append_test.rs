@@ -50,7 +50,7 @@ impl Raft for Peer {
         let flushed = move |request: Result<peer::AppendRequest, Status>| async move {
             tokio::time::sleep(delay).await;
             let flushed = peer::append_reply::Flushed { last: request?.previous };
-            Ok(peer::AppendReply { result: Some(peer::append_reply::Result::Flushed(flushed)), disk: 0 })
+            Ok(peer::AppendReply { result: Some(peer::append_reply::Result::Flushed(flushed)), ..Default::default() })
         };
         let answers = request.into_inner().then(flushed).take(self.answers);
         Ok(Response::new(Box::pin(answers.chain(futures::stream::pending()))))

@@ -32,6 +32,8 @@ impl Sent {
 pub(super) struct Unanswered {
     requests: VecDeque<Sent>,
     pub(super) silence: Silence,
+    /// From the last answer.
+    pub(super) commit_can_wait: bool,
 }
 
 impl Unanswered {
@@ -40,7 +42,8 @@ impl Unanswered {
         self.silence.request_sent();
     }
 
-    pub(super) fn remove_oldest(&mut self) {
+    pub(super) fn remove_oldest(&mut self, commit_can_wait: bool) {
+        self.commit_can_wait = commit_can_wait;
         self.requests.pop_front();
         self.silence.answer_received(!self.requests.is_empty());
     }

@@ -1,0 +1,117 @@
+//! Tests when a follower holds a commit index back, and that its readers do not wait for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::raft::AppendEntriesRequest;
+use openraft::EntryPayload;
+use tokio::time::{advance, timeout};
+
+use super::deferred_commit::{DeferredCommit, BATCH_BYTES_MAX, BATCH_TIME_MAX};
+use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
+use super::types::{RaftEntry, RaftLogId, RaftVote};
+use super::{codec, Group, RaftConfig};
+use crate::storage::LogId;
+
+fn id(index: u64) -> RaftLogId {
+    codec::log_id_from_store(LogId { term: 1, leader: 1, index })
+}
+
+/// Returns true if a request with so many bytes of entries keeps its commit index.
+fn passes(commit: &DeferredCommit, index: u64, bytes: usize) -> bool {
+    let entry = RaftEntry { log_id: id(index + 1), payload: EntryPayload::Blank };
+    let mut request = AppendEntriesRequest {
+        vote: RaftVote { leader_id: id(index).leader_id, committed: true },
+        prev_log_id: Some(id(index)),
+        entries: Vec::from_iter((bytes > 0).then_some(entry)),
+        leader_commit: Some(id(index)),
+    };
+    commit.defer(&mut request, bytes);
+    request.leader_commit.is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_ends_by_time_by_size_and_when_the_leader_has_no_more() {
+    let commit = DeferredCommit::default();
+    assert!(!passes(&commit, 1, 1));
+    advance(BATCH_TIME_MAX).await;
+    assert!(passes(&commit, 2, 1));
+    assert!(!passes(&commit, 3, BATCH_BYTES_MAX - 1));
+    assert!(passes(&commit, 4, 1));
+    assert!(!passes(&commit, 5, 1));
+    assert!(passes(&commit, 6, 0));
+    assert!(commit.add_reader().1.is_none(), "nothing is held");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_gets_the_highest_index_and_all_that_follow() {
+    let commit = DeferredCommit::default();
+    commit.note(id(7));
+    assert!(!passes(&commit, 5, 1));
+    assert!(passes(&commit, 6, 0));
+    let (reader, heartbeat) = commit.add_reader();
+    assert_eq!(heartbeat.and_then(|heartbeat| heartbeat.leader_commit), Some(id(7)));
+    assert!(passes(&commit, 8, 1));
+    drop(reader);
+    assert!(!passes(&commit, 9, 1));
+}
+
+/// Returns a cluster that node 1 leads, and the group of node 2. It sends no heartbeats, which would carry the commit index.
+async fn without_heartbeats() -> (Cluster, Arc<Group>) {
+    let hour = Duration::from_secs(3600);
+    let config = RaftConfig { heartbeat: hour, election_min: hour * 2, election_max: hour * 3, ..Default::default() };
+    let cluster = Cluster::start(3, config).await;
+    let index = cluster.propose("first").await;
+    cluster.all_equal_at(index).await;
+    let follower = cluster.nodes[&2].group.clone();
+    (cluster, follower)
+}
+
+async fn applies(group: &Group, index: u64) {
+    timeout(TEST_TIMEOUT, group.wait_applied(index)).await.expect("it applies the entry").expect("the group runs");
+}
+
+/// The leader sends no commit index alone to a follower that owes it an answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_needs_no_further_message_of_the_leader() {
+    let (cluster, follower) = without_heartbeats().await;
+    cluster.proxies.delay_answers(1, 2);
+    let (first, second) = (cluster.propose("a").await, cluster.propose("b").await);
+    until(|| follower.log.synced() >= Some(second)).await;
+    applies(&follower, first).await;
+    follower.note_committed(follower.status().term, 1, second);
+    applies(&follower, second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_without_readers_applies_the_last_entry_too() {
+    let cluster = Cluster::start(3, RaftConfig::default()).await;
+    cluster.propose("a").await;
+    let last = cluster.propose("b").await;
+    until(|| cluster.nodes.values().all(|node| node.group.status().applied >= Some(last))).await;
+}
+
+/// The old leader has an entry of its own at the index that the new one has committed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_noted_index_commits_no_entry_of_another_leader() {
+    let mut cluster = Cluster::start(3, RaftConfig::default()).await;
+    let common = cluster.propose("first").await;
+    cluster.all_equal_at(common).await;
+    let cut_off = cluster.leader().await;
+    let old = cluster.nodes.remove(&cut_off).expect("it runs");
+    cluster.proxies.isolate(cut_off, true);
+    for name in ["lost", "lost too", "lost as well"] {
+        let group = old.group.clone();
+        tokio::spawn(async move { group.propose(proposal(name)).await });
+    }
+    let index = cluster.propose("at the new leader").await;
+    let leader = cluster.leader().await;
+
+    old.group.note_committed(cluster.nodes[&leader].group.status().term, leader, index);
+    let _reader = old.group.add_reader();
+    until(|| old.group.leader() == Some(leader)).await;
+    assert_eq!(old.group.status().committed, Some(common));
+    cluster.proxies.isolate(cut_off, false);
+    cluster.nodes.insert(cut_off, old);
+    cluster.all_equal_at(index).await;
+}
