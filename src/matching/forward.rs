@@ -48,12 +48,12 @@ impl Matching {
     /// Gives proposals of this node a moment to reserve the poll, which is what usually happens to polls of a busy
     /// worker.
     async fn wait_locally(&self, id: PollerId, queue: &QueueKey) {
-        if self.home_of(queue) == QueueHome::Here
-            || self.with_inner(|inner, now| inner.core.registers_at_once(now, queue))
-        {
+        if self.home_of(queue) == QueueHome::Here {
             return;
         }
-        sleep(LOCAL_WAIT).await;
+        if !self.with_inner(|inner, now| inner.core.registers_at_once(now, queue)) {
+            sleep(LOCAL_WAIT).await;
+        }
         self.wait_until_released(id).await;
     }
 
@@ -88,9 +88,9 @@ impl Matching {
         sleep(RETRY_DELAY).await;
     }
 
-    /// Waits while the poller is reserved for a proposal.
+    /// Waits while a proposal is starting a task for the poller. One from the home would take a log entry of its own.
     async fn wait_until_released(&self, id: PollerId) {
-        while self.with_inner(|inner, _| inner.core.is_reserved(id)) {
+        while self.with_inner(|inner, now| inner.core.awaits_proposal(now, id)) {
             sleep(LOCAL_WAIT).await;
         }
     }

@@ -145,13 +145,14 @@ impl Queue {
             && ahead.filter(is_its).count() < started
     }
 
-    /// Returns the first parked poller for which no task is being started.
+    /// Returns whether no task is being started for this parked poller.
+    pub(super) fn is_free(&self, now: i64, id: PollerId, pollers: &HashMap<PollerId, ParkedPoller>) -> bool {
+        let ahead = self.locals().take_while(|other| *other != id);
+        !self.gets_started_task(now, &pollers[&id].poller, ahead, pollers)
+    }
+
     pub(super) fn first_free(&self, now: i64, pollers: &HashMap<PollerId, ParkedPoller>) -> Option<PollerId> {
-        let is_free = |id: &PollerId| {
-            let ahead = self.locals().take_while(|other| other != id);
-            !self.gets_started_task(now, &pollers[id].poller, ahead, pollers)
-        };
-        self.locals().find(is_free).or(self.remote.first().copied())
+        self.locals().find(|id| self.is_free(now, *id, pollers)).or(self.remote.first().copied())
     }
 
     pub(super) fn remotes(&self) -> Vec<PollerId> {

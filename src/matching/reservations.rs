@@ -89,6 +89,12 @@ impl Core {
         Some(Reservation { id, queue: key.clone(), poller, task: started })
     }
 
+    /// Returns whether a proposal is starting a task that this poller will get.
+    pub(super) fn awaits_proposal(&self, now: i64, id: PollerId) -> bool {
+        let Some(parked) = self.pollers.get(&id) else { return false };
+        parked.reservation.is_some() || !self.queues[&parked.queue].is_free(now, id, &self.pollers)
+    }
+
     fn new_reservation_id(&mut self) -> u64 {
         self.next_id += 1;
         (u64::from(self.epoch) << 32) | (self.next_id & u64::from(u32::MAX))

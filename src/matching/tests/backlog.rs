@@ -104,6 +104,18 @@ fn a_poll_does_not_wait_long_for_a_proposal() {
 }
 
 #[test]
+fn a_poll_stays_away_from_the_home_while_a_prefetched_task_is_started_for_it() {
+    let mut bench = busy(&["w"]);
+    let tasks = ["a", "b"].map(|run| prefetched(&bench, run)).to_vec();
+    bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
+    reserve(&mut bench).expect("a poll is expected");
+    let poller = bench.park("w", Origin::Local);
+    assert!(bench.core.awaits_proposal(bench.now, poller));
+    assert_eq!(bench.poll("another").as_deref(), Some("b"));
+    assert!(!bench.core.awaits_proposal(bench.now, poller), "older tasks may wait at the home");
+}
+
+#[test]
 fn a_poll_takes_an_urgent_task_at_once() {
     let mut bench = busy(&["w"]);
     bench.offer("a");
