@@ -18,7 +18,7 @@
 //! `snapshot` of the rows.
 //!
 //! **Applying.** Each shard has one apply thread. It runs committed entries through the state machine, writes what they changed as
-//! one batch, and only then publishes effects and answers.
+//! one batch, and only then publishes effects and answers. Followers without a [`Reader`] gather larger batches.
 //!
 //! Invariants:
 //! * **Nothing is acknowledged before it is on disk**: neither an entry to the leader nor a vote to a candidate.
