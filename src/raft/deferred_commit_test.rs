@@ -61,8 +61,11 @@ async fn without_heartbeats() -> (Cluster, Arc<Group>) {
     let hour = Duration::from_secs(3600);
     let config = RaftConfig { heartbeat: hour, election_min: hour * 2, election_max: hour * 3, ..Default::default() };
     let cluster = Cluster::start(3, config).await;
-    let index = cluster.propose("first").await;
-    cluster.all_equal_at(index).await;
+    // The first entry may be part of a probe. After the second, requests do not wait for answers.
+    for name in ["first", "second"] {
+        let index = Some(cluster.propose(name).await);
+        until(|| cluster.nodes[&1].group.status().followers.iter().all(|follower| follower.matching >= index)).await;
+    }
     let follower = cluster.nodes[&2].group.clone();
     (cluster, follower)
 }
