@@ -33,7 +33,7 @@ pub(super) enum Holder {
     Expected(op::Poller),
 }
 
-/// Who gets a task that was started for a reservation.
+/// Recipient of a task that was started for a reservation.
 enum Recipient<'r> {
     Poller(PollerId),
     NextPoll(&'r op::Poller),

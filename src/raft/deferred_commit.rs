@@ -23,7 +23,7 @@ pub(super) struct DeferredCommit(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     readers: usize,
-    /// The last entry that is known to be committed and the leader that said so, unless openraft knows it too.
+    /// The last entry that is known to be committed and the leader that said so. openraft may not know it yet.
     held: Option<(RaftLogId, RaftVote)>,
     batch_began: Option<Instant>,
     batch_bytes: usize,

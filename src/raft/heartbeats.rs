@@ -1,6 +1,6 @@
 //! Sends a leader's heartbeats, and lets openraft's timer run only while an election may be needed.
 //!
-//! That timer wakes each group five times per heartbeat, which would be most of the work of an idle node (docs/adr/0002-idle-cost.md).
+//! That timer wakes each group five times per heartbeat, even on an idle node (docs/adr/0002-idle-cost.md).
 
 use std::sync::Weak;
 use std::time::Duration;

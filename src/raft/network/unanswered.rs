@@ -32,7 +32,7 @@ impl Sent {
 pub(super) struct Unanswered {
     requests: VecDeque<Sent>,
     pub(super) silence: Silence,
-    /// From the last answer.
+    /// True if the follower had no readers at its last answer.
     pub(super) commit_can_wait: bool,
 }
 
