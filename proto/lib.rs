@@ -1,9 +1,10 @@
 //! Generated code only: Temporal's public API (`temporal`, `google`, `grpc`) and Everstep's own messages
-//! (`everstep`). It never holds logic; two messages and the [`codec`] are written
-//! by hand ([`history`], [`failure`]). Maps are ordered and byte fields are [`bytes::Bytes`], so that the same
+//! (`everstep`). It never holds logic; [`buffer`], [`codec`] and two messages ([`history`], [`failure`]) are
+//! written by hand. Maps are ordered and byte fields are [`bytes::Bytes`], so that the same
 //! message encodes the same way on every replica and payloads are slices of the request that carried them.
 #![allow(clippy::all, clippy::pedantic, rustdoc::all, reason = "generated code")]
 
+pub mod buffer;
 pub mod codec;
 pub mod failure;
 pub mod history;

@@ -8,6 +8,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{ready, Context, Poll};
 
+use bytes::BytesMut;
 use futures::future::{Fuse, FusedFuture, FutureExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -21,7 +22,7 @@ const WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// Passes writes to a task, which sends them as soon as the writer yields. Only a shutdown waits until they are sent.
 pub(super) struct GatheredWrites {
-    queue: PollSender<Vec<u8>>,
+    queue: PollSender<BytesMut>,
     sending: Fuse<AbortOnDropHandle<io::Result<()>>>,
 }
 
@@ -33,7 +34,7 @@ impl GatheredWrites {
     }
 }
 
-async fn send(mut queue: mpsc::Receiver<Vec<u8>>, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn send(mut queue: mpsc::Receiver<BytesMut>, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut writes = Vec::new();
     while queue.recv_many(&mut writes, WRITES_MAX).await > 0 {
         let mut slices: Vec<_> = writes.iter().map(|write| IoSlice::new(write)).collect();
@@ -65,7 +66,7 @@ impl AsyncWrite for GatheredWrites {
             return Poll::Ready(Ok(0));
         }
         ready!(self.queue.poll_reserve(cx)).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        let mut write = Vec::with_capacity(length);
+        let mut write = proto::buffer::with_capacity(length);
         for slice in slices {
             write.extend_from_slice(&slice[..slice.len().min(length - write.len())]);
         }

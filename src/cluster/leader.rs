@@ -93,7 +93,7 @@ impl EncodedOp {
             Purpose::Upkeep => Work::Upkeep,
         };
         let format = op_facts::switched_format(op).unwrap_or(format);
-        let op = op.encode_to_vec().into();
+        let op = proto::buffer::encode(op);
         Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work }
     }
 

@@ -1,0 +1,28 @@
+//! Buffers into which payloads are copied behind a short header.
+//!
+//! Large allocations begin at a page boundary, so such a copy would go to a few bytes past the place that its source has in its page. On
+//! AMD's Zen 3, `memcpy` is then several times slower (glibc bug 30994).
+
+use bytes::{Buf, Bytes, BytesMut};
+use prost::Message;
+
+/// Shorter copies use other instructions, and are not affected.
+const LARGE_BYTES_MIN: usize = 4 << 10;
+/// Unused bytes at the start of a large buffer's allocation.
+const OFFSET: usize = 256;
+
+/// Returns an empty buffer with room for `bytes`.
+pub fn with_capacity(bytes: usize) -> BytesMut {
+    let offset = if bytes < LARGE_BYTES_MIN { 0 } else { OFFSET };
+    let mut buffer = BytesMut::with_capacity(offset + bytes);
+    buffer.resize(offset, 0);
+    buffer.advance(offset);
+    buffer
+}
+
+/// Encodes a message into such a buffer.
+pub fn encode(message: &impl Message) -> Bytes {
+    let mut buffer = with_capacity(message.encoded_len());
+    message.encode_raw(&mut buffer);
+    buffer.freeze()
+}
