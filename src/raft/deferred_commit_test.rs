@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::EntryPayload;
-use tokio::time::{advance, timeout};
+use tokio::time::advance;
 
 use super::deferred_commit::{DeferredCommit, BATCH_BYTES_MAX, BATCH_TIME_MAX};
-use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
+use super::test_kit::{applies, proposal, until, Cluster};
 use super::types::{RaftEntry, RaftLogId, RaftVote};
 use super::{codec, Group, RaftConfig};
 use crate::storage::LogId;
@@ -68,10 +68,6 @@ async fn without_heartbeats() -> (Cluster, Arc<Group>) {
     }
     let follower = cluster.nodes[&2].group.clone();
     (cluster, follower)
-}
-
-async fn applies(group: &Group, index: u64) {
-    timeout(TEST_TIMEOUT, group.wait_applied(index)).await.expect("it applies the entry").expect("the group runs");
 }
 
 /// The leader sends no commit index alone to a follower that owes it an answer.

@@ -225,7 +225,8 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
     match request.kind {
         Some(control_request::Kind::Heartbeat(request)) => {
             group.record_contact(&codec::vote_from_peer(request.vote.as_ref()));
-            let request = request_from_peer(request).map_err(|error| error.to_string())?;
+            let mut request = request_from_peer(request).map_err(|error| error.to_string())?;
+            group.deferred_commit.defer(&mut request, 0);
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             let previous = request.prev_log_id;
             let response = raft.append_entries(request).await.map_err(|error| error.to_string())?;

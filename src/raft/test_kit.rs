@@ -38,6 +38,11 @@ pub fn proposal(name: &str) -> Bytes {
 pub const SHARD: u32 = 0;
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+pub async fn applies(group: &Group, index: u64) {
+    let reached = tokio::time::timeout(TEST_TIMEOUT, group.wait_applied(index)).await;
+    reached.expect("it applies the entry").expect("the group runs");
+}
+
 pub async fn until(condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
@@ -335,8 +340,7 @@ impl Cluster {
     pub async fn all_equal_at(&self, index: u64) {
         let mut digests = BTreeSet::new();
         for node in self.nodes.values() {
-            let reached = tokio::time::timeout(TEST_TIMEOUT, node.group.wait_applied(index)).await;
-            reached.expect("it catches up").expect("the group runs");
+            applies(&node.group, index).await;
             digests.insert(node.group.snapshot().digest().expect("rows can be read"));
         }
         assert_eq!(digests.len(), 1, "replicas differ");
