@@ -8,10 +8,11 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use statemachine::{Effect, Kv};
+use prost::Message;
+use statemachine::{op, Effect, Format, Kv};
 
 use super::test_kit::proposal;
-use super::{EffectSink, Group, Groups, Identity, PeerDirectory, RaftConfig, RaftOptions};
+use super::{EffectSink, Group, Groups, Identity, PeerDirectory, RaftConfig, RaftOptions, Work};
 use crate::storage::{failpoint, fatal, LogId, Resources, StateStore, StorageConfig};
 
 const CHILD: &str = "EVERSTEP_CRASH_TEST_DIRECTORY";
@@ -62,6 +63,16 @@ pub async fn leads(group: &Group) {
     }
 }
 
+/// Returns a proposal that is large enough for a payload file in every second round.
+fn command(name: &str, round: usize) -> super::Command {
+    let mut proposal = op::Proposal::decode(proposal(name)).expect("it was just encoded");
+    if let Some(op::Op { kind: Some(op::op::Kind::RegisterNamespace(register)) }) = &mut proposal.op {
+        register.request.get_or_insert_default().description =
+            "x".repeat(if round.is_multiple_of(2) { 200_000 } else { 0 });
+    }
+    super::Command::new(proposal.encode_to_vec().into(), Format::NEWEST)
+}
+
 /// Proposes to both shards. At times it also flushes the rows, or makes a snapshot, after which the log is purged.
 async fn work(directory: &Path) {
     let groups = open(directory).await;
@@ -69,7 +80,7 @@ async fn work(directory: &Path) {
         for group in groups.groups() {
             leads(&group).await;
             let name = format!("s{}-r{round}", group.shard());
-            let applied = group.propose(proposal(&name)).await.expect("a lone node accepts");
+            let applied = group.propose_in(None, command(&name, round), Work::New).await.expect("a lone node accepts");
             println!("acked {name} {}", applied.index);
             if round % 3 == 1 {
                 group.store().flush().expect("rows can be flushed");
@@ -158,6 +169,7 @@ async fn nothing_acknowledged_is_lost_at_any_failpoint() {
         let hit = match point.split_once('.').expect("names have a dot") {
             ("log", "before_purge" | "after_purge") | ("state", _) => 2,
             ("log", "before_vote" | "after_vote") => 3,
+            ("payloads", _) => 8,
             _ => 15,
         };
         let directory = tempfile::tempdir().expect("a directory");
@@ -172,12 +184,14 @@ async fn nothing_acknowledged_is_lost_at_any_failpoint() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_sync_stops_the_node_without_acknowledging() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let output = run_child(directory.path(), "child", "log.before_sync=eio(15)");
-    assert_eq!(output.status.code(), Some(fatal::EXIT_CODE), "{}", String::from_utf8_lossy(&output.stderr));
-    let acked = acknowledged(&output);
-    assert!(!acked.is_empty());
-    check(directory.path(), &acked, "eio").await;
+    for point in ["log.before_sync=eio(15)", "payloads.before_sync=eio(8)"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let output = run_child(directory.path(), "child", point);
+        assert_eq!(output.status.code(), Some(fatal::EXIT_CODE), "{}", String::from_utf8_lossy(&output.stderr));
+        let acked = acknowledged(&output);
+        assert!(!acked.is_empty());
+        check(directory.path(), &acked, point).await;
+    }
 }
 
 fn id(index: u64) -> LogId {

@@ -42,6 +42,8 @@ pub const NAMES: &[&str] = &[
     "log.after_sync",
     "log.before_purge",
     "log.after_purge",
+    "payloads.before_sync",
+    "payloads.after_sync",
     "apply.before_write",
     "apply.after_write",
     "state.before_flush",

@@ -1,16 +1,25 @@
 //! Encodes keys and values of the log database. The numbers in them never change their meaning.
 //!
-//! `entries`: shard u32 BE | index u64 BE -> version 1 | kind | term u64 | leader u64 | payload.
-//! `meta`: shard u32 BE | field -> version 1 | fields u64.
+//! ```text
+//! entries  shard u32 BE | index u64 BE         ->  version 1 | kind | term u64 | leader u64 | payload
+//!                                              or  version 2 | kind | term u64 | leader u64 | numbers: the payload's `Location`
+//! meta     shard u32 BE | field                ->  numbers
+//!          shard u32 BE | field 4 | file u64   ->  numbers: a `FileUse`
+//! numbers  version 1 | u64 BE ...
+//! ```
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use rocksdb::DB;
 
+use super::payload_files::Location;
 use super::{LogEntry, LogId, StoreError, Vote};
 
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const META: &str = "meta";
 
 const VERSION: u8 = 1;
+/// Version of an entry whose payload is in a payload file.
+const VERSION_IN_FILE: u8 = 2;
 const ENTRY_HEADER: usize = 2 + 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +28,33 @@ pub(super) enum Field {
     Vote = 1,
     Purged = 2,
     Committed = 3,
+    File = 4,
+}
+
+/// A decoded row of `entries`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct EntryRow {
+    pub(super) id: LogId,
+    pub(super) kind: u8,
+    pub(super) payload: Payload,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Payload {
+    InRow(Bytes),
+    InFile(Location),
+}
+
+/// The entry that a shard has appended last to a payload file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileUse {
+    pub(super) last_index: u64,
+    /// Offset after its payload.
+    pub(super) end: u64,
+}
+
+pub(super) fn family<'d>(db: &'d DB, name: &'static str) -> Result<&'d rocksdb::ColumnFamily, StoreError> {
+    db.cf_handle(name).ok_or_else(|| StoreError::corrupt("log database", format!("no column family {name}")))
 }
 
 pub(super) fn entry_key(shard: u32, index: u64) -> [u8; 12] {
@@ -35,27 +71,56 @@ pub(super) fn meta_key(shard: u32, field: Field) -> [u8; 5] {
     key
 }
 
-pub(super) fn encode_entry(entry: &LogEntry) -> Vec<u8> {
-    let mut value = Vec::with_capacity(ENTRY_HEADER + entry.payload.len());
-    value.extend_from_slice(&[VERSION, entry.kind]);
+pub(super) fn file_key(shard: u32, file: u64) -> Vec<u8> {
+    [meta_key(shard, Field::File).as_slice(), &file.to_be_bytes()].concat()
+}
+
+/// Returns the shard and the file; `None` for other keys of `meta`.
+pub(super) fn decode_file_key(key: &[u8]) -> Option<(u32, u64)> {
+    let (shard, rest) = key.split_first_chunk()?;
+    Some((u32::from_be_bytes(*shard), number(rest.strip_prefix(&[Field::File as u8])?)?))
+}
+
+pub(super) fn encode_entry(entry: &LogEntry) -> BytesMut {
+    with_header(VERSION, entry, &entry.payload)
+}
+
+pub(super) fn encode_large_entry(entry: &LogEntry, location: Location) -> BytesMut {
+    let Location { file, offset, length, checksum } = location;
+    with_header(VERSION_IN_FILE, entry, &encode_numbers(&[file, offset, length, checksum]))
+}
+
+fn with_header(version: u8, entry: &LogEntry, rest: &[u8]) -> BytesMut {
+    let mut value = proto::buffer::with_capacity(ENTRY_HEADER + rest.len());
+    value.extend_from_slice(&[version, entry.kind]);
     value.extend_from_slice(&entry.id.term.to_be_bytes());
     value.extend_from_slice(&entry.id.leader.to_be_bytes());
-    value.extend_from_slice(&entry.payload);
+    value.extend_from_slice(rest);
     value
 }
 
-pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<LogEntry, StoreError> {
-    let index = key.get(4..12).and_then(number);
-    let term = value.get(2..10).and_then(number);
-    let leader = value.get(10..18).and_then(number);
-    match (value.first(), index, term, leader) {
-        (Some(&VERSION), Some(index), Some(term), Some(leader)) => Ok(LogEntry {
-            id: LogId { term, leader, index },
-            kind: value[1],
-            payload: Bytes::copy_from_slice(&value[ENTRY_HEADER..]),
-        }),
-        _ => Err(StoreError::corrupt("log entry", format!("key {key:?}, {} bytes", value.len()))),
-    }
+pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<EntryRow, StoreError> {
+    let corrupt = || StoreError::corrupt("log entry", format!("key {key:?}, {} bytes", value.len()));
+    let field = |bytes: Option<&[u8]>| bytes.and_then(number).ok_or_else(corrupt);
+    let id = LogId { term: field(value.get(2..10))?, leader: field(value.get(10..18))?, index: field(key.get(4..12))? };
+    let payload = match value[0] {
+        VERSION => Payload::InRow(Bytes::copy_from_slice(&value[ENTRY_HEADER..])),
+        VERSION_IN_FILE => {
+            let [file, offset, length, checksum] = decode_numbers("log entry", &value[ENTRY_HEADER..])?;
+            Payload::InFile(Location { file, offset, length, checksum })
+        }
+        _ => return Err(corrupt()),
+    };
+    Ok(EntryRow { id, kind: value[1], payload })
+}
+
+pub(super) fn encode_file_use(used: FileUse) -> Vec<u8> {
+    encode_numbers(&[used.last_index, used.end])
+}
+
+pub(super) fn decode_file_use(value: &[u8]) -> Result<FileUse, StoreError> {
+    let [last_index, end] = decode_numbers("row of a payload file", value)?;
+    Ok(FileUse { last_index, end })
 }
 
 pub(super) fn encode_vote(vote: Vote) -> Vec<u8> {
@@ -110,10 +175,21 @@ mod tests {
         let key = entry_key(7, 4);
         assert_eq!(key, [0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 4]);
         let value = encode_entry(&entry);
-        assert_eq!(value, [1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, b'h', b'i']);
-        assert_eq!(decode_entry(&key, &value).expect("it was just encoded"), entry);
+        assert_eq!(*value, [1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, b'h', b'i']);
+        let row = EntryRow { id: entry.id, kind: 1, payload: Payload::InRow(entry.payload.clone()) };
+        assert_eq!(decode_entry(&key, &value).expect("it was just encoded"), row);
         let vote = Vote { term: 5, node: 6, committed: true };
         assert_eq!(decode_vote(&encode_vote(vote)).expect("it was just encoded"), vote);
         assert!(decode_vote(&encode_log_id(entry.id)[..9]).is_err());
+    }
+
+    #[test]
+    fn rows_of_payload_files_keep_their_bytes() {
+        let wide = |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>();
+        let entry = LogEntry { id: LogId { term: 2, leader: 3, index: 4 }, kind: 3, payload: Bytes::new() };
+        let value = encode_large_entry(&entry, Location { file: 5, offset: 6, length: 7, checksum: 8 });
+        assert_eq!(value, [vec![2, 3], wide(&[2, 3]), vec![1], wide(&[5, 6, 7, 8])].concat());
+        assert_eq!(file_key(7, 5), [vec![0, 0, 0, 7, 4], wide(&[5])].concat());
+        assert_eq!(encode_file_use(FileUse { last_index: 4, end: 13 }), [vec![1], wide(&[4, 13])].concat());
     }
 }

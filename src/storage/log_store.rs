@@ -9,9 +9,10 @@ use std::time::Duration;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
 
 use super::generation::CompactionSwitch;
-use super::log_rows::{ENTRIES, META};
+use super::large_entries::LargeEntries;
+use super::log_rows::{family, ENTRIES, META};
 use super::options::create_dir;
-use super::syncer::{self, family, Queue};
+use super::syncer::{self, Queue};
 use super::{fatal, journal, lost_log_marker, Resources, ShardLog, StoreError};
 
 /// The log of all shards of a node.
@@ -31,12 +32,13 @@ impl LogStore {
         create_dir(directory).map_err(|error| StoreError::io("log directory", error))?;
         lost_log_marker::check(directory)?;
         let db = open_database(directory, resources)?;
+        let mut large = LargeEntries::open(&db)?;
         let (db, queue) = (Arc::new(db), Arc::new(Queue::default()));
         let syncer = {
             let (db, queue) = (db.clone(), queue.clone());
             std::thread::Builder::new()
                 .name("log-sync".to_owned())
-                .spawn(move || syncer::run_or_stop(&db, &queue))
+                .spawn(move || syncer::run_or_stop(&db, &mut large, &queue))
                 .map_err(|error| StoreError::io("starting the log thread", error))?
         };
         let tail_bytes_max = resources.config.log_tail_bytes;

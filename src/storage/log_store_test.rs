@@ -10,12 +10,12 @@ use super::{LogEntry, LogId, LogStore, Resources, ShardLog, StorageConfig, Vote}
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn open(directory: &std::path::Path) -> Arc<LogStore> {
+pub(super) fn open(directory: &std::path::Path) -> Arc<LogStore> {
     let config = StorageConfig { log_tail_bytes: 4096, ..StorageConfig::default() };
     LogStore::open(directory, &Resources::new(config)).expect("the log opens")
 }
 
-fn id(term: u64, index: u64) -> LogId {
+pub(super) fn id(term: u64, index: u64) -> LogId {
     LogId { term, leader: 1, index }
 }
 
@@ -25,13 +25,13 @@ fn entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
 }
 
 /// Appends entries and waits until they are durable.
-fn append(log: &Arc<ShardLog>, new: Vec<LogEntry>) {
+pub(super) fn append(log: &Arc<ShardLog>, new: Vec<LogEntry>) {
     let (done, durable) = mpsc::channel();
     log.append(new, Box::new(move || done.send(()).expect("the test waits"))).expect("the log takes entries");
     durable.recv_timeout(TEST_TIMEOUT).expect("the entries become durable");
 }
 
-fn purge(log: &ShardLog, id: LogId) {
+pub(super) fn purge(log: &ShardLog, id: LogId) {
     let (done, durable) = mpsc::channel();
     log.purge(id, Box::new(move || done.send(()).expect("the test waits"))).expect("the log can be purged");
     durable.recv_timeout(TEST_TIMEOUT).expect("the purge becomes durable");

@@ -7,10 +7,12 @@
 //!   install: links in a new directory ─► an atomic rename makes it the live one
 //! ```
 //!
-//! Entries and rows are opaque bytes here, except that `queue_heads` asks which keys belong to queues.
+//! Entries and rows are opaque bytes here, except that `queue_heads` asks which keys belong to queues, and `large_entries` which
+//! entries are newer than format 1.
 //!
 //! Invariants:
 //! * **Callbacks run only after the fsync that covers their write.** One fsync covers the writes of all shards.
+//! * **A payload file is synced before a row names it**, and removed after the purge of its last entry is synced.
 //! * **A failed write or fsync ends the process**, because the contents of the disk are then unknown (`fatal`).
 //! * **Rows and last-applied are written in one batch.** Rows that a crash takes are rebuilt by replaying the log.
 //! * **A log that has lost acknowledged entries is never opened again**: either it ends before the position noted beside the rows
@@ -27,12 +29,15 @@ pub mod fatal;
 mod generation;
 mod identity;
 mod journal;
+mod large_entries;
+mod log_batch;
 mod log_mark;
 mod log_rows;
 mod log_store;
 mod lost_log_marker;
 pub mod metric;
 mod options;
+mod payload_files;
 mod queue_heads;
 mod receive;
 mod restoring;
@@ -62,6 +67,8 @@ pub use state_store::{Progress, StateStore, UnfinishedCheckpoint};
 pub use stopped::{StoppedNode, StoredLog};
 pub use syncer::Done;
 
+#[cfg(test)]
+mod large_entries_test;
 #[cfg(test)]
 mod log_race_test;
 #[cfg(test)]

@@ -196,7 +196,7 @@ pub(super) fn batch_with_room(rows: usize, bytes: usize) -> WriteBatch {
 }
 
 /// Returns true if the file system of `directory` can write files without the page cache (O_DIRECT).
-fn takes_direct_writes(directory: &Path) -> bool {
+pub(super) fn takes_direct_writes(directory: &Path) -> bool {
     #[repr(align(4096))]
     struct Block([u8; 4096]);
     // The file has no name, and disappears when it is closed.

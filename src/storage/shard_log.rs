@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use rocksdb::{IteratorMode, ReadOptions, DB};
 
-use super::log_rows::{self, Field, ENTRIES, META};
-use super::syncer::{family, Done, Job, Queue};
+use super::log_rows::{self, family, Field, Payload, ENTRIES, META};
+use super::syncer::{Done, Job, Queue};
 use super::tail::Tail;
-use super::{failpoint, LogEntry, LogId, StoreError, Vote};
+use super::{failpoint, payload_files, LogEntry, LogId, StoreError, Vote};
 
 /// Handle of one shard's log.
 pub struct ShardLog {
@@ -253,11 +253,15 @@ impl ShardLog {
         options.fill_cache(false);
         for row in self.db.iterator_cf_opt(family(&self.db, ENTRIES)?, options, IteratorMode::Start) {
             let (key, value) = row.map_err(|error| StoreError::io("reading the log", error))?;
-            let entry = log_rows::decode_entry(&key, &value)?;
-            if entry.id.index != *next {
-                // Purged or truncated meanwhile: the caller tries again.
-                return Ok(());
-            }
+            let row = log_rows::decode_entry(&key, &value)?;
+            let payload = match row.payload {
+                _ if row.id.index != *next => None,
+                Payload::InRow(payload) => Some(payload),
+                Payload::InFile(location) => payload_files::read(self.db.path(), location)?,
+            };
+            // Purged or truncated meanwhile: the caller tries again.
+            let Some(payload) = payload else { return Ok(()) };
+            let entry = LogEntry { id: row.id, kind: row.kind, payload };
             *bytes += entry.size();
             *next += 1;
             found.push(entry);

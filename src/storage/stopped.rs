@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rocksdb::{Direction, IteratorMode, Options, DB};
 
 use super::generation::Generation;
-use super::log_rows::{entry_key, ENTRIES, META};
+use super::log_rows::{decode_entry, entry_key, Payload, ENTRIES, META};
 use super::state_store::LIVE;
 use super::{Snapshot, StoreError};
 
@@ -59,6 +59,9 @@ impl StoppedNode {
                 stored.first = stored.last;
             }
             stored.bytes += (key.len() + value.len()) as u64;
+            if let Payload::InFile(location) = decode_entry(&key, &value)?.payload {
+                stored.bytes += location.length;
+            }
         }
         Ok(stored)
     }

@@ -3,14 +3,13 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rocksdb::{WriteBatch, WriteOptions, DB};
+use rocksdb::DB;
 use tokio::sync::Notify;
 
-use super::log_rows::{self, Field, ENTRIES, META};
-use super::options::batch_with_room;
-use super::{failpoint, fatal, metric, LogEntry, LogId, ShardLog, StoreError, Vote};
+use super::large_entries::LargeEntries;
+use super::{fatal, log_batch, metric, LogEntry, LogId, ShardLog, StoreError, Vote};
 
 /// Callback that runs once its write is durable.
 pub type Done = Box<dyn FnOnce() + Send>;
@@ -56,11 +55,15 @@ impl Job {
         !matches!(self, Job::Committed { .. })
     }
 
-    fn size(&self) -> usize {
+    pub(super) fn entries(&self) -> &[LogEntry] {
         match self {
-            Job::Append { entries, .. } => entries.iter().map(LogEntry::size).sum(),
-            Job::Vote { .. } | Job::Committed { .. } | Job::Truncate { .. } | Job::Purge { .. } => 0,
+            Job::Append { entries, .. } => entries,
+            Job::Vote { .. } | Job::Committed { .. } | Job::Truncate { .. } | Job::Purge { .. } => &[],
         }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.entries().iter().map(LogEntry::size).sum()
     }
 }
 
@@ -118,7 +121,7 @@ impl Queue {
     }
 
     /// Adds a sync to the mean, in which it has the weight of a tenth. Only the syncer thread calls this.
-    fn note_sync(&self, time: Duration) {
+    pub(super) fn note_sync(&self, time: Duration) {
         let (mean, micros) =
             (self.sync_micros.load(Ordering::Relaxed), u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
         let mean = if mean == 0 { micros } else { mean.saturating_mul(9).saturating_add(micros) / 10 };
@@ -162,19 +165,19 @@ impl Queue {
 }
 
 /// Body of the syncer thread. A panic stops the process, because nothing could be acknowledged any more.
-pub(super) fn run_or_stop(db: &DB, queue: &Queue) {
-    let body = std::panic::AssertUnwindSafe(|| run(db, queue));
+pub(super) fn run_or_stop(db: &DB, large: &mut LargeEntries, queue: &Queue) {
+    let body = std::panic::AssertUnwindSafe(|| run(db, large, queue));
     if std::panic::catch_unwind(body).is_err() {
         fatal::stop("the log thread", "it panicked");
     }
 }
 
 /// Runs until the queue is stopped and empty.
-fn run(db: &DB, queue: &Queue) {
+fn run(db: &DB, large: &mut LargeEntries, queue: &Queue) {
     while let Some(jobs) = queue.take() {
         let bytes = jobs.iter().map(Job::size).sum();
         metrics::histogram!(metric::LOG_QUEUE_JOBS).record(jobs.len() as f64);
-        if let Err(error) = write(db, queue, jobs) {
+        if let Err(error) = log_batch::write(db, large, queue, jobs) {
             fatal::stop("writing the log", error);
         }
         queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -183,124 +186,6 @@ fn run(db: &DB, queue: &Queue) {
     if let Err(error) = db.flush_wal(true) {
         fatal::stop("closing the log", error);
     }
-}
-
-fn write(db: &DB, queue: &Queue, jobs: Vec<Job>) -> Result<(), StoreError> {
-    let io = |error: std::io::Error| StoreError::io("writing the log", error);
-    let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum());
-    let mut kinds = Kinds::default();
-    for job in &jobs {
-        add(db, &mut batch, job, &mut kinds)?;
-    }
-    if kinds.votes {
-        failpoint::hit("log.before_vote").map_err(io)?;
-    }
-    if kinds.entries > 0 {
-        failpoint::hit("log.before_append").map_err(io)?;
-    }
-    if kinds.purges {
-        failpoint::hit("log.before_purge").map_err(io)?;
-    }
-    let mut options = WriteOptions::default();
-    options.set_memtable_insert_hint_per_batch(true);
-    db.write_opt(batch, &options).map_err(|error| StoreError::io("writing the log", error))?;
-    if kinds.entries > 0 {
-        failpoint::hit("log.after_append").map_err(io)?;
-    }
-    if cfg!(feature = "bug-ack-before-fsync") {
-        return finish(db, jobs); // Planted bug: acknowledges writes before they are synced.
-    }
-    // Planted bug: a vote alone is not synced.
-    let votes = kinds.votes && !cfg!(feature = "bug-vote-nosync");
-    let durable = kinds.entries > 0 || votes || kinds.purges;
-    if durable {
-        failpoint::hit("log.before_sync").map_err(io)?;
-    }
-    let started = Instant::now();
-    db.flush_wal(durable).map_err(|error| StoreError::io("syncing the log", error))?;
-    if durable {
-        #[cfg(test)]
-        super::test_disk::synced(db.path());
-        failpoint::hit("log.after_sync").map_err(io)?;
-        queue.note_sync(started.elapsed());
-        metrics::histogram!(metric::LOG_SYNC_SECONDS).record(started.elapsed().as_secs_f64());
-        metrics::histogram!(metric::LOG_BATCH_ENTRIES).record(kinds.entries as f64);
-    }
-    if kinds.votes {
-        failpoint::hit("log.after_vote").map_err(io)?;
-    }
-    finish(db, jobs)
-}
-
-#[derive(Default)]
-struct Kinds {
-    entries: usize,
-    votes: bool,
-    purges: bool,
-}
-
-fn add(db: &DB, batch: &mut WriteBatch, job: &Job, kinds: &mut Kinds) -> Result<(), StoreError> {
-    let entries_family = family(db, ENTRIES)?;
-    let meta_family = family(db, META)?;
-    match job {
-        Job::Append { log, entries, .. } => {
-            kinds.entries += entries.len();
-            for entry in entries {
-                let key = log_rows::entry_key(log.shard(), entry.id.index);
-                batch.put_cf(entries_family, key, log_rows::encode_entry(entry));
-            }
-        }
-        Job::Vote { shard, vote, .. } => {
-            kinds.votes = true;
-            batch.put_cf(meta_family, log_rows::meta_key(*shard, Field::Vote), log_rows::encode_vote(*vote));
-        }
-        Job::Committed { shard, id } => {
-            let key = log_rows::meta_key(*shard, Field::Committed);
-            match id {
-                Some(id) => batch.put_cf(meta_family, key, log_rows::encode_log_id(*id)),
-                None => batch.delete_cf(meta_family, key),
-            }
-        }
-        Job::Truncate { shard, from, to } => {
-            let (from, to) = (log_rows::entry_key(*shard, *from), log_rows::entry_key(*shard, to + 1));
-            batch.delete_range_cf(entries_family, from, to);
-        }
-        Job::Purge { shard, from, id, .. } => {
-            kinds.purges = true;
-            batch.put_cf(meta_family, log_rows::meta_key(*shard, Field::Purged), log_rows::encode_log_id(*id));
-            let (from, to) = (log_rows::entry_key(*shard, *from), log_rows::entry_key(*shard, id.index + 1));
-            batch.delete_range_cf(entries_family, from, to);
-        }
-    }
-    Ok(())
-}
-
-/// Runs the callbacks in order, and removes the files of purged entries.
-fn finish(db: &DB, jobs: Vec<Job>) -> Result<(), StoreError> {
-    for job in jobs {
-        match job {
-            Job::Append { log, epoch, entries, done } => {
-                if let Some(last) = entries.last() {
-                    log.mark_written(epoch, last.id.index);
-                }
-                done();
-            }
-            Job::Vote { done, .. } => done(),
-            Job::Committed { .. } | Job::Truncate { .. } => {}
-            Job::Purge { shard, from, id, done } => {
-                let (from, to) = (log_rows::entry_key(shard, from), log_rows::entry_key(shard, id.index));
-                db.delete_file_in_range_cf(family(db, ENTRIES)?, from, to)
-                    .map_err(|error| StoreError::io("purging the log", error))?;
-                failpoint::hit("log.after_purge").map_err(|error| StoreError::io("writing the log", error))?;
-                done();
-            }
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn family<'d>(db: &'d DB, name: &'static str) -> Result<&'d rocksdb::ColumnFamily, StoreError> {
-    db.cf_handle(name).ok_or_else(|| StoreError::corrupt("log database", format!("no column family {name}")))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ fn role(path: &Path) -> Option<Role> {
     match name {
         "CURRENT" | "LIVE" | "identity" => Some(Role::Name),
         name if name.starts_with("MANIFEST-") => Some(Role::Manifest),
-        name if name.ends_with(".sst") || name.ends_with(".blob") => Some(Role::Table),
+        name if [".sst", ".blob", ".payloads"].iter().any(|suffix| name.ends_with(suffix)) => Some(Role::Table),
         name if name.ends_with(".log") && numbered => Some(Role::Journal),
         _ => None,
     }

@@ -23,6 +23,9 @@ const KEYS: u64 = 4;
 /// A key is used for so long: unknown operations make the search for an order long.
 const EPOCH: Duration = Duration::from_secs(15);
 const BETWEEN: Duration = Duration::from_millis(90);
+/// One of so many starts has an argument that the log stores in a payload file.
+const LARGE_EVERY: u32 = 20;
+const LARGE_BYTES: usize = 140_000;
 
 pub fn start(context: &Arc<Context>, clients: &mut JoinSet<()>) {
     for &node in &context.nodes {
@@ -37,7 +40,10 @@ async fn run(mut session: Session) {
         let epoch = session.context.recorder.now() / u64::try_from(EPOCH.as_nanos()).unwrap_or(u64::MAX);
         let key = format!("register-{epoch}-{}", session.random.random_range(0..KEYS));
         match session.random.random_range(0..10) {
-            0..4 => start_one(&session, &key).await,
+            0..4 => {
+                let bytes = if session.random.random_ratio(1, LARGE_EVERY) { LARGE_BYTES } else { 0 };
+                start_one(&session, &key, &json!("x".repeat(bytes))).await;
+            }
             4..8 => describe(&session, &key).await,
             _ => terminate(&session, &key).await,
         }
@@ -45,8 +51,8 @@ async fn run(mut session: Session) {
 }
 
 /// An unknown start is sent once more, the same request, by the same process: it must give the same run.
-async fn start_one(session: &Session, key: &str) {
-    let request = start_request("Register", key, Tasks::ToNobody, &Value::Null, &Uuid::new_v4().to_string());
+async fn start_one(session: &Session, key: &str, argument: &Value) {
+    let request = start_request("Register", key, Tasks::ToNobody, argument, &Uuid::new_v4().to_string());
     for tried in 0..2 {
         let request = request.clone();
         let input = json!({ "request": request.request_id });

@@ -1,0 +1,164 @@
+//! Writes a batch of the syncer's jobs: large payloads first, then all rows with one sync, and then runs the callbacks.
+
+use std::time::Instant;
+
+use rocksdb::{WriteBatch, WriteOptions, DB};
+
+use super::large_entries::{self, LargeEntries};
+use super::log_rows::{self, family, Field, ENTRIES, META};
+use super::options::batch_with_room;
+use super::syncer::{Job, Queue};
+use super::{failpoint, metric, StoreError};
+
+fn io(error: impl ToString) -> StoreError {
+    StoreError::io("writing the log", error)
+}
+
+pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<Job>) -> Result<(), StoreError> {
+    let file_bytes = bytes_for_files(&jobs);
+    let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum::<usize>() - file_bytes);
+    let mut kinds = Kinds { payload_files: file_bytes > 0, ..Kinds::default() };
+    for job in &jobs {
+        add(db, large, &mut batch, job, &mut kinds)?;
+    }
+    if kinds.payload_files {
+        large.sync().map_err(io)?;
+    }
+    if kinds.votes {
+        failpoint::hit("log.before_vote").map_err(io)?;
+    }
+    if kinds.entries > 0 {
+        failpoint::hit("log.before_append").map_err(io)?;
+    }
+    if kinds.purges {
+        failpoint::hit("log.before_purge").map_err(io)?;
+    }
+    let mut options = WriteOptions::default();
+    options.set_memtable_insert_hint_per_batch(true);
+    db.write_opt(batch, &options).map_err(io)?;
+    if kinds.entries > 0 {
+        failpoint::hit("log.after_append").map_err(io)?;
+    }
+    if cfg!(feature = "bug-ack-before-fsync") {
+        return finish(db, jobs); // Planted bug: acknowledges writes before they are synced.
+    }
+    // Planted bug: a vote alone is not synced.
+    let votes = kinds.votes && !cfg!(feature = "bug-vote-nosync");
+    let durable = kinds.entries > 0 || votes || kinds.purges;
+    if durable {
+        failpoint::hit("log.before_sync").map_err(io)?;
+    }
+    let started = Instant::now();
+    db.flush_wal(durable).map_err(|error| StoreError::io("syncing the log", error))?;
+    if durable {
+        #[cfg(test)]
+        super::test_disk::synced(db.path());
+        failpoint::hit("log.after_sync").map_err(io)?;
+        queue.note_sync(started.elapsed());
+        metrics::histogram!(metric::LOG_SYNC_SECONDS).record(started.elapsed().as_secs_f64());
+        metrics::histogram!(metric::LOG_BATCH_ENTRIES).record(kinds.entries as f64);
+    }
+    if kinds.votes {
+        failpoint::hit("log.after_vote").map_err(io)?;
+    }
+    finish(db, jobs)?;
+    if kinds.purges {
+        large.remove_unused();
+    }
+    Ok(())
+}
+
+/// Returns the size of the payloads that go to a payload file: all large ones, or none.
+fn bytes_for_files(jobs: &[Job]) -> usize {
+    let large = jobs.iter().flat_map(Job::entries).filter(|entry| large_entries::is_large(entry));
+    let bytes = large.map(|entry| entry.payload.len()).sum();
+    if bytes < large_entries::BATCH_BYTES_MIN {
+        0
+    } else {
+        bytes
+    }
+}
+
+/// What a batch writes.
+#[derive(Default)]
+struct Kinds {
+    entries: usize,
+    payload_files: bool,
+    votes: bool,
+    purges: bool,
+}
+
+fn add(
+    db: &DB,
+    large: &mut LargeEntries,
+    batch: &mut WriteBatch,
+    job: &Job,
+    kinds: &mut Kinds,
+) -> Result<(), StoreError> {
+    let entries_family = family(db, ENTRIES)?;
+    let meta_family = family(db, META)?;
+    match job {
+        Job::Append { log, entries, .. } => {
+            kinds.entries += entries.len();
+            for entry in entries {
+                let key = log_rows::entry_key(log.shard(), entry.id.index);
+                let value = if kinds.payload_files && large_entries::is_large(entry) {
+                    log_rows::encode_large_entry(
+                        entry,
+                        large.append(batch, meta_family, log.shard(), entry).map_err(io)?,
+                    )
+                } else {
+                    log_rows::encode_entry(entry)
+                };
+                batch.put_cf(entries_family, key, value);
+            }
+        }
+        Job::Vote { shard, vote, .. } => {
+            kinds.votes = true;
+            batch.put_cf(meta_family, log_rows::meta_key(*shard, Field::Vote), log_rows::encode_vote(*vote));
+        }
+        Job::Committed { shard, id } => {
+            let key = log_rows::meta_key(*shard, Field::Committed);
+            match id {
+                Some(id) => batch.put_cf(meta_family, key, log_rows::encode_log_id(*id)),
+                None => batch.delete_cf(meta_family, key),
+            }
+        }
+        Job::Truncate { shard, from, to } => {
+            let (from, to) = (log_rows::entry_key(*shard, *from), log_rows::entry_key(*shard, to + 1));
+            batch.delete_range_cf(entries_family, from, to);
+        }
+        Job::Purge { shard, from, id, .. } => {
+            kinds.purges = true;
+            large.purge(batch, meta_family, *shard, id.index);
+            batch.put_cf(meta_family, log_rows::meta_key(*shard, Field::Purged), log_rows::encode_log_id(*id));
+            let (from, to) = (log_rows::entry_key(*shard, *from), log_rows::entry_key(*shard, id.index + 1));
+            batch.delete_range_cf(entries_family, from, to);
+        }
+    }
+    Ok(())
+}
+
+/// Runs the callbacks in order, and removes the tables of purged entries.
+fn finish(db: &DB, jobs: Vec<Job>) -> Result<(), StoreError> {
+    for job in jobs {
+        match job {
+            Job::Append { log, epoch, entries, done } => {
+                if let Some(last) = entries.last() {
+                    log.mark_written(epoch, last.id.index);
+                }
+                done();
+            }
+            Job::Vote { done, .. } => done(),
+            Job::Committed { .. } | Job::Truncate { .. } => {}
+            Job::Purge { shard, from, id, done } => {
+                let (from, to) = (log_rows::entry_key(shard, from), log_rows::entry_key(shard, id.index));
+                db.delete_file_in_range_cf(family(db, ENTRIES)?, from, to)
+                    .map_err(|error| StoreError::io("purging the log", error))?;
+                failpoint::hit("log.after_purge").map_err(io)?;
+                done();
+            }
+        }
+    }
+    Ok(())
+}
