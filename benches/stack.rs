@@ -271,10 +271,6 @@ impl Topology for Alone {
         vec![1]
     }
 
-    fn generation(&self) -> u64 {
-        0
-    }
-
     fn call(&self, _node: u64, _call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
         Box::pin(async { Err(tonic::Status::unavailable("there is no other node")) })
     }

@@ -144,7 +144,7 @@ impl Node {
         warn_about_data_shards(&config, &core.router);
         namespaces.open();
         core.dispatcher.configure_all();
-        core.homes.follow(&core.tasks);
+        core.homes.follow(&core.tasks, &core.matching);
         core.tasks.spawn("balance", balance(core.router.clone()));
         if let Some(storage) = backup {
             core.back_up(&config, storage, certificates.connector.clone());

@@ -1,6 +1,5 @@
 //! Finds the home of a task queue: the node that leads the data shard the queue hashes to.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -9,29 +8,28 @@ use statemachine::QueueKey;
 
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{Directory, Lane, Target};
-use crate::matching::{send, Call, Reply, Topology};
+use crate::matching::{send, Call, Matching, Reply, Topology};
 
 pub struct QueueHomes {
     directory: Arc<Directory>,
-    generation: Arc<AtomicU64>,
 }
 
 impl QueueHomes {
     pub fn new(directory: Arc<Directory>) -> Arc<Self> {
-        Arc::new(Self { directory, generation: Arc::default() })
+        Arc::new(Self { directory })
     }
 
-    /// Starts to follow the leaderships of all shards. Must be called after the shards were started.
-    pub fn follow(&self, tasks: &Tasks) {
+    /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
+    pub fn follow(&self, tasks: &Tasks, matching: &Matching) {
         for mut leadership in self.directory.leaderships() {
-            let generation = self.generation.clone();
+            let matching = matching.clone();
             tasks.spawn("homes of queues", async move {
                 while leadership.changed().await.is_ok() {
-                    generation.fetch_add(1, Ordering::Relaxed);
+                    matching.homes_moved();
                 }
             });
         }
-        self.generation.fetch_add(1, Ordering::Relaxed);
+        matching.homes_moved();
     }
 }
 
@@ -67,10 +65,6 @@ impl Topology for QueueHomes {
 
     fn alive_nodes(&self) -> Vec<u64> {
         self.directory.alive_nodes()
-    }
-
-    fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Relaxed)
     }
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {

@@ -1,5 +1,5 @@
 //! Offers ready tasks to matching: as soon as they are committed, and again from the ready table if they still wait
-//! there.
+//! there or their queue may have a new home.
 
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ const TASKS_OF_QUEUE_MAX: usize = 64;
 /// Runs while this node leads the shard.
 pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut arriving: mpsc::Receiver<Task>) {
     let mut table = ReadyTable::default();
+    let mut home_moves = context.matching.home_moves();
     // Tasks that became ready before this node was the leader.
     scan(shard, &context, &mut table, 0);
     let mut scans = interval_at(Instant::now() + SCAN_INTERVAL, SCAN_INTERVAL);
@@ -41,6 +42,7 @@ pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut ar
                 context.matching.offer(std::mem::take(&mut batch));
             }
             _ = scans.tick(), if table.waiting => scan(shard, &context, &mut table, AGE_MIN),
+            Ok(()) = home_moves.changed() => scan(shard, &context, &mut table, 0),
         }
     }
 }

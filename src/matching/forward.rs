@@ -15,7 +15,7 @@ use super::wire;
 
 /// Interval for checking where the home is. Known moves are noticed at once.
 const HOME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before the next try when the home is unknown or unreachable.
+/// Delay before the next try when the home is unreachable, or does not know yet that it is the home.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time for which a cancelled call may still return a task.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
@@ -30,18 +30,29 @@ enum CallEnd {
 }
 
 impl Matching {
-    /// Keeps the poller registered at the home, even when the home moves. Returns only long after the deadline: the
+    /// Keeps the poller registered at the home, even when the home moves. Never returns: the
     /// caller ends the registration by dropping the future. A task that arrives after that is returned.
     pub(super) async fn register_at_home(&self, id: PollerId, poll: &Poll, deadline: Instant) {
         let topology = &self.shared.topology;
         self.wait_locally(id, &poll.queue).await;
-        let end = deadline + Duration::from_secs(60);
-        while Instant::now() < end {
-            match topology.home(&poll.queue) {
-                Some(home) if home == topology.this_node() => self.wait_for_home_move().await,
-                Some(home) => self.wait_at(home, id, poll, deadline).await,
-                None => sleep(RETRY_DELAY).await,
+        loop {
+            let home = topology.home(&poll.queue);
+            let moved = self.wait_for_home_move(&poll.queue, home);
+            match home.filter(|&home| home != topology.this_node()) {
+                Some(home) => tokio::select! {
+                    () = self.wait_at(home, id, poll, deadline) => {}
+                    () = moved => {}
+                },
+                None => moved.await,
             }
+        }
+    }
+
+    /// Waits until the queue's home is no longer `known`.
+    pub(super) async fn wait_for_home_move(&self, queue: &QueueKey, known: Option<u64>) {
+        let mut moves = self.home_moves();
+        while self.shared.topology.home(queue) == known {
+            let _moved_or_due = timeout(HOME_CHECK_INTERVAL, moves.changed()).await;
         }
     }
 
@@ -57,7 +68,7 @@ impl Matching {
         self.wait_until_released(id).await;
     }
 
-    /// Registers the poller once. Returns when the home answers or has moved.
+    /// Registers the poller once. Returns when the home answers.
     async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
         self.with_inner(|inner, now| inner.core.registered_at_home(now, id));
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -71,35 +82,16 @@ impl Matching {
         };
         // The spawned call outlives this future, so that it can return a task that the home is already sending.
         let (_registered, ended) = oneshot::channel();
-        let mut call = tokio::spawn(self.clone().call_home(home, id, request, ended));
-        loop {
-            tokio::select! {
-                end_of_call = &mut call => match end_of_call {
-                    Ok(CallEnd::TaskReceived) => return self.wait_until_released(id).await,
-                    Ok(CallEnd::NoTask) | Err(_) => break,
-                },
-                () = self.wait_for_home_move() => {
-                    if self.shared.topology.home(&poll.queue) != Some(home) {
-                        break;
-                    }
-                }
-            }
+        match tokio::spawn(self.clone().call_home(home, id, request, ended)).await {
+            Ok(CallEnd::TaskReceived) => self.wait_until_released(id).await,
+            Ok(CallEnd::NoTask) | Err(_) => sleep(RETRY_DELAY).await,
         }
-        sleep(RETRY_DELAY).await;
     }
 
     /// Waits while a proposal is starting a task for the poller. One from the home would take a log entry of its own.
     async fn wait_until_released(&self, id: PollerId) {
         while self.with_inner(|inner, now| inner.core.awaits_proposal(now, id)) {
             sleep(LOCAL_WAIT).await;
-        }
-    }
-
-    /// Waits until the home may have moved.
-    async fn wait_for_home_move(&self) {
-        tokio::select! {
-            () = self.shared.moved.notified() => {}
-            () = sleep(HOME_CHECK_INTERVAL) => {}
         }
     }
 

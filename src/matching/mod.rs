@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The home of a queue is the node that leads the shard the queue's name hashes to. Pollers and tasks without a match
-//! on their own node meet there.
+//! on their own node meet there. When a home moves, polls and queries follow it at once, and tasks are offered again.
 //!
 //! [`core`] and the modules it uses (such as `queue` and `buffer`) are synchronous and take the time as an argument.
 //! [`Matching`] is the async shell: it waits, calls peers and keeps deadlines.

@@ -21,7 +21,7 @@ pub type QueryAnswer = RespondQueryTaskCompletedRequest;
 
 const STICKY_WINDOW: Duration = Duration::from_nanos(span::STICKY_WINDOW as u64);
 const QUERY_WINDOW: Duration = Duration::from_nanos(span::QUERY_WINDOW as u64);
-/// Interval for checking whether the home has moved or the sticky worker has gone.
+/// Interval for checking whether the sticky worker has gone.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is full, unknown or unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -149,10 +149,15 @@ impl Matching {
             let home = self.shared.topology.home(queue);
             let mut next_check = CHECK_INTERVAL;
             if placed_at.is_none() || placed_at != Some(home) {
-                match self.place_query(&task).await {
+                let placed = tokio::select! {
+                    biased;
+                    placed = self.place_query(&task) => placed,
+                    () = self.wait_for_home_move(queue, home) => Placed::No,
+                };
+                match placed {
                     Placed::Yes => placed_at = Some(home),
                     Placed::Unpolled => return QueryOutcome::Unpolled,
-                    Placed::No => next_check = RETRY_DELAY,
+                    Placed::No => (placed_at, next_check) = (None, RETRY_DELAY),
                 }
             } else if task.sticky && !self.has_recent_poller(queue, STICKY_WINDOW).await {
                 return QueryOutcome::Unpolled;
@@ -164,6 +169,7 @@ impl Matching {
                     Err(_) => return QueryOutcome::TimedOut,
                 },
                 () = sleep_until(until) => return QueryOutcome::TimedOut,
+                () = self.wait_for_home_move(queue, home) => {}
                 () = sleep(next_check) => {}
             }
         }

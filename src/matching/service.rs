@@ -11,7 +11,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::TaskRef;
 use statemachine::QueueKey;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{oneshot, watch, Notify};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     runtime: Handle,
     changed: Notify,
     /// Notifies tasks that wait for a home to move.
-    pub(super) moved: Notify,
+    home_moves: watch::Sender<()>,
     draining: CancellationToken,
     pub(super) stopped: CancellationToken,
 }
@@ -63,7 +63,6 @@ pub(super) struct Inner {
     pub(super) waiting: HashMap<PollerId, oneshot::Sender<Delivery>>,
     /// Polls registered by other nodes, by (node, poll id of that node).
     pub(super) registered: HashMap<(u64, u64), PollerId>,
-    generation: u64,
     /// Set when homes have moved since the last tick.
     moved: bool,
     /// Wake-up time for which the ticker currently sleeps.
@@ -87,7 +86,6 @@ impl Matching {
             core: Core::new(clock.now(), limits.clone()).with_epoch(rand::random()),
             waiting: HashMap::new(),
             registered: HashMap::new(),
-            generation: topology.generation(),
             moved: false,
             sleeps_until: None,
         };
@@ -103,7 +101,7 @@ impl Matching {
             clock,
             runtime: Handle::current(),
             changed: Notify::new(),
-            moved: Notify::new(),
+            home_moves: watch::Sender::new(()),
             draining: stopped.child_token(),
             stopped,
         });
@@ -137,6 +135,21 @@ impl Matching {
                 inner.core.configure(now, queue, config.into());
             }
         });
+    }
+
+    /// Reports that a shard has another leader or none, so that homes may have moved. Polls follow them at once.
+    pub fn homes_moved(&self) {
+        self.with_inner(|inner, now| {
+            inner.core.homes_moved(now);
+            inner.moved = true;
+        });
+        self.shared.home_moves.send_replace(());
+        self.shared.changed.notify_one();
+    }
+
+    /// Returns a receiver of later moves. A home takes no tasks along, so they must then be offered again.
+    pub fn home_moves(&self) -> watch::Receiver<()> {
+        self.shared.home_moves.subscribe()
     }
 
     // ---- pollers ----
@@ -322,17 +335,9 @@ impl Matching {
 
     /// Runs one step of the core and executes its outputs.
     pub(super) fn with_inner<R>(&self, step: impl FnOnce(&mut Inner, i64) -> R) -> R {
-        let generation = self.shared.topology.generation();
         let mut inner = self.shared.inner.lock().expect("no step of the core panics");
         let now = self.now();
         inner.core.skew = self.time() - now;
-        if inner.generation != generation {
-            inner.generation = generation;
-            inner.core.homes_moved(now);
-            inner.moved = true;
-            self.shared.moved.notify_waiters();
-            self.shared.changed.notify_one();
-        }
         let result = step(&mut inner, now);
         let OtherOutputs { pulls, returned, offered } = inner.flush();
         if inner.wakes_earlier() {

@@ -25,9 +25,6 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns the nodes believed to be up, including this one.
     fn alive_nodes(&self) -> Vec<u64>;
 
-    /// Returns a number that changes whenever a home may have moved.
-    fn generation(&self) -> u64;
-
     /// Calls another node, using `matching::send`. Dropping the future cancels the call.
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>>;
 }

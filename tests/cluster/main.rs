@@ -14,6 +14,7 @@ mod dev;
 mod encryption;
 mod faults;
 mod health;
+mod homes;
 mod identity;
 mod in_process;
 mod late;

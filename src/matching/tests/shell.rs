@@ -24,6 +24,9 @@ use crate::matching::{
     Started, Task, TaskKind, TaskSource, Topology,
 };
 
+/// A node that never answers.
+const FROZEN: u64 = 9;
+
 struct Net {
     nodes: Mutex<BTreeMap<u64, Matching>>,
     home: AtomicU64,
@@ -60,11 +63,10 @@ impl Topology for View {
         self.net.nodes.lock().expect("test").keys().copied().collect()
     }
 
-    fn generation(&self) -> u64 {
-        self.net.home.load(Ordering::SeqCst)
-    }
-
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
+        if node == FROZEN {
+            return std::future::pending().boxed();
+        }
         let found = self.net.nodes.lock().expect("test").get(&node).cloned();
         async move {
             let matching = found.ok_or_else(|| tonic::Status::unavailable("no such node"))?;
@@ -172,6 +174,13 @@ fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
     }
     net.wrong.store(0, Ordering::SeqCst);
     cluster
+}
+
+impl Cluster {
+    fn move_home(&self, node: u64) {
+        self.net.home.store(node, Ordering::SeqCst);
+        self.nodes.iter().for_each(Matching::homes_moved);
+    }
 }
 
 impl Drop for Cluster {
@@ -295,7 +304,7 @@ async fn a_task_for_a_node_that_died_is_offered_again_later() {
     cluster.nodes[1].offer(vec![task(&q, "a", 3, 1)]);
     moment().await;
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await, None);
-    cluster.net.home.store(2, Ordering::SeqCst);
+    cluster.move_home(2);
     cluster.nodes[1].offer(vec![task(&q, "a", 3, 1)]);
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await.as_deref(), Some("a"));
 }
@@ -331,11 +340,11 @@ async fn pollers_follow_the_home() {
     let (second, q) = (cluster.nodes[1].clone(), queue("q"));
     let polling = tokio::spawn(async move { take(&second, &queue("q"), "w", 60).await });
     moment().await;
-    cluster.net.home.store(3, Ordering::SeqCst);
+    cluster.move_home(3);
     cluster.nodes[0].offer(vec![task(&q, "a", 3, 1)]);
     let begun = Instant::now();
     assert_eq!(polling.await.expect("no panic").as_deref(), Some("a"));
-    assert!(begun.elapsed() <= Duration::from_millis(1200), "{:?}", begun.elapsed());
+    assert_eq!(begun.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -465,6 +474,23 @@ async fn a_query_is_answered_from_another_node() {
     let answer = cluster.nodes[2].query(query(None, 10)).await.expect("a worker polls");
     assert_eq!(answer.error_message, "answered");
     assert!(!worker.await.expect("no panic"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_follows_the_home() {
+    for homes in [&[1, 2][..], &[FROZEN, 2], &[1, FROZEN, 1]] {
+        let cluster = cluster(Limits::default());
+        let third = cluster.nodes[2].clone();
+        let asking = tokio::spawn(async move { third.query(query(None, 10)).await });
+        for &home in homes {
+            cluster.move_home(home);
+            moment().await;
+        }
+        let begun = Instant::now();
+        answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
+        assert!(matches!(asking.await, Ok(Ok(_))), "{homes:?}");
+        assert!(begun.elapsed() <= Duration::from_millis(10), "{homes:?}: {:?}", begun.elapsed());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,64 @@
+//! Tasks that wait at the home of their queue reach a worker as soon as another node is the home.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use everstep::cluster::Target;
+use everstep::effects::QueueHomes;
+use everstep::matching::{PollRequest, PollResult, Topology};
+use everstep::node::Node;
+use futures::future::{join_all, try_join_all};
+use statemachine::{QueueKey, TaskType};
+use tokio::time::{sleep, Instant};
+
+use crate::in_process::{configs, soon, start};
+
+/// The regular scans of the ready table offer no younger task.
+const SCANNED_AGE: Duration = Duration::from_secs(1);
+/// On a busy machine, the move itself may take that long.
+const ROUNDS_MAX: usize = 10;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_whose_home_leaves_does_not_wait_for_a_regular_scan() {
+    let mut ages = Vec::new();
+    while ages.last().is_none_or(|age| *age >= SCANNED_AGE) {
+        assert!(ages.len() < ROUNDS_MAX, "the task came after {ages:?}");
+        ages.push(age_of_task_after_move().await);
+    }
+}
+
+async fn age_of_task_after_move() -> Duration {
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let mut nodes = try_join_all(configs(data.path()).into_iter().map(Node::start)).await.expect("three nodes start");
+    let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");
+    let (directory, deadline) = (nodes[0].router().directory.clone(), soon());
+    while (1..=3).filter_map(|shard| directory.leader_of(shard)).collect::<BTreeSet<_>>().len() < 3 {
+        assert!(Instant::now() < deadline, "the leaders do not spread");
+        sleep(Duration::from_millis(50)).await;
+    }
+    let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Workflow, name: "orders".into() };
+    let home = QueueHomes::new(directory.clone()).home(&queue).expect("every shard has a leader");
+    // The workflow's shard must keep its leader, because a new one offers all tasks anyway.
+    let is_led_elsewhere = |workflow_id: &String| {
+        let shard = directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id });
+        directory.leader_of(shard) != Some(home)
+    };
+    let workflow_id = (0..100).map(|number| format!("order-{number}")).find(is_led_elsewhere).expect("ids spread");
+
+    let begun = Instant::now();
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &workflow_id };
+    nodes[0].router().propose(target, start(&namespace, &workflow_id), soon()).await.expect("it is committed");
+    let leaving = tokio::spawn(nodes.remove(home as usize - 1).shutdown());
+    let (homes, deadline) = (QueueHomes::new(nodes[0].router().directory.clone()), soon());
+    while homes.home(&queue) == Some(home) {
+        assert!(Instant::now() < deadline, "the home does not move");
+        sleep(Duration::from_millis(5)).await;
+    }
+    let poll = PollRequest { queue, sticky: false, poller: Default::default(), max_tasks_per_second: None, deadline };
+    let polled = nodes[0].matching().poll(poll).await;
+    let age = begun.elapsed();
+    assert!(matches!(&polled, Ok(PollResult::Task(task)) if task.task.workflow_id == workflow_id), "{polled:?}");
+    leaving.await.expect("no panic");
+    join_all(nodes.into_iter().map(Node::shutdown)).await;
+    age
+}
