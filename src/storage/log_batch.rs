@@ -1,6 +1,6 @@
 //! Writes a batch of the syncer's jobs: large payloads first, then all rows with one sync, and then runs the callbacks.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rocksdb::{WriteBatch, WriteOptions, DB};
 
@@ -18,11 +18,15 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     let file_bytes = bytes_for_files(&jobs);
     let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum::<usize>() - file_bytes);
     let mut kinds = Kinds { payload_files: file_bytes > 0, ..Kinds::default() };
+    let started = Instant::now();
     for job in &jobs {
         add(db, large, &mut batch, job, &mut kinds)?;
     }
+    let mut sync_time = Duration::ZERO;
     if kinds.payload_files {
         large.sync().map_err(io)?;
+        // Direct writes wait for the disk too, so they count.
+        sync_time = started.elapsed();
     }
     if kinds.votes {
         failpoint::hit("log.before_vote").map_err(io)?;
@@ -54,8 +58,9 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
         #[cfg(test)]
         super::test_disk::synced(db.path());
         failpoint::hit("log.after_sync").map_err(io)?;
-        queue.note_sync(started.elapsed());
-        metrics::histogram!(metric::LOG_SYNC_SECONDS).record(started.elapsed().as_secs_f64());
+        sync_time += started.elapsed();
+        queue.note_sync(sync_time);
+        metrics::histogram!(metric::LOG_SYNC_SECONDS).record(sync_time.as_secs_f64());
         metrics::histogram!(metric::LOG_BATCH_ENTRIES).record(kinds.entries as f64);
     }
     if kinds.votes {
@@ -103,10 +108,8 @@ fn add(
             for entry in entries {
                 let key = log_rows::entry_key(log.shard(), entry.id.index);
                 let value = if kinds.payload_files && large_entries::is_large(entry) {
-                    log_rows::encode_large_entry(
-                        entry,
-                        large.append(batch, meta_family, log.shard(), entry).map_err(io)?,
-                    )
+                    let location = large.append(batch, meta_family, log.shard(), entry).map_err(io)?;
+                    log_rows::encode_large_entry(entry, location)
                 } else {
                     log_rows::encode_entry(entry)
                 };

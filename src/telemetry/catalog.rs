@@ -148,7 +148,7 @@ pub const ALL: &[Metric] = &[
     ),
     total("everstep_raft_snapshots_sent_total", "Snapshots sent to other nodes."),
     total("everstep_raft_snapshots_received_total", "Snapshots received from other nodes."),
-    seconds("everstep_raft_log_sync_seconds", "Duration of one fsync of the log."),
+    seconds("everstep_raft_log_sync_seconds", "Duration of one fsync of the log, with the write of large payloads."),
     sizes("everstep_raft_log_batch_entries", Unit::Count, "Log entries of all shards covered by one fsync."),
     sizes("everstep_raft_log_queue_jobs", Unit::Count, "Jobs that the log writer took from its queue at once."),
     seconds("everstep_raft_state_flush_seconds", "Duration of one flush of a state store."),
