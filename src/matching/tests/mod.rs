@@ -3,5 +3,7 @@
 mod backlog;
 mod core;
 mod expected_polls;
+mod queries;
 mod shell;
 mod support;
+mod three_nodes;

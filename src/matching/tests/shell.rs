@@ -1,216 +1,16 @@
-//! Three nodes in one process, without a network.
+//! Tasks and polls find each other on three nodes.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::FutureExt;
-use proto::everstep::peer::v1 as peer;
-use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
-use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
-use statemachine::op::TaskRef;
 use statemachine::QueueKey;
 use tokio::time::{sleep, Instant};
-use tonic::Request;
 
-use super::support::{poller, queue, sticky_queue, task};
+use super::support::{queue, sticky_queue, task};
+use super::three_nodes::{cluster, cluster_started_at, moment, request, take};
 use crate::matching::messages::Reason;
-use crate::matching::types::span;
-use crate::matching::{
-    Call, Limits, Matching, PeerService, PollRequest, PollResult, QueryError, QueryRequest, ReadyBacklog, Reply,
-    Started, Task, TaskKind, TaskSource, Topology,
-};
-
-/// A node that never answers.
-const FROZEN: u64 = 9;
-
-struct Net {
-    nodes: Mutex<BTreeMap<u64, Matching>>,
-    home: AtomicU64,
-    began: Instant,
-    /// Error of all clocks, in seconds; positive if they are ahead.
-    wrong: AtomicI64,
-}
-
-struct View {
-    net: Arc<Net>,
-    node: u64,
-}
-
-impl Topology for View {
-    fn this_node(&self) -> u64 {
-        self.node
-    }
-
-    fn time(&self) -> i64 {
-        self.net.wrong.load(Ordering::SeqCst) * span::SECOND
-            + 1_000_000 * span::SECOND
-            + self.net.began.elapsed().as_nanos() as i64
-    }
-
-    fn home(&self, _: &QueueKey) -> Option<u64> {
-        Some(self.net.home.load(Ordering::SeqCst))
-    }
-
-    fn leader_of(&self, task: &TaskRef) -> Option<u64> {
-        task.workflow_id.parse().ok()
-    }
-
-    fn alive_nodes(&self) -> Vec<u64> {
-        self.net.nodes.lock().expect("test").keys().copied().collect()
-    }
-
-    fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
-        if node == FROZEN {
-            return std::future::pending().boxed();
-        }
-        let found = self.net.nodes.lock().expect("test").get(&node).cloned();
-        async move {
-            let matching = found.ok_or_else(|| tonic::Status::unavailable("no such node"))?;
-            // As on a network, the call ends at the server when the client drops it.
-            answer(PeerService::new(matching), call).await
-        }
-        .boxed()
-    }
-}
-
-async fn answer(service: PeerService, call: Call) -> Result<Reply, tonic::Status> {
-    Ok(match call {
-        Call::PollTask(request) => {
-            Reply::PollTask(Box::new(service.poll_task(Request::new(*request)).await?.into_inner()))
-        }
-        Call::CancelPolls(request) => {
-            Reply::CancelPolls(service.cancel_polls(Request::new(request)).await?.into_inner())
-        }
-        Call::OfferTasks(request) => Reply::OfferTasks(service.offer_tasks(Request::new(request)).await?.into_inner()),
-        Call::PullTasks(request) => Reply::PullTasks(service.pull_tasks(Request::new(request)).await?.into_inner()),
-        Call::PrefetchTasks(request) => {
-            Reply::PrefetchTasks(service.prefetch_tasks(Request::new(request)).await?.into_inner())
-        }
-        Call::RefundTask(request) => Reply::RefundTask(service.refund_task(Request::new(*request)).await?.into_inner()),
-        Call::CompleteQuery(request) => {
-            Reply::CompleteQuery(service.complete_query(Request::new(*request)).await?.into_inner())
-        }
-        Call::FindWorkers(request) => {
-            Reply::FindWorkers(service.find_workers(Request::new(request)).await?.into_inner())
-        }
-        Call::EndWorkerPolls(request) => {
-            Reply::EndWorkerPolls(service.end_worker_polls(Request::new(request)).await?.into_inner())
-        }
-        Call::ForgetPolls(request) => {
-            Reply::ForgetPolls(service.forget_polls(Request::new(request)).await?.into_inner())
-        }
-        Call::DescribeQueue(request) => {
-            Reply::DescribeQueue(Box::new(service.describe_queue(Request::new(request)).await?.into_inner()))
-        }
-    })
-}
-
-/// A ready table in memory.
-#[derive(Default)]
-struct Table {
-    tasks: Mutex<Vec<Task>>,
-    unpolled: Mutex<Vec<Task>>,
-    unanswered: Mutex<Vec<String>>,
-}
-
-impl TaskSource for Table {
-    fn ready_tasks(&self, _: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
-        let tasks = self.tasks.lock().expect("test").iter().take(max).cloned().collect();
-        async move { tasks }.boxed()
-    }
-
-    fn unpolled(&self, task: Task) {
-        self.unpolled.lock().expect("test").push(task);
-    }
-
-    fn unanswered(&self, query: peer::QueryTask) {
-        self.unanswered.lock().expect("test").push(query.workflow_id);
-    }
-
-    fn return_task(&self, _: u32, _: TaskRef) {}
-
-    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
-        let tasks = self.tasks.lock().expect("test").len() as i64;
-        async move {
-            let mut backlog = ReadyBacklog::default();
-            backlog.add(3, tasks, 7);
-            backlog
-        }
-        .boxed()
-    }
-}
-
-struct Cluster {
-    net: Arc<Net>,
-    nodes: Vec<Matching>,
-    tables: Vec<Arc<Table>>,
-}
-
-/// Starts three nodes. The first is the home of every queue.
-fn cluster(limits: Limits) -> Cluster {
-    cluster_started_at(limits, [0; 3])
-}
-
-/// Starts three nodes whose clocks are wrong by the given numbers of seconds at the start and corrected afterwards.
-fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
-    let net = Arc::new(Net {
-        nodes: Mutex::default(),
-        home: AtomicU64::new(1),
-        began: Instant::now(),
-        wrong: AtomicI64::new(0),
-    });
-    let mut cluster = Cluster { net: net.clone(), nodes: Vec::new(), tables: Vec::new() };
-    for node in 1..=3 {
-        net.wrong.store(wrong[node as usize - 1], Ordering::SeqCst);
-        let table = Arc::new(Table::default());
-        let matching = Matching::start(Arc::new(View { net: net.clone(), node }), table.clone(), limits.clone());
-        net.nodes.lock().expect("test").insert(node, matching.clone());
-        cluster.nodes.push(matching);
-        cluster.tables.push(table);
-    }
-    net.wrong.store(0, Ordering::SeqCst);
-    cluster
-}
-
-impl Cluster {
-    fn move_home(&self, node: u64) {
-        self.net.home.store(node, Ordering::SeqCst);
-        self.nodes.iter().for_each(Matching::homes_moved);
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.nodes.iter().for_each(Matching::stop);
-        self.net.nodes.lock().expect("test").clear();
-    }
-}
-
-fn request(queue: &QueueKey, identity: &str, seconds: u64) -> PollRequest {
-    PollRequest {
-        queue: queue.clone(),
-        sticky: false,
-        poller: poller(identity),
-        max_tasks_per_second: None,
-        deadline: Instant::now() + Duration::from_secs(seconds),
-    }
-}
-
-/// Polls and takes the task for good.
-async fn take(matching: &Matching, queue: &QueueKey, identity: &str, seconds: u64) -> Option<String> {
-    match matching.poll(request(queue, identity, seconds)).await.expect("within the limits") {
-        PollResult::Task(task) => Some(task.done().task.run_id),
-        PollResult::Started(_) | PollResult::Empty => None,
-    }
-}
-
-async fn moment() {
-    sleep(Duration::from_millis(10)).await;
-}
+use crate::matching::{Limits, PollRequest, PollResult, Started, Task};
 
 #[tokio::test(start_paused = true)]
 async fn a_task_of_one_node_finds_a_poller_of_another() {
@@ -444,136 +244,6 @@ async fn the_node_that_offers_a_sticky_task_hears_that_nobody_polls() {
     assert_eq!(*cluster.tables[2].unpolled.lock().expect("test"), [sticky]);
 }
 
-fn query(sticky: Option<QueueKey>, seconds: u64) -> QueryRequest {
-    QueryRequest {
-        sticky,
-        normal: sticky_queue("normal"),
-        task: peer::QueryTask { workflow_id: "wf".into(), ..Default::default() },
-        deadline: Instant::now() + Duration::from_secs(seconds),
-    }
-}
-
-/// Polls as a worker that answers one query through the node it polls.
-fn answer_one(matching: Matching, queue: QueueKey) -> tokio::task::JoinHandle<bool> {
-    tokio::spawn(async move {
-        let PollResult::Task(task) = matching.poll(request(&queue, "w", 60)).await.expect("within the limits") else {
-            panic!("no query came");
-        };
-        let TaskKind::Query(query) = task.done().kind else { panic!("not a query") };
-        let answer = RespondQueryTaskCompletedRequest { error_message: "answered".into(), ..Default::default() };
-        matching.complete_query(query.origin_node, query.id, answer).await;
-        query.sticky
-    })
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_query_is_answered_from_another_node() {
-    let cluster = cluster(Limits::default());
-    let worker = answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
-    moment().await;
-    let answer = cluster.nodes[2].query(query(None, 10)).await.expect("a worker polls");
-    assert_eq!(answer.error_message, "answered");
-    assert!(!worker.await.expect("no panic"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_query_follows_the_home() {
-    for homes in [&[1, 2][..], &[FROZEN, 2], &[1, FROZEN, 1]] {
-        let cluster = cluster(Limits::default());
-        let third = cluster.nodes[2].clone();
-        let asking = tokio::spawn(async move { third.query(query(None, 10)).await });
-        for &home in homes {
-            cluster.move_home(home);
-            moment().await;
-        }
-        let begun = Instant::now();
-        answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
-        assert!(matches!(asking.await, Ok(Ok(_))), "{homes:?}");
-        assert!(begun.elapsed() <= Duration::from_millis(10), "{homes:?}: {:?}", begun.elapsed());
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn nodes_that_started_with_wrong_clocks_answer_queries_for_each_other() {
-    for wrong in [[3600, 0, 0], [-3600, 0, 0], [0, 0, 3600], [0, 0, -3600]] {
-        let cluster = cluster_started_at(Limits::default(), wrong);
-        let late = cluster.nodes[2].clone();
-        let asked = tokio::spawn(async move { late.query(query(None, 10)).await });
-        sleep(Duration::from_secs(2)).await;
-        let worker = answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
-        asked.await.expect("no panic").unwrap_or_else(|error| panic!("{wrong:?}: {error:?}"));
-        assert!(!worker.await.expect("no panic"));
-        let window = Duration::from_secs(30);
-        assert!(cluster.nodes[2].has_recent_poller(&sticky_queue("normal"), window).await, "{wrong:?}");
-        sleep(2 * window).await;
-        assert!(!cluster.nodes[2].has_recent_poller(&sticky_queue("normal"), window).await, "{wrong:?}");
-        let polls = cluster.nodes[2].describe(&sticky_queue("normal")).await.pollers;
-        let ago = 1_000_000 * span::SECOND + cluster.net.began.elapsed().as_nanos() as i64 - polls[0].last_access;
-        assert_eq!(ago / span::SECOND, 60, "{wrong:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_workers_last_word_is_found_wherever_clocks_were_wrong() {
-    for wrong in [[3600, 0, 0], [0, 0, -3600]] {
-        let cluster = cluster_started_at(Limits::default(), wrong);
-        for (node, word) in [(0, "first"), (2, "last")] {
-            let heartbeat = WorkerHeartbeat {
-                worker_instance_key: "w".into(),
-                worker_identity: word.into(),
-                ..WorkerHeartbeat::default()
-            };
-            cluster.nodes[node].record_workers("ns", vec![heartbeat]);
-            sleep(Duration::from_secs(1)).await;
-        }
-        let found = cluster.nodes[1].worker("ns", "w").await.expect("it spoke a second ago");
-        assert_eq!(found.worker_identity, "last", "{wrong:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_query_falls_back_to_the_normal_queue() {
-    let cluster = cluster(Limits::default());
-    sleep(Duration::from_secs(4)).await;
-    let worker = answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
-    moment().await;
-    let begun = Instant::now();
-    cluster.nodes[2].query(query(Some(sticky_queue("sticky")), 10)).await.expect("a worker polls");
-    assert!(!worker.await.expect("no panic"));
-    assert!(begun.elapsed() < Duration::from_secs(1));
-    assert_eq!(cluster.tables[2].unanswered.lock().expect("test").drain(..).collect::<Vec<_>>(), ["wf"]);
-    let worker = answer_one(cluster.nodes[0].clone(), sticky_queue("sticky"));
-    moment().await;
-    cluster.nodes[2].query(query(Some(sticky_queue("sticky")), 10)).await.expect("a worker polls");
-    assert!(worker.await.expect("no panic"));
-    assert!(cluster.tables[2].unanswered.lock().expect("test").is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_run_leaves_a_worker_that_had_time_to_answer() {
-    let cluster = cluster(Limits::default());
-    for (seconds, left) in [(10, 0), (60, 1)] {
-        let silent = cluster.nodes[0].clone();
-        let silent = tokio::spawn(async move { silent.poll(request(&sticky_queue("sticky"), "silent", 60)).await });
-        let worker = answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
-        moment().await;
-        cluster.nodes[2].query(query(Some(sticky_queue("sticky")), seconds)).await.expect("the other one answers");
-        assert!(!worker.await.expect("no panic"));
-        assert_eq!(cluster.tables[2].unanswered.lock().expect("test").len(), left, "after {seconds} s");
-        let Ok(Ok(PollResult::Task(taken))) = silent.await else { panic!("it had the query") };
-        taken.done();
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_query_without_a_worker_says_so() {
-    let cluster = cluster(Limits::default());
-    let begun = Instant::now();
-    assert_eq!(cluster.nodes[2].query(query(None, 10)).await, Err(QueryError::NoPoller));
-    assert!(begun.elapsed() < Duration::from_secs(10));
-    assert!(!cluster.nodes[1].complete_query(3, 1, Default::default()).await);
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_reserved_poller_outlives_its_deadline_a_little() {
     let cluster = cluster(Limits::default());
@@ -620,4 +290,22 @@ async fn tasks_that_no_longer_exist_use_up_no_rate_on_any_node() {
         task.refused();
     }
     assert!(began.elapsed() < Duration::from_secs(3), "50 tasks of closed workflows took {:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_workers_last_word_is_found_wherever_clocks_were_wrong() {
+    for wrong in [[3600, 0, 0], [0, 0, -3600]] {
+        let cluster = cluster_started_at(Limits::default(), wrong);
+        for (node, word) in [(0, "first"), (2, "last")] {
+            let heartbeat = WorkerHeartbeat {
+                worker_instance_key: "w".into(),
+                worker_identity: word.into(),
+                ..WorkerHeartbeat::default()
+            };
+            cluster.nodes[node].record_workers("ns", vec![heartbeat]);
+            sleep(Duration::from_secs(1)).await;
+        }
+        let found = cluster.nodes[1].worker("ns", "w").await.expect("it spoke a second ago");
+        assert_eq!(found.worker_identity, "last", "{wrong:?}");
+    }
 }

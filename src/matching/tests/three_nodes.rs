@@ -1,0 +1,209 @@
+//! Three nodes in one process, without a network.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::FutureExt;
+use proto::everstep::peer::v1 as peer;
+use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
+use statemachine::op::TaskRef;
+use statemachine::QueueKey;
+use tokio::time::{sleep, Instant};
+use tonic::Request;
+
+use super::support::poller;
+use crate::matching::types::span;
+use crate::matching::{
+    Call, Limits, Matching, PeerService, PollRequest, PollResult, ReadyBacklog, Reply, Task, TaskSource, Topology,
+};
+
+/// A node that never answers.
+pub(super) const FROZEN: u64 = 9;
+
+pub(super) struct Net {
+    pub(super) nodes: Mutex<BTreeMap<u64, Matching>>,
+    home: AtomicU64,
+    pub(super) began: Instant,
+    /// Error of all clocks, in seconds; positive if they are ahead.
+    wrong: AtomicI64,
+}
+
+struct View {
+    net: Arc<Net>,
+    node: u64,
+}
+
+impl Topology for View {
+    fn this_node(&self) -> u64 {
+        self.node
+    }
+
+    fn time(&self) -> i64 {
+        self.net.wrong.load(Ordering::SeqCst) * span::SECOND
+            + 1_000_000 * span::SECOND
+            + self.net.began.elapsed().as_nanos() as i64
+    }
+
+    fn home(&self, _: &QueueKey) -> Option<u64> {
+        Some(self.net.home.load(Ordering::SeqCst))
+    }
+
+    fn leader_of(&self, task: &TaskRef) -> Option<u64> {
+        task.workflow_id.parse().ok()
+    }
+
+    fn alive_nodes(&self) -> Vec<u64> {
+        self.net.nodes.lock().expect("test").keys().copied().collect()
+    }
+
+    fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
+        if node == FROZEN {
+            return std::future::pending().boxed();
+        }
+        let found = self.net.nodes.lock().expect("test").get(&node).cloned();
+        async move {
+            let matching = found.ok_or_else(|| tonic::Status::unavailable("no such node"))?;
+            // As on a network, the call ends at the server when the client drops it.
+            answer(PeerService::new(matching), call).await
+        }
+        .boxed()
+    }
+}
+
+async fn answer(service: PeerService, call: Call) -> Result<Reply, tonic::Status> {
+    Ok(match call {
+        Call::PollTask(request) => {
+            Reply::PollTask(Box::new(service.poll_task(Request::new(*request)).await?.into_inner()))
+        }
+        Call::CancelPolls(request) => {
+            Reply::CancelPolls(service.cancel_polls(Request::new(request)).await?.into_inner())
+        }
+        Call::OfferTasks(request) => Reply::OfferTasks(service.offer_tasks(Request::new(request)).await?.into_inner()),
+        Call::PullTasks(request) => Reply::PullTasks(service.pull_tasks(Request::new(request)).await?.into_inner()),
+        Call::PrefetchTasks(request) => {
+            Reply::PrefetchTasks(service.prefetch_tasks(Request::new(request)).await?.into_inner())
+        }
+        Call::RefundTask(request) => Reply::RefundTask(service.refund_task(Request::new(*request)).await?.into_inner()),
+        Call::CompleteQuery(request) => {
+            Reply::CompleteQuery(service.complete_query(Request::new(*request)).await?.into_inner())
+        }
+        Call::FindWorkers(request) => {
+            Reply::FindWorkers(service.find_workers(Request::new(request)).await?.into_inner())
+        }
+        Call::EndWorkerPolls(request) => {
+            Reply::EndWorkerPolls(service.end_worker_polls(Request::new(request)).await?.into_inner())
+        }
+        Call::ForgetPolls(request) => {
+            Reply::ForgetPolls(service.forget_polls(Request::new(request)).await?.into_inner())
+        }
+        Call::DescribeQueue(request) => {
+            Reply::DescribeQueue(Box::new(service.describe_queue(Request::new(request)).await?.into_inner()))
+        }
+    })
+}
+
+/// A ready table in memory.
+#[derive(Default)]
+pub(super) struct Table {
+    pub(super) tasks: Mutex<Vec<Task>>,
+    pub(super) unpolled: Mutex<Vec<Task>>,
+    pub(super) unanswered: Mutex<Vec<String>>,
+}
+
+impl TaskSource for Table {
+    fn ready_tasks(&self, _: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
+        let tasks = self.tasks.lock().expect("test").iter().take(max).cloned().collect();
+        async move { tasks }.boxed()
+    }
+
+    fn unpolled(&self, task: Task) {
+        self.unpolled.lock().expect("test").push(task);
+    }
+
+    fn unanswered(&self, query: peer::QueryTask) {
+        self.unanswered.lock().expect("test").push(query.workflow_id);
+    }
+
+    fn return_task(&self, _: u32, _: TaskRef) {}
+
+    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
+        let tasks = self.tasks.lock().expect("test").len() as i64;
+        async move {
+            let mut backlog = ReadyBacklog::default();
+            backlog.add(3, tasks, 7);
+            backlog
+        }
+        .boxed()
+    }
+}
+
+pub(super) struct Cluster {
+    pub(super) net: Arc<Net>,
+    pub(super) nodes: Vec<Matching>,
+    pub(super) tables: Vec<Arc<Table>>,
+}
+
+/// Starts three nodes. The first is the home of every queue.
+pub(super) fn cluster(limits: Limits) -> Cluster {
+    cluster_started_at(limits, [0; 3])
+}
+
+/// Starts three nodes whose clocks are wrong by the given numbers of seconds at the start and corrected afterwards.
+pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
+    let net = Arc::new(Net {
+        nodes: Mutex::default(),
+        home: AtomicU64::new(1),
+        began: Instant::now(),
+        wrong: AtomicI64::new(0),
+    });
+    let mut cluster = Cluster { net: net.clone(), nodes: Vec::new(), tables: Vec::new() };
+    for node in 1..=3 {
+        net.wrong.store(wrong[node as usize - 1], Ordering::SeqCst);
+        let table = Arc::new(Table::default());
+        let matching = Matching::start(Arc::new(View { net: net.clone(), node }), table.clone(), limits.clone());
+        net.nodes.lock().expect("test").insert(node, matching.clone());
+        cluster.nodes.push(matching);
+        cluster.tables.push(table);
+    }
+    net.wrong.store(0, Ordering::SeqCst);
+    cluster
+}
+
+impl Cluster {
+    pub(super) fn move_home(&self, node: u64) {
+        self.net.home.store(node, Ordering::SeqCst);
+        self.nodes.iter().for_each(Matching::homes_moved);
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.nodes.iter().for_each(Matching::stop);
+        self.net.nodes.lock().expect("test").clear();
+    }
+}
+
+pub(super) fn request(queue: &QueueKey, identity: &str, seconds: u64) -> PollRequest {
+    PollRequest {
+        queue: queue.clone(),
+        sticky: false,
+        poller: poller(identity),
+        max_tasks_per_second: None,
+        deadline: Instant::now() + Duration::from_secs(seconds),
+    }
+}
+
+/// Polls and takes the task for good.
+pub(super) async fn take(matching: &Matching, queue: &QueueKey, identity: &str, seconds: u64) -> Option<String> {
+    match matching.poll(request(queue, identity, seconds)).await.expect("within the limits") {
+        PollResult::Task(task) => Some(task.done().task.run_id),
+        PollResult::Started(_) | PollResult::Empty => None,
+    }
+}
+
+pub(super) async fn moment() {
+    sleep(Duration::from_millis(10)).await;
+}
