@@ -1,4 +1,5 @@
-//! Checks every call, unary or streaming, before it reaches a service, and rewrites errors produced by generated code.
+//! Checks every call, unary or streaming, before it reaches a service. Rewrites errors produced by generated code, and has responses
+//! compressed.
 
 use std::task::{Context, Poll};
 
@@ -13,7 +14,7 @@ use tower::{Layer, Service};
 
 use super::authorization::{address_of, log_refusal, unauthorized, Authorization};
 use super::errors::ApiError;
-use super::versions;
+use super::{compression, versions};
 use crate::auth::Refusal;
 
 /// Packages whose clients must have a supported version.
@@ -67,7 +68,6 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        compress_alike(request.headers_mut());
         let refusal = match self.authorization.admit(&mut request) {
             Ok(()) => return forward(&mut self.inner, request),
             Err(refusal) => refusal,
@@ -100,21 +100,17 @@ where
         let response = Status::from(ApiError::from(refused)).into_http();
         return Box::pin(async move { Ok(response) });
     }
+    let compresses = compression::is_wanted(request.headers());
     let called = inner.call(request);
-    Box::pin(async move { Ok(rewritten(&path, called.await?)) })
+    Box::pin(async move {
+        let response = rewritten(&path, called.await?);
+        Ok(if compresses { compression::compress(response) } else { response })
+    })
 }
 
 fn refused(refusal: &Refusal, request: &Request<Body>) -> Response<Body> {
     log_refusal(refusal.reason(), request.uri().path(), address_of(request));
     Status::from(ApiError::from(unauthorized())).into_http()
-}
-
-/// Lets a response be compressed only if the request was, as gRPC for Go does: some clients accept gzip even on a network that
-/// does not need it.
-fn compress_alike(headers: &mut HeaderMap) {
-    if headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity") {
-        headers.remove("grpc-accept-encoding");
-    }
 }
 
 fn admit(path: &str, headers: &HeaderMap) -> Result<(), Reject> {
@@ -168,26 +164,11 @@ fn method_of(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
 
     fn after(path: &str, status: Status) -> Status {
         let response = rewritten(path, status.into_http());
         Status::from_header_map(response.headers()).expect("still a refusal")
-    }
-
-    #[test]
-    fn only_clients_that_compress_get_compressed_answers() {
-        for (encoding, kept) in [(None, false), (Some("identity"), false), (Some("gzip"), true)] {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-accept-encoding", HeaderValue::from_static("identity,gzip"));
-            if let Some(encoding) = encoding {
-                headers.insert("grpc-encoding", HeaderValue::from_static(encoding));
-            }
-            compress_alike(&mut headers);
-            assert_eq!(headers.contains_key("grpc-accept-encoding"), kept, "{encoding:?}");
-        }
     }
 
     #[test]

@@ -15,6 +15,7 @@
 mod admission;
 mod authorization;
 mod call;
+mod compression;
 mod connections;
 mod errors;
 mod fast_lane;

@@ -1,13 +1,9 @@
 //! Implements the generated traits of the gRPC services: one line for each call, with its handler.
 
-use prost::Message;
 use tonic::{Response, Status};
 
 use super::errors::{code_of, ApiError};
 use crate::audit::Record;
-
-/// Smaller responses are never compressed: they fit into one packet.
-const COMPRESSED_BYTES_MIN: usize = 1400;
 
 /// Maps each RPC of a service to its handler.
 macro_rules! serve {
@@ -29,16 +25,10 @@ macro_rules! serve {
 pub(super) use serve;
 
 /// Returns the response to a call, and ends its record in the audit log.
-pub(super) fn answer<M: Message>(record: Option<Record>, result: Result<M, ApiError>) -> Result<Response<M>, Status> {
+pub(super) fn answer<M>(record: Option<Record>, result: Result<M, ApiError>) -> Result<Response<M>, Status> {
     let result = result.map_err(Status::from);
     if let Some(record) = record {
         record.end(code_of(&result));
     }
-    let message = result?;
-    let small = message.encoded_len() < COMPRESSED_BYTES_MIN;
-    let mut response = Response::new(message);
-    if small {
-        response.disable_compression();
-    }
-    Ok(response)
+    result.map(Response::new)
 }

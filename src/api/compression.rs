@@ -1,0 +1,153 @@
+//! Compresses responses with gzip for clients that compress their requests, as the SDKs do by default.
+//!
+//! tonic's own compression has a fixed level of 6, also runs on data that does not shrink, and blocks a thread that sends heartbeats.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use flate2::Compression;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::BodyExt;
+use hyper::body::Frame;
+use tonic::body::Body;
+
+use crate::storage::blocking;
+
+/// For JSON, it takes a third of the time of level 6, and the result is a seventh larger.
+const LEVEL: Compression = Compression::new(2);
+/// Smaller messages are never compressed: they fit into one packet.
+const MESSAGE_BYTES_MIN: usize = 1400;
+/// Larger messages are compressed only if a sample shrinks. Encrypted payloads do not, and take the longest.
+const UNSAMPLED_BYTES_MAX: usize = 16 << 10;
+const SAMPLE_BYTES: usize = 2 << 10;
+/// Larger messages take over a millisecond, so other tasks move to another thread meanwhile.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+/// gRPC's prefix of a message: 1 if it is compressed, and its length as a big-endian u32.
+const PREFIX_BYTES: usize = 5;
+
+/// Returns true if the request is compressed and its client accepts gzip. Accepting is not enough, as in gRPC for Go: some clients
+/// do so even on a network that does not need it.
+pub(super) fn is_wanted(request: &HeaderMap) -> bool {
+    let header = |name| request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    header("grpc-encoding") == "gzip" && header("grpc-accept-encoding").split(',').any(|name| name.trim() == "gzip")
+}
+
+/// Compresses the first message of a response, if that makes it smaller. Temporal's calls have no second one.
+pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
+    let mut is_first = true;
+    let compress_first = move |frame: Frame<Bytes>| match std::mem::take(&mut is_first) {
+        true => frame.map_data(|data| compressed(&data).unwrap_or(data)),
+        false => frame,
+    };
+    response.map(|body| Body::new(body.map_frame(compress_first)))
+}
+
+/// Returns the compressed form of a message with its prefix. `None` if it is not worth it, or if `data` is not exactly one message.
+fn compressed(data: &[u8]) -> Option<Bytes> {
+    let (&[0, ref length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else { return None };
+    if u32::from_be_bytes(*length) as usize != message.len() || !may_shrink(message) {
+        return None;
+    }
+    let mut smaller = Vec::with_capacity(PREFIX_BYTES + message.len() / 2);
+    smaller.extend_from_slice(&[1, 0, 0, 0, 0]);
+    let work = || gzip(message, smaller);
+    let mut smaller = if message.len() > INLINE_BYTES_MAX { blocking::in_place(work) } else { work() }.ok()?;
+    let length = u32::try_from(smaller.len() - PREFIX_BYTES).ok()?;
+    smaller[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    (smaller.len() < data.len()).then(|| smaller.into())
+}
+
+fn may_shrink(message: &[u8]) -> bool {
+    if message.len() <= UNSAMPLED_BYTES_MAX {
+        return message.len() >= MESSAGE_BYTES_MIN;
+    }
+    let sample = &message[message.len() / 2..][..SAMPLE_BYTES];
+    gzip(sample, Vec::new()).is_ok_and(|smaller| smaller.len() < SAMPLE_BYTES * 9 / 10)
+}
+
+/// Appends the compressed `data` to `output`.
+fn gzip(data: &[u8], output: Vec<u8>) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(output, LEVEL);
+    encoder.write_all(data)?;
+    encoder.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use futures::stream;
+    use http_body_util::StreamBody;
+    use hyper::body::Body as _;
+    use tonic::Status;
+
+    use super::*;
+
+    fn with_prefix(message: &[u8]) -> Bytes {
+        [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
+    }
+
+    fn text(bytes: usize) -> Vec<u8> {
+        (0..).flat_map(|number| format!("order {number}, ").into_bytes()).take(bytes).collect()
+    }
+
+    fn random(bytes: usize) -> Vec<u8> {
+        (0..bytes).map(|_| rand::random()).collect()
+    }
+
+    #[test]
+    fn only_clients_that_compress_get_compressed_answers() {
+        for (encoding, accepted, wanted) in [
+            (None, Some("identity,gzip"), false),
+            (Some("identity"), Some("identity,gzip"), false),
+            (Some("gzip"), Some("identity,gzip"), true),
+            (Some("gzip"), Some("identity, deflate, gzip"), true),
+            (Some("gzip"), Some("identity"), false),
+            (Some("gzip"), None, false),
+        ] {
+            let mut headers = HeaderMap::new();
+            for (name, value) in [("grpc-encoding", encoding), ("grpc-accept-encoding", accepted)] {
+                value.map(|value| headers.insert(name, HeaderValue::from_static(value)));
+            }
+            assert_eq!(is_wanted(&headers), wanted, "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn text_of_any_size_shrinks_and_reads_the_same() {
+        for bytes in [MESSAGE_BYTES_MIN, UNSAMPLED_BYTES_MAX, UNSAMPLED_BYTES_MAX + 1, INLINE_BYTES_MAX + 1] {
+            let sent = compressed(&with_prefix(&text(bytes))).expect("text shrinks");
+            let (prefix, message) = sent.split_at(PREFIX_BYTES);
+            assert_eq!(prefix, [&[1][..], &(message.len() as u32).to_be_bytes()].concat());
+            assert!(message.len() < bytes / 2, "{} of {bytes} bytes", message.len());
+            let mut read = Vec::new();
+            flate2::read::GzDecoder::new(message).read_to_end(&mut read).expect("it is gzip");
+            assert!(read == text(bytes));
+        }
+    }
+
+    #[test]
+    fn small_and_encrypted_messages_stay_as_they_are() {
+        for message in [Vec::new(), text(MESSAGE_BYTES_MIN - 1), random(UNSAMPLED_BYTES_MAX), random(64 << 10)] {
+            assert_eq!(compressed(&with_prefix(&message)), None, "{} bytes", message.len());
+        }
+        assert!(!may_shrink(&random(64 << 10)), "the sample shows it");
+    }
+
+    #[tokio::test]
+    async fn parts_of_a_message_stay_as_they_are_even_if_one_looks_like_a_message() {
+        let payload = with_prefix(&text(10_000));
+        let parts = [with_prefix(&[text(5000), payload.to_vec()].concat()).slice(..PREFIX_BYTES + 5000), payload];
+        let frames = parts.clone().map(|part| Ok::<_, Status>(Frame::data(part)));
+        let response = compress(Response::new(Body::new(StreamBody::new(stream::iter(frames)))));
+        assert!(response.into_body().collect().await.expect("no error").to_bytes() == parts.concat());
+    }
+
+    /// Clients expect the headers of an error to end the stream.
+    #[test]
+    fn an_error_still_has_no_body() {
+        assert!(compress(Status::not_found("no such workflow").into_http()).body().is_end_stream());
+    }
+}
