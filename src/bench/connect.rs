@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, Context};
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 
 use super::options::Options;
@@ -39,7 +40,11 @@ async fn clients(options: &Options) -> anyhow::Result<Vec<Client>> {
                 .initial_connection_window_size(16 << 20)
                 .connect_timeout(Duration::from_secs(5));
             let channel = connector.connect(&endpoint).await.with_context(|| format!("cannot connect to {address}"))?;
-            clients.push(Client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX));
+            let mut client = Client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            if options.gzip {
+                client = client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
+            }
+            clients.push(client);
         }
     }
     Ok(clients)

@@ -75,6 +75,9 @@ pub struct Options {
     /// Size of each input, result and signal in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 64)]
     pub payload: usize,
+    /// Compress requests and accept compressed responses, as the SDKs do by default. Payloads are random, like encrypted ones.
+    #[arg(long)]
+    pub gzip: bool,
     /// Number of workflows to open before the measurement that then wait forever.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub idle: usize,
