@@ -77,7 +77,7 @@ fn is_immutable(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
-/// Hashes of such files, so that each file is read only once.
+/// Hashes of such files, so that each file is read only once, and a file that the disk changes later never gets a matching hash.
 #[derive(Default)]
 pub(super) struct HashCache(Mutex<BTreeMap<FileId, Vec<u8>>>);
 
@@ -98,8 +98,15 @@ impl FileId {
 }
 
 impl HashCache {
-    pub(super) fn clear(&self) {
-        self.0.lock().expect("nothing panics while holding the hashes").clear();
+    /// Replaces the hashes by those in a snapshot's manifest. Later snapshots have hard links to most of its files.
+    pub(super) fn reset_to(&self, checkpoint: &Checkpoint) -> std::io::Result<()> {
+        let mut hashes = BTreeMap::new();
+        for file in checkpoint.manifest.files.iter().filter(|file| is_immutable(&file.name)) {
+            let found = fs_err::metadata(checkpoint.directory().join(&file.name))?;
+            hashes.insert(FileId::of(&file.name, &found), file.sha256.to_vec());
+        }
+        *self.0.lock().expect("nothing panics while holding the hashes") = hashes;
+        Ok(())
     }
 
     /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone.

@@ -77,6 +77,10 @@ impl StateStore {
         let (current, highest) = clean(directory, &live).map_err(io)?;
         let generation = Arc::new(Generation::open(directory.join(&live), resources)?);
         let progress = read_progress(&generation)?;
+        let hashes = HashCache::default();
+        if let Some(current) = &current {
+            hashes.reset_to(current).map_err(io)?;
+        }
         Ok(Self {
             directory: directory.to_path_buf(),
             resources: resources.clone(),
@@ -85,7 +89,7 @@ impl StateStore {
             write_lock: Mutex::default(),
             snapshot_lock: Mutex::default(),
             newest: Mutex::new(current.map(Arc::new)),
-            hashes: HashCache::default(),
+            hashes,
             next_number: AtomicU64::new(highest + 1),
         })
     }
@@ -271,7 +275,7 @@ impl StateStore {
         drop(write_lock);
         old.retire();
         drop(old);
-        self.hashes.clear();
+        self.hashes.reset_to(checkpoint).map_err(io)?;
         fs_err::rename(&temporary, &kept).and_then(|()| sync_dir(&self.directory)).map_err(io)?;
         #[cfg(test)]
         super::test_disk::synced(&self.directory);

@@ -212,6 +212,32 @@ fn a_snapshot_that_its_disk_changed_is_not_sent() {
     assert!(read_all(&snapshot).is_ok(), "it is whole again");
 }
 
+/// Changes a byte of a snapshot's blob file as a faulty disk does: in all hard links, and without a new time of modification.
+fn damage_blob(snapshot: &Checkpoint) {
+    let blob = snapshot.manifest().files.iter().find(|file| file.name.ends_with(".blob")).expect("a blob file");
+    let path = snapshot.directory().join(&blob.name);
+    let modified = fs_err::metadata(&path).and_then(|found| found.modified()).expect("a time");
+    let mut bytes = fs_err::read(&path).expect("it can be read");
+    bytes[100] ^= 1;
+    fs_err::write(&path, bytes).expect("it can be written");
+    fs_err::File::open(&path).and_then(|file| file.file().set_modified(modified)).expect("the time is set");
+}
+
+#[test]
+fn files_keep_their_hashes_after_a_restart_and_an_installation() {
+    let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (source, installed) = (open(here.path()), open(there.path()));
+    source.write([(vec![1, 1], Some(vec![1; 64 << 10]))], id(1), None, 100).expect("rows are taken");
+    installed.install(&send(&build(&source), &installed, 1000).expect("it arrives")).expect("it is installed");
+    drop(source);
+    for store in [open(here.path()), installed] {
+        damage_blob(&store.checkpoint().expect("a snapshot"));
+        write(&store, 2);
+        let error = read_all(&build(&store)).expect_err("the next snapshot does not hide the damage");
+        assert!(error.to_string().contains(".blob does not match its hash"), "{error}");
+    }
+}
+
 #[test]
 fn a_cut_does_not_replace_a_newer_snapshot() {
     let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
