@@ -148,3 +148,14 @@ start_three() {
   SERVER_PID=$!
   await_server "$ADDRESS" "$SERVER_PID" "$dir/server.log"
 }
+
+# run_orders DIR [FLAG…]: starts the workers of samples/orders for the server at ADDRESS, with their files in DIR, and runs orders.
+run_orders() {
+  local dir=$1 program
+  local -x EVERSTEP_ADDRESS=$ADDRESS ORDERS_LEDGER=$1/ledger PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
+  shift
+  for program in payment_worker inventory_worker shipping_worker email_worker workflow; do
+    start "$dir/$program.log" "$PYTHON" "$ROOT/samples/orders/$program.py"
+  done
+  "$PYTHON" "$ROOT/samples/orders/run_orders.py" "$@"
+}
