@@ -21,7 +21,7 @@ const MESSAGE_BYTES_MIN: usize = 1400;
 /// Larger messages are compressed only if a sample shrinks. Encrypted payloads do not, and take the longest.
 const UNSAMPLED_BYTES_MAX: usize = 16 << 10;
 const SAMPLE_BYTES: usize = 2 << 10;
-/// Larger messages take over a millisecond, so other tasks move to another thread meanwhile.
+/// Larger messages take a millisecond or more, so other tasks move to another thread meanwhile.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 /// gRPC's prefix of a message: 1 if it is compressed, and its length as a big-endian u32.
 const PREFIX_BYTES: usize = 5;
@@ -97,6 +97,13 @@ mod tests {
         (0..bytes).map(|_| rand::random()).collect()
     }
 
+    /// Returns what a client receives of a response with these parts.
+    async fn sent(parts: Vec<Bytes>) -> Bytes {
+        let frames = parts.into_iter().map(|part| Ok::<_, Status>(Frame::data(part)));
+        let response = compress(Response::new(Body::new(StreamBody::new(stream::iter(frames)))));
+        response.into_body().collect().await.expect("no error").to_bytes()
+    }
+
     #[test]
     fn only_clients_that_compress_get_compressed_answers() {
         for (encoding, accepted, wanted) in [
@@ -115,10 +122,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn text_of_any_size_shrinks_and_reads_the_same() {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn text_of_any_size_shrinks_and_reads_the_same() {
         for bytes in [MESSAGE_BYTES_MIN, UNSAMPLED_BYTES_MAX, UNSAMPLED_BYTES_MAX + 1, INLINE_BYTES_MAX + 1] {
-            let sent = compressed(&with_prefix(&text(bytes))).expect("text shrinks");
+            let sent = sent(vec![with_prefix(&text(bytes))]).await;
             let (prefix, message) = sent.split_at(PREFIX_BYTES);
             assert_eq!(prefix, [&[1][..], &(message.len() as u32).to_be_bytes()].concat());
             assert!(message.len() < bytes / 2, "{} of {bytes} bytes", message.len());
@@ -140,9 +147,7 @@ mod tests {
     async fn parts_of_a_message_stay_as_they_are_even_if_one_looks_like_a_message() {
         let payload = with_prefix(&text(10_000));
         let parts = [with_prefix(&[text(5000), payload.to_vec()].concat()).slice(..PREFIX_BYTES + 5000), payload];
-        let frames = parts.clone().map(|part| Ok::<_, Status>(Frame::data(part)));
-        let response = compress(Response::new(Body::new(StreamBody::new(stream::iter(frames)))));
-        assert!(response.into_body().collect().await.expect("no error").to_bytes() == parts.concat());
+        assert!(sent(parts.to_vec()).await == parts.concat());
     }
 
     /// Clients expect the headers of an error to end the stream.
