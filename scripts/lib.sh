@@ -149,13 +149,17 @@ start_three() {
   await_server "$ADDRESS" "$SERVER_PID" "$dir/server.log"
 }
 
+ORDER_WORKERS=(payment_worker inventory_worker shipping_worker email_worker workflow)
+
+# start_order_workers DIR: starts the workers of samples/orders, each with its log in DIR.
+start_order_workers() {
+  local program
+  for program in "${ORDER_WORKERS[@]}"; do start "$1/$program.log" "$PYTHON" "$ROOT/samples/orders/$program.py"; done
+}
+
 # run_orders DIR [FLAG…]: starts the workers of samples/orders for the server at ADDRESS, with their files in DIR, and runs orders.
 run_orders() {
-  local dir=$1 program
   local -x EVERSTEP_ADDRESS=$ADDRESS ORDERS_LEDGER=$1/ledger PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
-  shift
-  for program in payment_worker inventory_worker shipping_worker email_worker workflow; do
-    start "$dir/$program.log" "$PYTHON" "$ROOT/samples/orders/$program.py"
-  done
-  "$PYTHON" "$ROOT/samples/orders/run_orders.py" "$@"
+  start_order_workers "$1"
+  "$PYTHON" "$ROOT/samples/orders/run_orders.py" "${@:2}"
 }
