@@ -214,11 +214,16 @@ fn page(kv: &dyn Kv, key: RunKey, run: &state::Run, first: i64, page_size: i32) 
     let mut bytes = 0;
     // `first` may lie within a batch: the history of a sticky task starts after the events that its worker has.
     let before = if first > 1 { batch_at_or_before(kv, key, first)? } else { None };
-    if let Some(batch) = before.filter(|batch| batch.first_event_id < first) {
+    if let Some(batch) = before {
         bytes += batch.bytes.len();
         page.next_event_id = batch.end_event_id()?;
-        let events: Vec<HistoryEvent> = batch.events()?.into_iter().filter(|event| event.event_id >= first).collect();
-        page.batches.push(History::from(events).encode_to_vec());
+        if batch.first_event_id == first {
+            page.batches.push(batch.bytes);
+            batches_left -= 1;
+        } else {
+            let events: Vec<_> = batch.events()?.into_iter().filter(|event| event.event_id >= first).collect();
+            page.batches.push(History::from(events).encode_to_vec());
+        }
     }
     while page.next_event_id < run.next_event_id && batches_left > 0 && bytes < PAGE_BYTES_MAX {
         let from = page.next_event_id;

@@ -10,6 +10,11 @@ use crate::{Fault, Kv, Txn};
 
 /// First byte of each event in an encoded `History`: field 1, length-delimited.
 const EVENTS_TAG: u8 = 0x0a;
+/// Maximum number of keys that are looked up instead of a scan. A lookup skips most of the store's files by their
+/// filters, while a scan reads a block of each.
+const LOOKUPS_MAX: usize = 4;
+/// Longer ranges of events are scanned at once: they rarely have so few batches.
+const LOOKED_UP_EVENTS_MAX: i64 = 16;
 
 /// A stored batch of events.
 #[derive(Debug, Clone, PartialEq)]
@@ -76,12 +81,27 @@ pub fn append_batch(txn: &mut Txn<'_>, key: RunKey, events: Vec<HistoryEvent>) -
     size
 }
 
+/// Returns the batch that begins with this event.
+fn batch(kv: &dyn Kv, key: RunKey, first_event_id: i64) -> Result<Option<HistoryBatch>, Fault> {
+    let bytes = kv.get(&key.in_table(Table::History).i64(first_event_id).done())?;
+    Ok(bytes.map(|bytes| HistoryBatch { first_event_id, bytes }))
+}
+
 /// Returns the batches whose first event is in [first, end), at most `max`. A batch is never split: use
 /// [`batch_at_or_before`] if `first` may be inside of one.
 pub fn read_batches(kv: &dyn Kv, key: RunKey, first: i64, end: i64, max: usize) -> Result<Vec<HistoryBatch>, Fault> {
-    let from = key.in_table(Table::History).i64(first).done();
+    let (mut batches, mut next) = (Vec::new(), first);
+    let is_short = first < end && end.saturating_sub(first) <= LOOKED_UP_EVENTS_MAX;
+    while is_short && batches.len() < LOOKUPS_MAX {
+        let Some(batch) = batch(kv, key, next)? else { break };
+        next = batch.end_event_id()?;
+        batches.push(batch);
+        if next >= end || batches.len() >= max {
+            return Ok(batches);
+        }
+    }
+    let from = key.in_table(Table::History).i64(next).done();
     let to = key.in_table(Table::History).i64(end).done();
-    let mut batches = Vec::new();
     let mut bad = None;
     kv.scan(&from, &to, &mut |row_key, value| {
         match HistoryBatch::from_row(row_key, value) {
@@ -102,6 +122,11 @@ pub fn event(kv: &dyn Kv, key: RunKey, event_id: i64) -> Result<HistoryEvent, Fa
 
 /// Returns the batch that contains the event, or the last batch before it.
 pub fn batch_at_or_before(kv: &dyn Kv, key: RunKey, event_id: i64) -> Result<Option<HistoryBatch>, Fault> {
+    for first in (1..=event_id).rev().take(LOOKUPS_MAX) {
+        if let Some(batch) = batch(kv, key, first)? {
+            return Ok(Some(batch));
+        }
+    }
     let from = key.in_table(Table::History).done();
     let to = key.in_table(Table::History).i64(event_id.saturating_add(1)).done();
     let mut found = None;
@@ -110,4 +135,69 @@ pub fn batch_at_or_before(kv: &dyn Kv, key: RunKey, event_id: i64) -> Result<Opt
         false
     })?;
     found.transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Visit;
+    use crate::MemoryKv;
+
+    const RUN: RunKey = RunKey { slot: 1, run: [7; 16] };
+    /// The first event of each batch, and the id after the last event.
+    const FIRSTS: [i64; 9] = [1, 4, 5, 7, 8, 9, 20, 21, 40];
+
+    fn stored() -> MemoryKv {
+        let mut kv = MemoryKv::default();
+        let mut txn = Txn::new(&kv);
+        for ids in FIRSTS.windows(2) {
+            let events = (ids[0]..ids[1]).map(|event_id| HistoryEvent { event_id, ..Default::default() });
+            append_batch(&mut txn, RUN, events.collect());
+        }
+        let writes = txn.into_writes();
+        kv.write(writes);
+        kv
+    }
+
+    fn firsts(batches: impl IntoIterator<Item = HistoryBatch>) -> Vec<i64> {
+        batches.into_iter().map(|batch| batch.first_event_id).collect()
+    }
+
+    #[test]
+    fn every_range_gets_the_batches_that_begin_in_it() -> Result<(), Fault> {
+        let (kv, all) = (stored(), &FIRSTS[..FIRSTS.len() - 1]);
+        for first in 0..45 {
+            let before = all.iter().rfind(|id| **id <= first).copied();
+            assert_eq!(firsts(batch_at_or_before(&kv, RUN, first)?), Vec::from_iter(before), "{first}");
+            for (end, max) in (0..45).chain([i64::MAX]).flat_map(|end| [1, 2, 4, 5, 100].map(|max| (end, max))) {
+                let expected: Vec<_> = all.iter().copied().filter(|id| (first..end).contains(id)).take(max).collect();
+                assert_eq!(firsts(read_batches(&kv, RUN, first, end, max)?), expected, "{first}..{end}, {max}");
+            }
+        }
+        Ok(())
+    }
+
+    struct WithoutScans(MemoryKv);
+
+    impl Kv for WithoutScans {
+        fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, _: &[u8], _: &[u8], _: &mut Visit<'_>) -> Result<(), Fault> {
+            Err(Fault::Storage("a scan".into()))
+        }
+
+        fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
+            self.scan(from, to, visit)
+        }
+    }
+
+    #[test]
+    fn a_few_batches_and_single_events_need_no_scan() -> Result<(), Fault> {
+        let kv = WithoutScans(stored());
+        assert_eq!(firsts(read_batches(&kv, RUN, 1, 8, 100)?), [1, 4, 5, 7]);
+        assert_eq!(event(&kv, RUN, 3)?.event_id, 3);
+        Ok(())
+    }
 }
