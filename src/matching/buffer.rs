@@ -7,7 +7,7 @@ use super::types::{Task, TaskKey, DEFAULT_PRIORITY};
 /// Pass value that a task of weight 1 adds to its fairness key; weights range from 0.001 to 1000.
 const STRIDE: f32 = 1_000_000.0;
 /// Maximum number of tasks that [`Buffer::find_next`] looks at.
-const LOOKED_AT_MAX: usize = 16;
+const LOOKED_AT_MAX: usize = 64;
 /// Above this number of fairness keys, a level drops the pass value of keys without tasks.
 const IDLE_KEYS: usize = 1000;
 

@@ -7,7 +7,7 @@ use statemachine::op;
 use super::buffer::Buffer;
 use super::core::ParkedPoller;
 use super::expected_polls::{same_worker, ExpectedPolls};
-use super::messages::{Origin, PollerId};
+use super::messages::{Origin, PollerId, QueueHome};
 use super::poller_history::PollerHistory;
 use super::rate_limits::RateLimits;
 use super::rate_meter::{PriorityRates, TokenBucket};
@@ -192,12 +192,12 @@ impl Queue {
     }
 
     /// Reserves the next poll of a busy worker. Used when no poller of this node is parked.
-    pub(super) fn reserve_expected(&mut self, now: i64) -> Option<op::Poller> {
+    pub(super) fn reserve_expected(&mut self, now: i64, home: QueueHome) -> Option<op::Poller> {
         let needed_at_home = self.home_starved_until.is_some_and(|until| now < until);
         if needed_at_home || !self.buffer.is_ordered_by_age() {
             None
         } else {
-            self.expected_polls.reserve(now, self.buffer.len())
+            self.expected_polls.reserve(now, self.buffer.len(), home)
         }
     }
 

@@ -5,7 +5,7 @@ use statemachine::{op, QueueKey};
 
 use super::core::Core;
 use super::expected_polls::same_worker;
-use super::messages::{Delivery, Output, PollerId};
+use super::messages::{Delivery, Output, PollerId, QueueHome};
 use super::types::{Reservation, Started, Task};
 
 /// A reservation whose proposal has no outcome yet.
@@ -41,7 +41,7 @@ enum Recipient<'r> {
 
 impl Core {
     /// Reserves a parked poller of this node, or else an expected poll, for a proposal that may create a task.
-    pub(super) fn reserve(&mut self, now: i64, key: &QueueKey) -> Option<Reservation> {
+    pub(super) fn reserve(&mut self, now: i64, key: &QueueKey, home: QueueHome) -> Option<Reservation> {
         let id = self.new_reservation_id();
         let queue = self.queues.get_mut(key).filter(|queue| !queue.rate_limits.is_limited())?;
         let (holder, poller) = match queue.first_local().filter(|_| queue.buffer.is_empty()) {
@@ -55,7 +55,7 @@ impl Core {
             }
             None if self.draining => return None,
             None => {
-                let worker = queue.reserve_expected(now)?;
+                let worker = queue.reserve_expected(now, home)?;
                 let poller = expected_poller(id, &worker);
                 (Holder::Expected(worker), poller)
             }
@@ -69,6 +69,7 @@ impl Core {
         &mut self,
         now: i64,
         key: &QueueKey,
+        home: QueueHome,
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
         let skew = self.skew;
@@ -78,7 +79,7 @@ impl Core {
         }
         let oldest = queue.buffer.oldest()? - skew;
         let next = queue.find_next(may_start)?;
-        let worker = queue.expected_polls.reserve(now, 0)?;
+        let worker = queue.expected_polls.reserve(now, 0, home)?;
         let task = queue.take(now, skew, &next).expect("it was just found");
         self.buffered -= 1;
         let id = self.new_reservation_id();

@@ -232,7 +232,8 @@ impl Matching {
 
     /// Reserves a poller of this node, parked or expected, for a proposal that may create a task for it.
     pub fn reserve(&self, queue: &QueueKey) -> Option<Reservation> {
-        self.with_inner(|inner, now| inner.core.reserve(now, queue))
+        let home = self.home_of(queue);
+        self.with_inner(|inner, now| inner.core.reserve(now, queue, home))
     }
 
     /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op. Fetches more
@@ -249,7 +250,8 @@ impl Matching {
                 self.shared.runtime.spawn(self.clone().prefetch(queue.clone(), home, max));
             }
         }
-        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start))
+        let home = self.home_of(&queue);
+        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, home, may_start))
     }
 
     /// Releases a reservation whose proposal was applied and started no task; the poller waits again.

@@ -20,11 +20,11 @@ impl Forecast {
         *self = Self { window, polls: self.polls_in(window) + 1, polls_before: self.polls_in(window - 1) };
     }
 
-    /// Returns how many polls may be reserved: those of the last window, of which a quarter stays free.
+    /// Returns how many polls may be reserved: as many as came in the last window.
     pub(super) fn expected(&self, now: i64) -> usize {
         match self.polls_in(now.div_euclid(WINDOW) - 1) {
             ..POLLS_MIN => 0,
-            polls => polls * 3 / 4,
+            polls => polls,
         }
     }
 

@@ -3,7 +3,7 @@
 use statemachine::op;
 
 use super::support::{queue, task, Bench};
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, PollerId};
+use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, PollerId, QueueHome};
 use crate::matching::types::{span, Limits, Reservation, Started, Task};
 
 /// Returns a queue whose workers got ten tasks each within the last tenth of a second.
@@ -25,7 +25,7 @@ fn reserve(bench: &mut Bench) -> Option<Reservation> {
 }
 
 fn reserve_one_of(bench: &mut Bench, may_start: &dyn Fn(&Task) -> bool) -> Option<Reservation> {
-    bench.core.reserve_for_waiting(bench.now, &queue("q"), may_start)
+    bench.core.reserve_for_waiting(bench.now, &queue("q"), QueueHome::Here, may_start)
 }
 
 /// Returns the run of the waiting task that a reservation is for.
@@ -140,10 +140,10 @@ fn polls_of_all_busy_workers_are_reserved() {
         bench.pass(1);
         reserve(&mut bench).map(|reserved| reserved.poller.identity)
     })
-    .take(14)
+    .take(20)
     .collect();
     workers.sort();
-    assert_eq!(workers, [["v"; 7], ["w"; 7]].concat());
+    assert_eq!(workers, [["v"; 10], ["w"; 10]].concat());
 }
 
 fn prefetched(bench: &Bench, run_id: &str) -> Task {
@@ -157,15 +157,15 @@ fn a_node_prefetches_before_its_tasks_run_out() {
     assert_eq!(wanted(&mut bench), None, "nothing is known to wait at the home");
     let poller = bench.park("w", Origin::Local);
     bench.core.deliver(bench.now, poller, prefetched(&bench, "old")).expect("the poll waits");
-    assert_eq!(wanted(&mut bench), Some(7));
+    assert_eq!(wanted(&mut bench), Some(10));
     bench.pass(20);
     assert_eq!(wanted(&mut bench), None, "the request has no answer yet");
-    let tasks = ["a", "b", "c", "d"].map(|run| prefetched(&bench, run)).to_vec();
+    let tasks = ["a", "b", "c", "d", "e"].map(|run| prefetched(&bench, run)).to_vec();
     bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
     bench.pass(20);
-    assert_eq!(wanted(&mut bench), None, "more than half is left");
+    assert_eq!(wanted(&mut bench), None, "half is left");
     assert_eq!(bench.poll("w").as_deref(), Some("a"));
-    assert_eq!(wanted(&mut bench), Some(4));
+    assert_eq!(wanted(&mut bench), Some(6));
 }
 
 #[test]

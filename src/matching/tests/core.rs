@@ -351,7 +351,7 @@ fn a_worker_shut_down_polls_no_more() {
 fn a_worker_shut_down_while_its_poll_is_reserved_does_not_wait_again() {
     let mut bench = Bench::new(Limits::default());
     let poller = bench.park("w", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("one waits");
+    let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     assert_eq!(bench.served(), [], "its task may be on its way");
     bench.core.release(bench.now, reserved.id);
@@ -365,7 +365,7 @@ fn a_sticky_poll_that_ends_with_its_worker_does_not_count_as_one() {
     bench.pass(4_000);
     bench.queue = sticky_queue("sticky");
     let poller = bench.park("w", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &sticky_queue("sticky")).expect("one waits");
+    let reserved = bench.reserve(&sticky_queue("sticky")).expect("one waits");
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     bench.core.release(bench.now, reserved.id);
     assert_eq!(bench.served(), [(poller, "empty".to_owned())]);
@@ -379,7 +379,7 @@ fn a_reservation_gets_its_task_or_waits_again() {
     let mut bench = Bench::new(Limits::default());
     let first = bench.park("first", Origin::Local);
     let second = bench.park("second", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("two wait");
+    let reserved = bench.reserve(&queue("q")).expect("two wait");
     assert_eq!(reserved.poller.identity, "first");
     assert!(bench.core.is_reserved(first));
     assert_eq!(bench.offer("a"), Offered::Taken);
@@ -389,7 +389,7 @@ fn a_reservation_gets_its_task_or_waits_again() {
     assert_eq!(bench.served(), [(first, "b".to_owned())]);
 
     let third = bench.park("third", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("one waits");
+    let reserved = bench.reserve(&queue("q")).expect("one waits");
     let late = task(&queue("q"), "forwarded", 3, 0);
     assert!(bench.core.deliver(bench.now, third, late).is_err(), "a reserved poller takes nothing else");
     assert_eq!(bench.core.fulfil(bench.now, started(reserved.id)), Ok(()));
@@ -402,7 +402,7 @@ fn a_reservation_gets_its_task_or_waits_again() {
 fn a_reserved_poller_may_leave() {
     let mut bench = Bench::new(Limits::default());
     let poller = bench.park("w", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("one waits");
+    let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.leave(bench.now, poller);
     assert!(bench.core.fulfil(bench.now, started(reserved.id)).is_err());
     assert_eq!(bench.offer("a"), Offered::Kept);
@@ -413,7 +413,7 @@ fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
     let mut bench = Bench::new(Limits::default());
     let first = bench.park("first", Origin::Local);
     let second = bench.park("second", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("two wait");
+    let reserved = bench.reserve(&queue("q")).expect("two wait");
     bench.core.leave(bench.now, first);
     assert_eq!(bench.core.fulfil(bench.now, started(reserved.id)), Ok(()));
     assert_eq!(bench.served(), [(second, format!("started {}", reserved.id))]);
@@ -423,7 +423,7 @@ fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
 fn a_poller_whose_proposal_has_no_outcome_asks_again() {
     let mut bench = Bench::new(Limits::default());
     let poller = bench.park("w", Origin::Local);
-    let reserved = bench.core.reserve(bench.now, &queue("q")).expect("one waits");
+    let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.abandon(bench.now, reserved.id);
     assert_eq!(bench.served(), [(poller, "empty".to_owned())]);
     assert!(bench.core.fulfil(bench.now, started(reserved.id)).is_err(), "it can be given back");
@@ -438,9 +438,9 @@ fn started(id: u64) -> Started {
 fn only_a_local_poller_of_a_queue_without_a_rate_is_reserved() {
     let mut bench = Bench::new(Limits::default());
     bench.park("far", Origin::Remote);
-    assert_eq!(bench.core.reserve(bench.now, &queue("q")), None);
+    assert_eq!(bench.reserve(&queue("q")), None);
     bench.try_poll("limited", Origin::Local, Some(5.0));
-    assert_eq!(bench.core.reserve(bench.now, &queue("q")), None, "its dispatch is counted at home");
+    assert_eq!(bench.reserve(&queue("q")), None, "its dispatch is counted at home");
 }
 
 #[test]

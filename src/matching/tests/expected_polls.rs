@@ -3,7 +3,7 @@
 use statemachine::op;
 
 use super::support::{queue, Bench};
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled};
+use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, QueueHome};
 use crate::matching::types::{span, Limits, Reservation, Started};
 
 /// Returns a queue whose worker got this many tasks within the last tenth of a second, each at once, and is not polling
@@ -28,7 +28,7 @@ fn polls_are_served(bench: &mut Bench, polls: usize, wait: i64) {
 }
 
 fn reserve(bench: &mut Bench) -> Option<Reservation> {
-    bench.core.reserve(bench.now, &queue("q"))
+    bench.core.reserve(bench.now, &queue("q"), QueueHome::Elsewhere)
 }
 
 fn started(id: u64) -> Started {
@@ -53,10 +53,10 @@ fn poll_gets(bench: &mut Bench, identity: &str) -> Option<u64> {
 }
 
 #[test]
-fn the_next_poll_of_a_busy_worker_is_reserved_and_a_quarter_stays_free() {
+fn as_many_polls_of_a_busy_worker_are_reserved_as_it_has_just_made() {
     let mut bench = busy(20);
     let expected: Vec<_> = std::iter::from_fn(|| reserve(&mut bench)).collect();
-    assert_eq!(expected.len(), 15);
+    assert_eq!(expected.len(), 20);
     assert_eq!(expected[0].poller.identity, "w");
     assert_ne!(expected[0].poller.request_id, expected[1].poller.request_id, "each hand-out has its own");
     bench.core.release(bench.now, expected[0].id);
@@ -81,6 +81,29 @@ fn a_poll_is_free_now_and_then() {
     bench.park("w", Origin::Local);
     assert_eq!(bench.offer("second"), Offered::Taken);
     assert!(reserve(&mut bench).is_some());
+}
+
+/// The home sees its waiting tasks. A pause would only make new ones wait too.
+#[test]
+fn no_poll_has_to_stay_free_at_the_home() {
+    let mut bench = busy(20);
+    for _ in 0..500 {
+        let expected = bench.reserve(&queue("q")).expect("a poll is expected");
+        bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
+        assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
+        bench.pass(2);
+    }
+}
+
+#[test]
+fn new_tasks_do_not_starve_one_that_waits_at_the_home() {
+    let mut bench = busy(20);
+    assert_eq!(bench.offer("waiting"), Offered::Kept);
+    bench.pass(1);
+    let expected = bench.reserve(&queue("q")).expect("there are polls for both");
+    bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
+    assert_eq!(bench.poll("w").as_deref(), Some("waiting"));
+    assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
 }
 
 /// In a queue with a backlog no poll ever waits, so a poll that takes a buffered task counts as free.
@@ -256,10 +279,10 @@ fn no_poll_is_expected_on_a_sticky_queue_that_is_shut_down() {
     bench.queue = super::support::sticky_queue("sticky");
     polls_are_served(&mut bench, 20, 0);
     let key = bench.queue.clone();
-    let expected = bench.core.reserve(bench.now, &key).expect("a poll is expected");
+    let expected = bench.reserve(&key).expect("a poll is expected");
     bench.core.shut_down(bench.now, "ns", "sticky", "");
     assert!(bench.core.fulfil(bench.now, started(expected.id)).is_err());
-    assert_eq!(bench.core.reserve(bench.now, &key), None);
+    assert_eq!(bench.reserve(&key), None);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use statemachine::{op, QueueKey, TaskType};
 
 use crate::matching::core::Core;
 use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
-use crate::matching::types::{span, Limits, Task};
+use crate::matching::types::{span, Limits, Reservation, Task};
 
 pub(super) const HERE: u64 = 1;
 
@@ -64,6 +64,10 @@ impl Bench {
     pub(super) fn give_back(&mut self, run_id: &str) -> Offered {
         let task = task(&self.queue, run_id, 3, 0);
         self.core.offer(self.now, HERE, task, Reason::Returned, QueueHome::Here)
+    }
+
+    pub(super) fn reserve(&mut self, queue: &QueueKey) -> Option<Reservation> {
+        self.core.reserve(self.now, queue, QueueHome::Here)
     }
 
     pub(super) fn try_poll(&mut self, identity: &str, origin: Origin, rate: Option<f64>) -> Polled {
