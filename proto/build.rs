@@ -18,6 +18,21 @@ const BY_HAND: &[(&str, &str, &str)] = &[
     (".temporal.api.history.v1.History", "crate::history::History", "pub use crate::history::History;\n"),
     (".temporal.api.failure.v1.Failure", "crate::failure::Failure", "pub use crate::failure::{failure, Failure};\n"),
 ];
+/// Large fields that most messages lack. Inline, they would be copied with every message.
+const BOXED: &[&str] = &[
+    ".temporal.api.history.v1.HistoryEvent.attributes.workflow_execution_started_event_attributes",
+    ".temporal.api.history.v1.HistoryEvent.attributes.workflow_execution_continued_as_new_event_attributes",
+    ".temporal.api.history.v1.HistoryEvent.attributes.workflow_execution_update_rejected_event_attributes",
+    ".temporal.api.history.v1.HistoryEvent.attributes.start_child_workflow_execution_initiated_event_attributes",
+    ".temporal.api.workflow.v1.WorkflowExecutionInfo.versioning_info",
+    ".everstep.state.v1.Run.versioning",
+    ".everstep.op.v1.Reservation.task",
+    ".everstep.op.v1.ActivityTaskStarted.response",
+    ".everstep.op.v1.StartWorkflowAnswer.eager_task",
+    ".everstep.op.v1.CompleteWorkflowTaskAnswer.new_task",
+    ".everstep.op.v1.ReservationAnswer.workflow_task",
+    ".everstep.op.v1.Answer.kind.workflow_task_started",
+];
 const INTERNAL: &[&str] = &[
     "facts.proto",
     "op.proto",
@@ -50,6 +65,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.bytes(["."]).btree_map(["."]).enable_type_names();
     for (name, path, _) in BY_HAND {
         config.extern_path(*name, *path);
+    }
+    for path in BOXED {
+        config.boxed(path);
     }
     std::fs::write(out.join("all_descriptors.bin"), all.encode_file_descriptor_set())?;
     tonic_prost_build::configure()

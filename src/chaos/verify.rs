@@ -174,7 +174,6 @@ mod tests {
     use proto::temporal::api::history::v1::{
         ActivityTaskCompletedEventAttributes, ActivityTaskScheduledEventAttributes,
         WorkflowExecutionCompletedEventAttributes, WorkflowExecutionSignaledEventAttributes,
-        WorkflowExecutionStartedEventAttributes,
     };
 
     fn history(attributes: Vec<Event>) -> Vec<HistoryEvent> {
@@ -192,7 +191,7 @@ mod tests {
 
     fn whole(signals: &[u32]) -> Vec<Event> {
         let mut events = vec![
-            Event::WorkflowExecutionStartedEventAttributes(WorkflowExecutionStartedEventAttributes::default()),
+            Event::WorkflowExecutionStartedEventAttributes(Box::default()),
             Event::ActivityTaskScheduledEventAttributes(ActivityTaskScheduledEventAttributes::default()),
             Event::ActivityTaskCompletedEventAttributes(ActivityTaskCompletedEventAttributes::default()),
         ];

@@ -1,9 +1,9 @@
 //! Routes ops and reads to the leader of their shard. Retries across elections until the caller's deadline.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
@@ -96,13 +96,13 @@ impl Router {
 
     /// Commits an op. The answer may be a Reject.
     ///
-    /// Encodes the op before it returns the future: an op is large, and a future is moved with everything it holds.
+    /// The future is boxed and holds the op encoded, because every caller's future contains it and is copied with it.
     pub fn propose<'r>(
         &'r self,
         target: Target<'_>,
         op: op::Op,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Committed, RouteError>> + Send + use<'r> {
+    ) -> BoxFuture<'r, Result<Committed, RouteError>> {
         self.propose_with_query_results(target, &op, QueryResults::new(), deadline)
     }
 
@@ -113,16 +113,15 @@ impl Router {
         op: &op::Op,
         query_results: QueryResults,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Committed, RouteError>> + Send + use<'r> {
+    ) -> BoxFuture<'r, Result<Committed, RouteError>> {
         let call = self
             .check_ready(target)
             .map(|()| EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format()));
-        async move { self.commit(call?, deadline).await }
-    }
-
-    async fn commit(&self, call: EncodedOp, deadline: Instant) -> Result<Committed, RouteError> {
-        let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
-        traces::step("propose", shard, self.commit_at_leader(&call, deadline)).await
+        Box::pin(async move {
+            let call = call.as_ref().map_err(RouteError::clone)?;
+            let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
+            traces::step("propose", shard, self.commit_at_leader(call, deadline)).await
+        })
     }
 
     async fn commit_at_leader(&self, call: &EncodedOp, deadline: Instant) -> Result<Committed, RouteError> {
@@ -141,7 +140,8 @@ impl Router {
                         if leader == self.directory.this_node() {
                             self.propose_here(group, call, known.term).await
                         } else {
-                            self.forward(&group, leader, call, known.term).await
+                            // Boxed, so that proposals at the leader do not carry its size.
+                            Box::pin(self.forward(&group, leader, call, known.term)).await
                         }
                     }
                 },
@@ -178,7 +178,7 @@ impl Router {
         metrics::counter!("everstep_router_forwards").increment(1);
         let Ok(mut client) = self.directory.peers.client(leader) else { return Attempt::NotLeader(None) };
         let answered = match self.proposal_client.call(leader, client.clone(), call.to_peer(term)).await {
-            Err(Failure::NeedsUnaryCall) => match client.propose(call.to_peer(term)).await {
+            Err(Failure::NeedsUnaryCall) => match Box::pin(client.propose(call.to_peer(term))).await {
                 Ok(response) => Ok(response.into_inner()),
                 Err(status) if refused_at_connect(&status) => Err(Failure::Unsent),
                 Err(status) => Err(Failure::Unknown(status.to_string())),

@@ -61,7 +61,7 @@ fn to_proposal(reserved: Reservation) -> op::Reservation {
         task_type: reserved.queue.task_type as i32,
         poller: Some(reserved.poller),
         namespace_id: reserved.queue.namespace_id,
-        task: reserved.task,
+        task: reserved.task.map(Box::new),
     }
 }
 
@@ -93,7 +93,7 @@ fn next_queue(rows: &dyn Kv, run: &RunRef) -> Result<Option<String>, Fault> {
     Ok(tables::run(rows, key)?.and_then(queue_of_row))
 }
 
-fn queue_of_row(row: state::Run) -> Option<String> {
+fn queue_of_row(row: Box<state::Run>) -> Option<String> {
     let gets_one = row.task.is_none() && row.close_time == 0 && row.pause.is_none();
     gets_one.then(|| row.sticky.map_or(row.task_queue, |sticky| sticky.queue))
 }

@@ -21,7 +21,7 @@ use statemachine::{state, Kv, Reject};
 const YEAR_ONE: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
 
 /// Finds the run that a request names; without a run id, the workflow's latest run.
-pub fn resolve(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<(RunKey, state::Run)> {
+pub fn resolve(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<(RunKey, Box<state::Run>)> {
     if run_id.is_empty() {
         let missing = || Reject::not_found(format!("workflow not found for ID: {workflow_id}"));
         let current = tables::current(kv, namespace_id, workflow_id)?.ok_or_else(missing)?;
@@ -33,7 +33,12 @@ pub fn resolve(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str)
     })
 }
 
-fn find(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Option<(RunKey, state::Run)>> {
+fn find(
+    kv: &dyn Kv,
+    namespace_id: &str,
+    workflow_id: &str,
+    run_id: &str,
+) -> Decided<Option<(RunKey, Box<state::Run>)>> {
     let key =
         RunKey::new(namespace_id, workflow_id, run_id).ok_or_else(|| Reject::invalid_argument("Invalid RunId."))?;
     let run = tables::run(kv, key)?;

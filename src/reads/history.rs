@@ -171,7 +171,7 @@ pub fn transient_events(run: &state::Run) -> Vec<HistoryEvent> {
 }
 
 /// Finds the run that a request or its token names.
-fn find(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<(RunKey, state::Run)> {
+fn find(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<(RunKey, Box<state::Run>)> {
     let run_id = match &request.token {
         Some(token) if !request.run_id.is_empty() && request.run_id != token.run_id => {
             let why = "RunId in the request does not match the NextPageToken.";

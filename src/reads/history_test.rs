@@ -215,7 +215,7 @@ fn big_batches_make_small_pages() {
             event_id: first,
             attributes: Some(
                 proto::temporal::api::history::v1::history_event::Attributes::WorkflowExecutionStartedEventAttributes(
-                    attributes,
+                    Box::new(attributes),
                 ),
             ),
             ..Default::default()

@@ -33,7 +33,7 @@ pub fn as_continued(event: HistoryEvent) -> HistoryEvent {
     }
     HistoryEvent {
         event_type: EventType::WorkflowExecutionContinuedAsNew as i32,
-        attributes: Some(A::WorkflowExecutionContinuedAsNewEventAttributes(continued)),
+        attributes: Some(A::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(continued))),
         event_id: event.event_id,
         event_time: event.event_time,
         ..Default::default()
@@ -88,7 +88,7 @@ mod tests {
             let last_completion_result = result.clone().filter(|_| failure.is_none());
             let continued =
                 Continued { new_execution_run_id: next(), failure, last_completion_result, ..Default::default() };
-            let attributes = A::WorkflowExecutionContinuedAsNewEventAttributes(continued);
+            let attributes = A::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(continued));
             assert_eq!(as_continued(closed), event(EventType::WorkflowExecutionContinuedAsNew, attributes));
         }
     }

@@ -70,7 +70,7 @@ fn start_waiting_tasks(
 ) -> Result<(), Fault> {
     for reservation in reservations.iter().filter(|reservation| reservation.task.is_some()) {
         ctx.refuses_over_limit = false;
-        let start = StartTask { task: reservation.task.clone(), poller: reservation.poller.clone() };
+        let start = StartTask { task: reservation.task.as_deref().cloned(), poller: reservation.poller.clone() };
         let decided = decide(ctx, &Kind::StartTask(start));
         let started = keep_or_roll_back(ctx, decided)?;
         outcome.effects.extend(started.effects);
@@ -220,7 +220,7 @@ mod tests {
             task_type: TaskType::Workflow as i32,
             poller: Some(Poller { identity: "A".into(), request_id: poll.into(), ..Default::default() }),
             namespace_id: harness.namespace.id.clone(),
-            task: Some(task),
+            task: Some(Box::new(task)),
         }];
         let answer = apply_to(&mut harness.kv, &proposal).expect("no fault").answer;
         assert_eq!(apply_to(&mut harness.replica, &proposal).expect("no fault").answer, answer);

@@ -29,7 +29,7 @@ async fn runs(node: &Node, namespace_id: &str) -> Vec<Run> {
         let rows = node.router().read(Target::Shard(shard), deadline).await.expect("a barrier passes");
         let visit = &mut |key: &[u8], _: &[u8]| {
             let key = tables::VisibleKey::decode(key).expect("a key");
-            runs.push(tables::run(&rows, key.run).expect("readable").expect("a run"));
+            runs.push(*tables::run(&rows, key.run).expect("readable").expect("a run"));
             true
         };
         tables::VisibleKey::scan(&rows, &tables::List::Workflows.id(namespace_id), None, visit).expect("readable");

@@ -162,7 +162,7 @@ impl World {
                     task_type: task_type as i32,
                     poller: Some(poller),
                     namespace_id: namespace.id,
-                    task: waiting.filter(|_| random.percent(50)),
+                    task: waiting.filter(|_| random.percent(50)).map(Box::new),
                 }
             })
             .collect()

@@ -86,7 +86,7 @@ fn message(update: Request, event_id: i64) -> Message {
     }
 }
 
-fn resolve(rows: &Snapshot, task: &op::TaskRef) -> Result<(RunKey, state::Run), ApiError> {
+fn resolve(rows: &Snapshot, task: &op::TaskRef) -> Result<(RunKey, Box<state::Run>), ApiError> {
     Ok(reads::describe::resolve(rows, &task.namespace_id, &task.workflow_id, &task.run_id)?)
 }
 
@@ -138,7 +138,7 @@ pub fn activity_task(
     let task = started.task.ok_or(ApiError::Internal("a started activity has no TaskRef"))?;
     let mut response = started.response.ok_or(ApiError::Internal("a started activity has no response"))?;
     response.task_token = frontend.tokens()?.seal(TokenKind::ActivityTask, &task.namespace_id, &task);
-    Ok(response)
+    Ok(*response)
 }
 
 fn normal_queue(name: String) -> TaskQueue {

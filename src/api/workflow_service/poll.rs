@@ -121,7 +121,7 @@ impl Answer for PollWorkflowTaskQueueResponse {
 
     fn of_started(frontend: &Frontend, started: Started) -> Result<Option<Self>, ApiError> {
         match started.answer.workflow_task {
-            Some(task) => applied_here(frontend, task, started.queries, started.shard).map(Some),
+            Some(task) => applied_here(frontend, *task, started.queries, started.shard).map(Some),
             None => Ok(None),
         }
     }
@@ -288,7 +288,7 @@ async fn workflow_task(
         return Err(ApiError::Internal("unexpected answer to StartTask for a workflow task"));
     };
     let rows = frontend.read_after(done.shard, done.index, deadline).await?;
-    let response = assemble::workflow_task(frontend, &rows, started, done.queries, assemble::Events::AsQueued)?;
+    let response = assemble::workflow_task(frontend, &rows, *started, done.queries, assemble::Events::AsQueued)?;
     undelivered.delivered();
     Ok(Some(response))
 }

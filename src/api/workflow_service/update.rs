@@ -200,7 +200,7 @@ async fn wait(
     }
 }
 
-fn run(rows: &Snapshot, wanted: &UpdateWait<'_>, run_id: &str) -> Result<state::Run, ApiError> {
+fn run(rows: &Snapshot, wanted: &UpdateWait<'_>, run_id: &str) -> Result<Box<state::Run>, ApiError> {
     Ok(reads::describe::resolve(rows, wanted.namespace_id, wanted.workflow_id, run_id)?.1)
 }
 

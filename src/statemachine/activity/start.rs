@@ -134,7 +134,7 @@ pub fn answer(
         response.workflow_execution =
             Some(WorkflowExecution { workflow_id: facts.id.into(), run_id: facts.run_id.into() });
     }
-    op::ActivityTaskStarted { task: Some(reference(owner, activity)), response: Some(response) }
+    op::ActivityTaskStarted { task: Some(reference(owner, activity)), response: Some(Box::new(response)) }
 }
 
 fn reference(owner: &impl Owner, activity: &Activity) -> TaskRef {

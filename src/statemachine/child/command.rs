@@ -34,7 +34,7 @@ pub fn decide(
     check_limits(ctx, run, sent)?;
     let initiated = event(ctx, run, sent, namespace, scope)?;
     let user_metadata = extras.user_metadata.clone();
-    let attributes = Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated.clone());
+    let attributes = Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(Box::new(initiated.clone()));
     let initiated_event_id = run.add_with(ctx, attributes, extras)?;
     let own = WorkflowExecution { workflow_id: run.row.workflow_id.clone(), run_id: run.row.run_id.clone() };
     let message = StartChild {

@@ -68,7 +68,7 @@ fn wake(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
 
 fn initiated(ctx: &Context<'_, '_>, run: &Run, child: &Child) -> Decided<Initiated> {
     match stored_attributes(ctx, run, child.initiated_event_id)? {
-        Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated) => Ok(initiated),
+        Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated) => Ok(*initiated),
         _ => Err(Fault::corrupt("history", "the event of a child row has the wrong type").into()),
     }
 }

@@ -81,7 +81,8 @@ pub fn delete_current(txn: &mut Txn<'_>, namespace_id: &str, workflow_id: &str) 
     txn.delete(current_key(namespace_id, workflow_id));
 }
 
-pub fn run(kv: &dyn Kv, key: RunKey) -> Result<Option<state::Run>, Fault> {
+/// Returns a run's row, in a box because it is large.
+pub fn run(kv: &dyn Kv, key: RunKey) -> Result<Option<Box<state::Run>>, Fault> {
     read(kv, "run row", &key.in_table(Table::Run).done())
 }
 

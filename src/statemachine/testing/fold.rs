@@ -61,7 +61,7 @@ pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
 /// Computes the rows and the run row from a history. `blank` identifies the run.
 pub fn of_events(key: tables::RunKey, blank: Row, events: &[HistoryEvent]) -> Result<(MemoryKv, Row), String> {
     let mut folded = MemoryKv::default();
-    let mut run = Run::new(key, Row { next_event_id: 1, ..blank });
+    let mut run = Run::new(key, Box::new(Row { next_event_id: 1, ..blank }));
     let mut txn = Txn::new(&folded);
     for event in events {
         evolve::apply(&mut txn, &mut run, event).map_err(|fault| format!("event {}: {fault}", event.event_id))?;
@@ -69,7 +69,7 @@ pub fn of_events(key: tables::RunKey, blank: Row, events: &[HistoryEvent]) -> Re
     }
     let writes = txn.into_writes();
     folded.write(writes);
-    Ok((folded, run.row))
+    Ok((folded, *run.row))
 }
 
 /// Removes all state without events, as listed in the documentation of `evolve`.

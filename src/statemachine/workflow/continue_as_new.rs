@@ -55,7 +55,7 @@ pub fn decide(
         search_attributes: sent.search_attributes,
         ..Default::default()
     };
-    run.add_with(ctx, Attributes::WorkflowExecutionContinuedAsNewEventAttributes(continued), extras)?;
+    run.add_with(ctx, Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(continued)), extras)?;
     Ok((new_run_id, new))
 }
 

@@ -134,7 +134,7 @@ fn last_result(ctx: &Context<'_, '_>, run: &Run) -> Decided<Option<Payloads>> {
 fn started_event(ctx: &Context<'_, '_>, run: &Run) -> Decided<(WorkflowExecutionStartedEventAttributes, HistoryEvent)> {
     let first = tables::event(ctx.txn, run.key, 1)?;
     match first.attributes.clone() {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok((started, first)),
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok((*started, first)),
         _ => Err(Fault::corrupt("history", "the first event is not WorkflowExecutionStarted").into()),
     }
 }

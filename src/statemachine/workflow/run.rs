@@ -31,7 +31,7 @@ pub struct Extras {
 #[derive(Debug, Clone)]
 pub struct Run {
     pub key: RunKey,
-    pub row: state::Run,
+    pub row: Box<state::Run>,
     batches: Vec<Vec<HistoryEvent>>,
     open: Vec<HistoryEvent>,
     /// Set while the commands of a workflow task are executed: events that can be buffered are, so that they come last.
@@ -47,7 +47,7 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn new(key: RunKey, row: state::Run) -> Self {
+    pub fn new(key: RunKey, row: Box<state::Run>) -> Self {
         Self {
             key,
             row,

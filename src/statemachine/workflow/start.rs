@@ -371,8 +371,8 @@ pub fn create(ctx: &mut Context<'_, '_>, run_id: String, mut new: NewRun) -> Dec
         next_event_id: 1,
         ..Default::default()
     };
-    let mut run = Run::new(key, row);
-    run.add_with(ctx, Attributes::WorkflowExecutionStartedEventAttributes(new.started), new.extras)?;
+    let mut run = Run::new(key, Box::new(row));
+    run.add_with(ctx, Attributes::WorkflowExecutionStartedEventAttributes(Box::new(new.started)), new.extras)?;
     run.row.root.get_or_insert(WorkflowExecution { workflow_id, run_id });
     arm_run_timeout(ctx, &mut run);
     Ok(run)

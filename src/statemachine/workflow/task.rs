@@ -403,9 +403,9 @@ pub fn remove_failed(run: &mut Run, counts: bool) {
 }
 
 /// Returns the poller's view of the started task, without the history.
-pub fn started_answer(run: &Run) -> Option<op::WorkflowTaskStarted> {
+pub fn started_answer(run: &Run) -> Option<Box<op::WorkflowTaskStarted>> {
     let task = run.row.task.as_ref().filter(|task| task.started_event_id != 0)?;
-    Some(op::WorkflowTaskStarted {
+    Some(Box::new(op::WorkflowTaskStarted {
         task: Some(op::TaskRef {
             namespace_id: run.row.namespace_id.clone(),
             workflow_id: run.row.workflow_id.clone(),
@@ -430,7 +430,7 @@ pub fn started_answer(run: &Run) -> Option<op::WorkflowTaskStarted> {
         task_queue: run.row.task_queue.clone(),
         sticky: task.sticky && run.row.sticky.is_some(),
         transient: unwritten_events(&run.row, task),
-    })
+    }))
 }
 
 /// Returns whether a token belongs to the task that is running now.

@@ -7,7 +7,7 @@ use proto::temporal::api::history::v1::WorkflowTaskCompletedEventAttributes;
 use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 
 use super::commands::{self, Refused, Results, Scope};
-use super::{buffer, close, history_limits, problems, task, Run};
+use super::{buffer, close, history_limits, problems, run, task, Run};
 use crate::activity::{self, EagerTarget};
 use crate::op::{
     self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceFacts,
@@ -43,22 +43,17 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &CompleteWorkflowTask) -> Decided<a
         return Err(Reject::failed_precondition(why).into());
     }
     commands::check_sequence(&request.commands)?;
-    let before = run.clone();
-    let mark = ctx.txn.mark();
-    match complete(ctx, run, (namespace, op), request) {
-        Ok(answer) => Ok(answer),
-        Err(Refused::Stop(stop)) => Err(stop),
-        Err(Refused::Task { cause, message }) => {
-            ctx.txn.roll_back_to(mark);
-            ctx.reserved.clear();
-            refuse(ctx, before, request, cause, &message, false)
-        }
-        Err(Refused::Workflow { cause, message }) => {
-            ctx.txn.roll_back_to(mark);
-            ctx.reserved.clear();
-            refuse(ctx, before, request, cause, &message, true)
-        }
-    }
+    let (key, mark) = (run.key, ctx.txn.mark());
+    let (cause, message, terminates) = match complete(ctx, run, (namespace, op), request) {
+        Ok(answer) => return Ok(answer),
+        Err(Refused::Stop(stop)) => return Err(stop),
+        Err(Refused::Task { cause, message }) => (cause, message, false),
+        Err(Refused::Workflow { cause, message }) => (cause, message, true),
+    };
+    ctx.txn.roll_back_to(mark);
+    ctx.reserved.clear();
+    let unchanged = run::stored(ctx, key)?;
+    refuse(ctx, unchanged, request, cause, &message, terminates)
 }
 
 /// Returns the first answer again to a repeated call, with its tasks if they are still running.
@@ -87,8 +82,9 @@ fn answer_of_closed() -> answer::Kind {
 }
 
 /// Marks the task so that the worker gets only the history after its answer, because it has seen everything before.
-fn after_this_answer(started: WorkflowTaskStarted) -> WorkflowTaskStarted {
-    WorkflowTaskStarted { sticky: true, ..started }
+fn after_this_answer(mut started: Box<WorkflowTaskStarted>) -> Box<WorkflowTaskStarted> {
+    started.sticky = true;
+    started
 }
 
 fn complete(

@@ -57,7 +57,7 @@ pub fn run_id(world: &World, random: &mut Random, namespace: &NamespaceFacts, wo
 
 pub fn current(world: &World, namespace: &NamespaceFacts, workflow_id: &str) -> Option<Run> {
     let shard = world.shard_of(&namespace.id, workflow_id);
-    run::find(&world.shards[shard].kv, &namespace.id, workflow_id, "").ok().flatten().map(|run| run.row)
+    run::find(&world.shards[shard].kv, &namespace.id, workflow_id, "").ok().flatten().map(|run| *run.row)
 }
 
 fn start_request(world: &mut World, random: &mut Random, namespace: &NamespaceFacts) -> StartWorkflowExecutionRequest {

@@ -154,7 +154,7 @@ impl World {
     fn poll_queue(&mut self, queue: &str) -> (Option<TaskRef>, PollActivityTaskQueueResponse) {
         let answer = self.harness.poll(TaskType::Activity, queue, "worker").expect("an activity task");
         let Some(answer::Kind::ActivityTaskStarted(started)) = answer.kind else { panic!("{answer:?}") };
-        (started.task, started.response.expect("a response"))
+        (started.task, *started.response.expect("a response"))
     }
 
     fn nothing_ready(&mut self) -> bool {

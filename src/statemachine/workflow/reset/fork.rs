@@ -21,7 +21,7 @@ const NO_REQUEST: &str = "emptyUuid";
 pub fn copy(ctx: &mut Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> Decided<Run> {
     let key = RunKey::new(&base.row.namespace_id, &base.row.workflow_id, &run_id)
         .ok_or_else(|| Fault::corrupt("reset op", "the run id is not a UUID"))?;
-    let mut run = Run::new(key, blank(ctx, base, finish, run_id));
+    let mut run = Run::new(key, Box::new(blank(ctx, base, finish, run_id)));
     for batch in tables::read_batches(ctx.txn, base.key, 1, finish, usize::MAX)? {
         let mut events = events_of(&batch)?;
         events.retain(|event| event.event_id < finish);

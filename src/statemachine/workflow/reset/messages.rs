@@ -74,7 +74,7 @@ fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child: Chi
         namespace: Some(facts(run, &initiated.namespace_id, &initiated.namespace)),
         parent: Some(external::sender(run, child.initiated_event_id)),
         root: Some(run.row.root.clone().unwrap_or(own)),
-        initiated: Some(initiated),
+        initiated: Some(*initiated),
         user_metadata: event.user_metadata,
         parent_priority: run.row.priority.clone(),
         request_id: child.request_id.clone(),

@@ -56,7 +56,7 @@ async fn earlier(api: &Api, namespace: &str, run: &Again) -> Result<WorkflowExec
     let run = WorkflowExecution { workflow_id: run.workflow.clone(), run_id: run.run.clone() };
     let history = api.events(namespace, &run, 1..=1).await?;
     match history.into_iter().next().and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(started),
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(*started),
         _ => Err(Status::not_found("The first event of this run is missing.")),
     }
 }
