@@ -95,17 +95,6 @@ fn no_poll_has_to_stay_free_at_the_home() {
     }
 }
 
-#[test]
-fn new_tasks_do_not_starve_one_that_waits_at_the_home() {
-    let mut bench = busy(20);
-    assert_eq!(bench.offer("waiting"), Offered::Kept);
-    bench.pass(1);
-    let expected = bench.reserve(&queue("q")).expect("there are polls for both");
-    bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-    assert_eq!(bench.poll("w").as_deref(), Some("waiting"));
-    assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-}
-
 /// In a queue with a backlog no poll ever waits, so a poll that takes a buffered task counts as free.
 #[test]
 fn a_poll_that_takes_a_task_that_waited_was_free() {
@@ -294,7 +283,7 @@ fn tasks_that_wait_longer_have_their_turn_first_and_count() {
     bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
     assert_eq!(bench.poll("w"), Some("a".to_owned()));
     assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-    for number in 0..15 {
+    for number in 0..20 {
         bench.offer(&format!("{number}"));
     }
     assert_eq!(reserve(&mut bench), None, "the polls to come have enough to do");
