@@ -25,8 +25,10 @@ const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
 const FREE_POLL_INTERVAL: i64 = span::SECOND / 5;
 /// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
-/// Time for which a started task is held for the poll, ns.
-const HOLD_TIMEOUT: i64 = span::SECOND / 4;
+/// Time for which a started activity is held for the poll, ns. It counts against the activity's timeouts.
+const ACTIVITY_HOLD_TIMEOUT: i64 = span::SECOND / 4;
+/// The same for a workflow task, ns. Returning one adds a timeout to its history, so a worker that only pauses must not cause it.
+const WORKFLOW_TASK_HOLD_TIMEOUT: i64 = 2 * span::SECOND;
 /// Time that a proposal usually takes at most, ns. A poll waits no longer for the task that it starts.
 const START_MAX: i64 = span::SECOND / 10;
 
@@ -50,7 +52,7 @@ struct Worker {
 
 #[derive(Debug)]
 struct HeldTask {
-    since: i64,
+    until: i64,
     /// Its place in the queue: buffered tasks that are older come first.
     ready: i64,
     started: Started,
@@ -155,7 +157,9 @@ impl ExpectedPolls {
     /// Holds a started task until the worker polls. It has the place in the queue of a task that became `ready` then.
     pub(super) fn hold(&mut self, now: i64, worker: &op::Poller, ready: i64, started: Started) {
         let worker = self.find(worker).expect("a poll of this worker was reserved until now");
-        worker.held.push_back(HeldTask { since: now, ready, started });
+        let is_workflow_task = started.answer.workflow_task.is_some();
+        let until = now + if is_workflow_task { WORKFLOW_TASK_HOLD_TIMEOUT } else { ACTIVITY_HOLD_TIMEOUT };
+        worker.held.push_back(HeldTask { until, ready, started });
     }
 
     /// Returns the task held for this worker, unless a task that has been waiting since `oldest` comes first.
@@ -174,7 +178,7 @@ impl ExpectedPolls {
     pub(super) fn take_overdue(&mut self, now: i64) -> Vec<Started> {
         let mut overdue = Vec::new();
         for worker in &mut self.workers {
-            let count = worker.held.partition_point(|held| held.since + HOLD_TIMEOUT <= now);
+            let count = worker.held.partition_point(|held| held.until <= now);
             overdue.extend(worker.held.drain(..count).map(|held| held.started));
         }
         if !overdue.is_empty() {
@@ -209,7 +213,7 @@ impl ExpectedPolls {
     /// Returns the time at which the oldest held task has to be returned.
     pub(super) fn next_overdue(&self) -> Option<i64> {
         let oldest = self.workers.iter().filter_map(|worker| worker.held.front());
-        oldest.map(|held| held.since + HOLD_TIMEOUT).min()
+        oldest.map(|held| held.until).min()
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -203,6 +203,22 @@ fn a_task_whose_poll_does_not_come_goes_back_and_no_poll_is_expected_for_a_while
 }
 
 #[test]
+fn a_workflow_task_outlasts_a_pause_of_its_worker() {
+    let mut bench = busy(20);
+    let [first, second] = [(); 2].map(|()| reserve(&mut bench).expect("a poll is expected").id);
+    for id in [first, second] {
+        let mut started = started(id);
+        started.answer.workflow_task = Some(Box::default());
+        bench.core.fulfil(bench.now, started).expect("it is held");
+    }
+    bench.pass(1999);
+    assert_eq!(poll_gets(&mut bench, "w"), Some(first));
+    assert!(returned_tasks(&mut bench).is_empty());
+    bench.pass(1);
+    assert_eq!(returned_tasks(&mut bench), [second]);
+}
+
+#[test]
 fn polls_that_fail_to_come_together_count_as_one_failure() {
     let mut bench = busy(20);
     for _ in 0..5 {
