@@ -59,13 +59,11 @@ install_node_packages() {
   cp package-lock.json node_modules/.installed
 }
 
-# Prints a free TCP port below the ephemeral range.
+# Prints a free TCP port below the ephemeral range. It derives from the id of the subshell in `$(free_port)`, so that two calls give
+# different ports even if nothing listens on the first one yet.
 free_port() {
-  local port
-  while :; do
-    port=$((20000 + RANDOM % 12000))
-    (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || break
-  done
+  local port=$((20000 + BASHPID * 101 % 12000))
+  while port_open "$port"; do port=$((20000 + (port + 1) % 12000)); done
   printf '%s\n' "$port"
 }
 

@@ -1,10 +1,12 @@
 //! The processes of `everstep dev --nodes 3`, with their data in a temporary directory.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use everstep::chaos::{Site, Violation};
@@ -188,8 +190,13 @@ pub fn kill(pid: u32) {
     assert!(killed.is_ok_and(|status| status.success()), "process {pid} was not there to be killed");
 }
 
-/// Nobody listens on it, and no outgoing connection will take it before the server does.
+/// Nobody listens on it, and no outgoing connection will take it before the server does. No port is returned twice.
 pub fn free_port() -> u16 {
+    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut returned = RETURNED.lock().expect("no other test ran out of ports");
     let ports = std::iter::repeat_with(|| rand::random_range(12_000..26_000_u16));
-    ports.take(100).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
+    ports
+        .take(100)
+        .find(|port| returned.insert(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .expect("a free port")
 }
