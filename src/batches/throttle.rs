@@ -61,9 +61,10 @@ impl Throttle {
         }
         let average = state.latencies / state.operations;
         let lowest = state.lowest.map_or(average, |lowest| average.min(lowest.mul_f64(LOWEST_GROWTH)));
-        state.lowest = Some(lowest);
         let is_busy = average > lowest.mul_f64(LATENCY_RATIO) + LATENCY_MARGIN;
         state.slowdown = (state.slowdown * if is_busy { SLOWER } else { FASTER }).clamp(1.0, SLOWDOWN_MAX);
+        // At the slowest rate the operations delay nothing, so their latency is the new lowest: they may take longer than earlier ones.
+        state.lowest = Some(if state.slowdown < SLOWDOWN_MAX { lowest } else { average });
         (state.period_start, state.operations, state.latencies) = (now, 0, Duration::ZERO);
     }
 }
@@ -85,6 +86,24 @@ mod tests {
             throttle.record(latency, now);
         }
         500.0 / throttle.slowdown()
+    }
+
+    /// Returns the time that a thousand operations with this latency take.
+    fn time_of_a_job(throttle: &Throttle, now: &mut Instant, latency: Duration) -> Duration {
+        let begun = *now;
+        for _ in 0..1000 {
+            *now += Duration::from_secs_f64(throttle.slowdown() / 500.0);
+            throttle.record(latency, *now);
+        }
+        *now - begun
+    }
+
+    #[test]
+    fn a_job_of_slower_operations_does_not_stay_at_the_slowest_rate() {
+        let (throttle, mut now) = (Throttle::new(), Instant::now());
+        time_of_a_job(&throttle, &mut now, Duration::from_millis(1));
+        let time = time_of_a_job(&throttle, &mut now, Duration::from_millis(10));
+        assert!(time < Duration::from_secs(20), "{time:?}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Batch operations: what they change, what they leave alone, and how they end.
 
+use everstep::config::Config;
 use proto::temporal::api::batch::v1::{
     BatchOperationCancelActivities, BatchOperationDeleteActivities, BatchOperationDeletion, BatchOperationReset,
     BatchOperationSignal, BatchOperationTermination,
@@ -11,6 +12,11 @@ use proto::temporal::api::workflowservice::v1::*;
 use tonic::Code;
 
 use crate::support::{node, queue, start, start_request, terminate, until, Client};
+
+/// Jobs slow down to a fiftieth of this rate while the machine is busy, for example with other tests.
+fn unthrottled(config: &mut Config) {
+    config.batches.operations_per_second = 50_000;
+}
 
 fn signal() -> Operation {
     Operation::SignalOperation(BatchOperationSignal { signal: "go".into(), ..Default::default() })
@@ -62,7 +68,7 @@ async fn signals(client: &mut Client, workflow_id: &str) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_changes_every_match_once_over_several_pages() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (node, channel) = node(directory.path(), |_| {}).await;
+    let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     for number in 0..230 {
         start(&mut client, "default", &format!("w{number}")).await;
@@ -87,7 +93,7 @@ async fn a_job_changes_every_match_once_over_several_pages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_by_query_takes_the_latest_run_of_each_workflow() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (node, channel) = node(directory.path(), |_| {}).await;
+    let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     // Each has an ended run and an open one, both with a completed task.
     for workflow_id in ["w1", "w2"] {
@@ -121,7 +127,7 @@ async fn a_reset_by_query_takes_the_latest_run_of_each_workflow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_cancel_and_delete_standalone_activities() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (node, channel) = node(directory.path(), |_| {}).await;
+    let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "a0").await;
     for number in 0..120 {
