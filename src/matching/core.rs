@@ -176,15 +176,14 @@ impl Core {
         Offered::Kept
     }
 
-    /// Delivers a task from the queue's home to a poller parked here. Returns the task if the poller is gone or
-    /// reserved.
+    /// Delivers a task from the queue's home to a poller parked here, or to another if that one is gone or reserved. Returns the task
+    /// if none waits.
     pub(super) fn deliver(&mut self, now: i64, poller: PollerId, task: Task) -> Result<(), Box<Task>> {
-        let waits = self.pollers.get(&poller).filter(|parked| parked.reservation.is_none());
-        let Some(since) = waits.map(|parked| parked.since) else { return Err(Box::new(task)) };
-        if let Some(queue) = self.queues.get_mut(&task.queue) {
-            queue.recent_tasks.insert(now, task.key());
-            queue.home_served(now, since + self.skew, &task);
-        }
+        let waits = self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_none());
+        let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
+        let Some(poller) = waits.then_some(poller).or_else(|| queue.first_local()) else { return Err(Box::new(task)) };
+        queue.recent_tasks.insert(now, task.key());
+        queue.home_served(now, self.pollers[&poller].since + self.skew, &task);
         self.serve(now, poller, Delivery::Task(Box::new(task)));
         Ok(())
     }

@@ -7,6 +7,7 @@ use statemachine::QueueKey;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, Instant};
 
+use super::home_calls::{CallEnd, HomeCall};
 use super::messages::{Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
 use super::service::Matching;
@@ -22,17 +23,16 @@ const CANCEL_GRACE: Duration = Duration::from_secs(1);
 /// Time for which a poll waits for tasks of this node's own shards before it registers at the home.
 const LOCAL_WAIT: Duration = Duration::from_millis(5);
 
-/// Result of a registration at the home.
-enum CallEnd {
-    NoTask,
-    /// A task. If the poller still waits, a proposal had reserved it and the task went back.
-    TaskReceived,
-}
-
 impl Matching {
-    /// Keeps the poller registered at the home, even when the home moves. Never returns: the
-    /// caller ends the registration by dropping the future. A task that arrives after that is returned.
-    pub(super) async fn register_at_home(&self, id: PollerId, poll: &Poll, deadline: Instant) {
+    /// Keeps the poller registered at the home, even when the home moves. Never returns. When the future is dropped, `call` holds the
+    /// open call, if there is one.
+    pub(super) async fn register_at_home(
+        &self,
+        id: PollerId,
+        poll: &Poll,
+        deadline: Instant,
+        call: &mut Option<HomeCall>,
+    ) {
         let topology = &self.shared.topology;
         self.wait_locally(id, &poll.queue).await;
         loop {
@@ -40,8 +40,8 @@ impl Matching {
             let moved = self.wait_for_home_move(&poll.queue, home);
             match home.filter(|&home| home != topology.this_node()) {
                 Some(home) => tokio::select! {
-                    () = self.wait_at(home, id, poll, deadline) => {}
-                    () = moved => {}
+                    () = self.wait_at(home, id, poll, deadline, call) => {}
+                    () = moved => *call = None,
                 },
                 None => moved.await,
             }
@@ -68,9 +68,23 @@ impl Matching {
         self.wait_until_released(id).await;
     }
 
-    /// Registers the poller once. Returns when the home answers.
-    async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
+    /// Registers the poller once, by a spare call or a new one. Returns when the home answers.
+    async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant, call: &mut Option<HomeCall>) {
         self.with_inner(|inner, now| inner.core.registered_at_home(now, id));
+        let spare = self.shared.spare_calls.take(poll, home);
+        let is_spare = spare.is_some();
+        let open = call.insert(spare.unwrap_or_else(|| self.open_call(home, id, poll, deadline)));
+        let end = (&mut open.end).await;
+        *call = None;
+        match end {
+            Ok(CallEnd::TaskReceived) => self.wait_until_released(id).await,
+            // A spare call ends at the deadline of its first poll.
+            Ok(CallEnd::NoTask) if is_spare => {}
+            Ok(CallEnd::NoTask) | Err(_) => sleep(RETRY_DELAY).await,
+        }
+    }
+
+    fn open_call(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) -> HomeCall {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let request = peer::PollTaskRequest {
             node: self.shared.topology.this_node(),
@@ -80,12 +94,9 @@ impl Matching {
             max_tasks_per_second: poll.rate,
             timeout: remaining.as_nanos() as i64,
         };
-        // The spawned call outlives this future, so that it can return a task that the home is already sending.
-        let (_registered, ended) = oneshot::channel();
-        match tokio::spawn(self.clone().call_home(home, id, request, ended)).await {
-            Ok(CallEnd::TaskReceived) => self.wait_until_released(id).await,
-            Ok(CallEnd::NoTask) | Err(_) => sleep(RETRY_DELAY).await,
-        }
+        // The spawned task outlives a cancellation, so that it can return a task that the home is already sending.
+        let (_cancel, cancelled) = oneshot::channel();
+        HomeCall { home, end: tokio::spawn(self.clone().call_home(home, id, request, cancelled)), _cancel }
     }
 
     /// Waits while a proposal is starting a task for the poller. One from the home would take a log entry of its own.
@@ -100,15 +111,15 @@ impl Matching {
         home: u64,
         id: PollerId,
         request: peer::PollTaskRequest,
-        mut ended: oneshot::Receiver<()>,
+        mut cancelled: oneshot::Receiver<()>,
     ) -> CallEnd {
-        if !matches!(ended.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
+        if !matches!(cancelled.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
             return CallEnd::NoTask;
         }
         let mut call = self.shared.topology.call(home, Call::PollTask(Box::new(request)));
         let reply = tokio::select! {
             reply = &mut call => reply,
-            _ = &mut ended => {
+            _ = &mut cancelled => {
                 self.send_to(home, Outgoing::Cancel(id.0));
                 match timeout(CANCEL_GRACE, call).await {
                     Ok(reply) => reply,
@@ -126,6 +137,8 @@ impl Matching {
         };
         let Some(Ok((task, _))) = response.task.map(wire::task_from) else { return CallEnd::NoTask };
         if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
+            // Otherwise the task would come here again for each spare call.
+            self.shared.spare_calls.cancel(&task.queue);
             self.offer_each(vec![*task], Reason::Returned);
         }
         CallEnd::TaskReceived

@@ -21,6 +21,7 @@ mod core;
 mod describe;
 mod expected_polls;
 mod forward;
+mod home_calls;
 mod messages;
 mod namespace_usage;
 mod offers;

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::core::Core;
+use super::home_calls::SpareCalls;
 use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
 use super::offers::{FullQueues, Outboxes};
 use super::query::Queries;
@@ -45,6 +46,7 @@ pub(super) struct Shared {
     inner: Mutex<Inner>,
     pub(super) outboxes: Outboxes,
     pub(super) full_queues: FullQueues,
+    pub(super) spare_calls: SpareCalls,
     pub(super) queries: Queries,
     pub(super) workers: Workers,
     clock: Clock,
@@ -96,6 +98,7 @@ impl Matching {
             inner: Mutex::new(inner),
             outboxes: Outboxes::new(limits.offers_per_peer),
             full_queues: FullQueues::default(),
+            spare_calls: SpareCalls::default(),
             queries: Queries::new(limits.queries, clock.now() as u64),
             workers: Workers::default(),
             clock,
@@ -115,6 +118,7 @@ impl Matching {
     /// home.
     pub async fn drain(&self) {
         self.shared.draining.cancel();
+        self.shared.spare_calls.cancel_all();
         let sticky = self.with_inner(|inner, now| inner.core.drain(now));
         let calls = sticky.chunks(QUEUES_PER_CALL).map(|queues| {
             let queues = queues.iter().map(wire::queue).collect();
@@ -126,6 +130,7 @@ impl Matching {
     /// Stops all background tasks and ends all polls.
     pub fn stop(&self) {
         self.shared.stopped.cancel();
+        self.shared.spare_calls.cancel_all();
     }
 
     /// Applies the configuration of queues.
@@ -169,12 +174,15 @@ impl Matching {
             Registered::ShutDown => return Ok(PollResult::Empty),
             Registered::Parked(ticket) => ticket,
         };
-        let id = ticket.id;
+        let (id, mut call) = (ticket.id, None);
         let delivery = tokio::select! {
             biased;
             delivery = ticket.wait(request.deadline) => delivery,
-            () = self.register_at_home(id, &poll, request.deadline) => Delivery::Empty,
+            () = self.register_at_home(id, &poll, request.deadline, &mut call) => Delivery::Empty,
         };
+        if let (Some(call), Delivery::Task(_) | Delivery::Started(_)) = (call, &delivery) {
+            self.shared.spare_calls.keep(poll, call);
+        }
         Ok(match delivery {
             Delivery::Task(task) => PollResult::Task(self.unstarted(task)),
             Delivery::Started(answer) => PollResult::Started(answer),
@@ -380,6 +388,7 @@ impl Matching {
                 let (this, topology) = (self.shared.topology.this_node(), &self.shared.topology);
                 self.with_inner(|inner, now| inner.core.tick(now, &|queue| topology.home(queue) == Some(this)));
                 self.shared.full_queues.prune();
+                self.shared.spare_calls.cancel_all();
             }
             self.with_inner(|inner, now| inner.core.wake(now));
         }

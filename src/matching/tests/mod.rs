@@ -3,6 +3,7 @@
 mod backlog;
 mod core;
 mod expected_polls;
+mod home_calls;
 mod queries;
 mod shell;
 mod support;

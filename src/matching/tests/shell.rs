@@ -122,7 +122,7 @@ async fn a_task_that_was_not_started_goes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_poller_served_by_its_own_node_leaves_the_home() {
+async fn a_poller_served_by_its_own_node_takes_no_task_of_the_home() {
     let cluster = cluster(Limits::default());
     let (second, q) = (cluster.nodes[1].clone(), queue("q"));
     let polling = tokio::spawn(async move { take(&second, &queue("q"), "w", 60).await });

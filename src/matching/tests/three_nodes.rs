@@ -29,6 +29,8 @@ pub(super) struct Net {
     pub(super) began: Instant,
     /// Error of all clocks, in seconds; positive if they are ahead.
     wrong: AtomicI64,
+    /// All calls between nodes so far.
+    pub(super) calls: Mutex<Vec<Call>>,
 }
 
 struct View {
@@ -60,6 +62,7 @@ impl Topology for View {
     }
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
+        self.net.calls.lock().expect("test").push(call.clone());
         if node == FROZEN {
             return std::future::pending().boxed();
         }
@@ -158,6 +161,7 @@ pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
         home: AtomicU64::new(1),
         began: Instant::now(),
         wrong: AtomicI64::new(0),
+        calls: Mutex::default(),
     });
     let mut cluster = Cluster { net: net.clone(), nodes: Vec::new(), tables: Vec::new() };
     for node in 1..=3 {
