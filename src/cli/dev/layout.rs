@@ -280,6 +280,18 @@ mod tests {
     }
 
     #[test]
+    fn a_port_that_was_asked_for_is_not_also_used_for_operators() {
+        for nodes in [1, 3] {
+            let mut plan = plan(nodes, None);
+            let free = PortPicker::new(&plan.ports).again_or_free(None).expect("a free port");
+            (plan.ports.http, plan.ports.admin) = (Some(free.port()), Some(free.port()));
+            let state = Layout::prepare(&plan).expect("prepared").state.clone();
+            assert_eq!((state.http, state.admin), (Some(free), None));
+            assert_ne!(state.nodes[0].peer, free);
+        }
+    }
+
+    #[test]
     fn a_temporary_directory_goes_away() {
         let layout = Layout::prepare(&plan(1, None)).expect("prepared");
         let root = layout.root.clone();

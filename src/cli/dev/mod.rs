@@ -74,7 +74,7 @@ pub(super) struct FrontPorts {
     pub api: u16,
     pub web: Option<u16>,
     pub http: Option<u16>,
-    /// Forwards `everstep cluster` to a node's peer port. Skipped if another program uses the port.
+    /// Forwards `everstep cluster` to a node's peer port. Skipped if the port is one of the others, or another program uses it.
     pub admin: Option<u16>,
     /// Metrics port of a single node. In a larger cluster each node picks its own.
     pub metrics: Option<u16>,
@@ -94,7 +94,8 @@ impl FrontPorts {
     }
 
     fn admin(&self) -> Option<SocketAddr> {
-        self.admin.map(|port| SocketAddr::new(self.ip, port))
+        let is_unused = |port: &u16| ![self.web, self.http, self.metrics].contains(&Some(*port));
+        self.admin.filter(is_unused).map(|port| SocketAddr::new(self.ip, port))
     }
 }
 
