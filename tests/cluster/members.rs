@@ -1,6 +1,8 @@
 //! Members come and go while clients start workflows; nodes in this process, wishes through the admin service.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use everstep::config::{Config, NamespaceSeed};
@@ -23,7 +25,7 @@ async fn admin(address: SocketAddr) -> AdminClient<Channel> {
     AdminClient::connect(format!("http://{address}")).await.expect("the node answers")
 }
 
-pub(super) fn joining(id: u64, directory: &std::path::Path, through: SocketAddr) -> Config {
+pub(super) fn joining(id: u64, directory: &Path, through: SocketAddr) -> Config {
     let peer = free_addresses().next().expect("there are free ports");
     let mut config = Config {
         node_id: id,
@@ -159,12 +161,26 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
 }
 
 /// The node with a copy of its data: this process keeps the original's files locked.
-pub(super) fn moved(config: &Config, to: &std::path::Path) -> Config {
+pub(super) fn moved(config: &Config, to: &Path) -> Config {
     let data_dir = to.join(config.node_id.to_string());
     fs_err::create_dir_all(to).expect("a directory");
-    let copied = std::process::Command::new("cp").arg("-r").args([&config.data_dir, &data_dir]).status();
-    assert!(copied.expect("there is a cp").success());
+    copy_unchanged(&config.data_dir, &data_dir);
     Config { data_dir, ..config.clone() }
+}
+
+/// Copies a data directory, again if it changed meanwhile: the stores of a stopped node stay open in this process, and may still compact.
+fn copy_unchanged(from: &Path, to: &Path) {
+    let listing = || Command::new("ls").args(["-lR", "--full-time"]).arg(from).output().expect("ls runs").stdout;
+    for _ in 0..100 {
+        let before = listing();
+        let copied = Command::new("cp").arg("-r").args([from, to]).status().expect("cp runs");
+        if listing() == before {
+            assert!(copied.success());
+            return;
+        }
+        fs_err::remove_dir_all(to).expect("the copy is removed");
+    }
+    panic!("{} does not stop changing", from.display());
 }
 
 /// All nodes were down, and the one with the empty directory is back first: nobody can tell it at its start.
