@@ -19,6 +19,7 @@
 //!   (`log_mark`), or a leader has noticed the loss (`lost_log_marker`).
 
 pub mod blocking;
+mod cached_payloads;
 pub mod checkpoint;
 pub mod disk;
 mod disk_state;

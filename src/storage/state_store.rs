@@ -12,6 +12,7 @@ use bytes::Bytes;
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
 
+use super::cached_payloads::CachedPayloads;
 use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
@@ -57,6 +58,7 @@ pub struct StateStore {
     /// The newest complete snapshot. This lock is never held while waiting for the disk.
     newest: Mutex<Option<Arc<Checkpoint>>>,
     hashes: HashCache,
+    cached_payloads: CachedPayloads,
     /// Number for the next directory. Numbers are never reused while the process runs.
     next_number: AtomicU64,
 }
@@ -90,6 +92,7 @@ impl StateStore {
             snapshot_lock: Mutex::default(),
             newest: Mutex::new(current.map(Arc::new)),
             hashes,
+            cached_payloads: CachedPayloads::default(),
             next_number: AtomicU64::new(highest + 1),
         })
     }
@@ -229,6 +232,7 @@ impl StateStore {
         #[cfg(test)]
         super::test_disk::synced(&self.directory);
         let checkpoint = Arc::new(Checkpoint::new(RemovableDirectory::new(path), manifest));
+        self.cached_payloads.release_old(self.checkpoint().as_deref(), &checkpoint);
         self.replace_newest(checkpoint.clone());
         Ok(checkpoint)
     }
