@@ -2,7 +2,7 @@
 //!
 //! Order of the start: listeners, directory, matching, effects, stores, router, peer server, bootstrap, which starts the
 //! Raft groups; then the API begins to serve. Order of the shutdown: report not serving, end long polls and transfer leaderships, stop the API,
-//! background tasks, Raft groups, peer server.
+//! background tasks, Raft groups, peer server, stores.
 
 mod api_keys;
 mod certificates;
@@ -59,7 +59,7 @@ const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PEER_STREAMS_MAX: u32 = 100_000;
 /// Maximum time for transferring leaderships.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time for stopping background tasks.
+/// Maximum time for stopping background tasks, and for closing the stores.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for open calls of other nodes, which cannot be served any more.
 const PEERS_TIMEOUT: Duration = Duration::from_millis(100);
@@ -80,12 +80,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> 
 
 /// A running node.
 pub struct Node {
-    router: Arc<Router>,
-    matching: Matching,
-    groups: Arc<Groups>,
-    tasks: Tasks,
+    core: Core,
     namespaces: Arc<Namespaces>,
-    dispatcher: Arc<EffectDispatcher>,
     serving: watch::Sender<bool>,
     stop_api: CancellationToken,
     api: JoinHandle<()>,
@@ -135,10 +131,8 @@ impl Node {
         };
         if let Err(error) = started {
             stop_api.cancel();
-            core.tasks.shutdown(STOP_TIMEOUT).await;
-            core.groups.shutdown().await;
-            core.matching.stop();
-            peer_server.shutdown().await;
+            drop(namespaces);
+            core.shutdown(peer_server).await;
             return Err(error);
         }
         warn_about_data_shards(&config, &core.router);
@@ -154,24 +148,11 @@ impl Node {
         }
         serving.send_replace(true);
         tracing::info!(node = config.node_id, api = %api_address, "serving");
-        Ok(Self {
-            router: core.router,
-            matching: core.matching,
-            groups: core.groups,
-            tasks: core.tasks,
-            namespaces,
-            dispatcher: core.dispatcher,
-            serving,
-            stop_api,
-            api,
-            peer_server,
-            traces,
-            api_address,
-        })
+        Ok(Self { core, namespaces, serving, stop_api, api, peer_server, traces, api_address })
     }
 
     pub fn router(&self) -> &Arc<Router> {
-        &self.router
+        &self.core.router
     }
 
     pub fn namespaces(&self) -> &Arc<Namespaces> {
@@ -179,11 +160,11 @@ impl Node {
     }
 
     pub fn matching(&self) -> &Matching {
-        &self.matching
+        &self.core.matching
     }
 
     pub fn watchers(&self) -> &Arc<Watchers> {
-        self.dispatcher.watchers()
+        self.core.dispatcher.watchers()
     }
 
     /// Returns the address of the API.
@@ -193,22 +174,21 @@ impl Node {
 
     /// Waits until the node cannot continue. Returns the reason.
     pub async fn failed(&self) -> String {
-        self.tasks.failed().await
+        self.core.tasks.failed().await
     }
 
-    /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving.
+    /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving. Afterwards its data
+    /// directory is free, unless the caller still holds a part of the node.
     pub async fn shutdown(self) {
         tracing::info!("stopping");
         self.serving.send_replace(false);
-        tokio::join!(self.matching.drain(), drain(&self.router, DRAIN_TIMEOUT));
+        tokio::join!(self.core.matching.drain(), drain(&self.core.router, DRAIN_TIMEOUT));
         self.stop_api.cancel();
         if self.api.await.is_err() {
             tracing::warn!("the API server panicked during shutdown");
         }
-        self.tasks.shutdown(STOP_TIMEOUT).await;
-        self.groups.shutdown().await;
-        self.peer_server.shutdown().await;
-        self.matching.stop();
+        drop(self.namespaces);
+        self.core.shutdown(self.peer_server).await;
         if let Some(traces) = self.traces {
             storage::blocking::spawn(move || traces.stop(STOP_TIMEOUT)).await.ok();
         }
@@ -333,9 +313,20 @@ impl Core {
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
         Ok(Self { groups, peers, router, matching, dispatcher, homes, tasks })
     }
-}
 
-impl Core {
+    /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.
+    async fn shutdown(self, peer_server: PeerServer) {
+        self.tasks.shutdown(STOP_TIMEOUT).await;
+        self.groups.shutdown().await;
+        peer_server.shutdown().await;
+        self.matching.stop();
+        let databases = self.groups.resources().databases.clone();
+        drop(self);
+        if timeout(STOP_TIMEOUT, databases.closed()).await.is_err() {
+            tracing::debug!("the stores are still in use; they close with the process");
+        }
+    }
+
     /// Keeps the continuous backup up to date.
     fn back_up(&self, config: &Config, storage: Arc<Storage>, connector: Connector) {
         let own = self.peers.node(config.node_id).unwrap_or_default();

@@ -248,7 +248,7 @@ impl Groups {
         &self.identity
     }
 
-    pub(super) fn resources(&self) -> &Resources {
+    pub fn resources(&self) -> &Resources {
         &self.resources
     }
 

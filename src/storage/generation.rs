@@ -6,8 +6,9 @@ use std::sync::Mutex;
 
 use rocksdb::{Options, DB};
 
+use super::database::Database;
 use super::queue_heads::QueueHeads;
-use super::{Resources, StoreError};
+use super::{OpenDatabases, Resources, StoreError};
 
 /// Share of deleted payloads in the blob files above which compactions move the others out of old files.
 const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
@@ -15,7 +16,7 @@ const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
 /// An open database. The files of an old generation are removed when its last reader drops it.
 pub(super) struct Generation {
     // Fields are dropped in this order: the database is closed before its files are removed.
-    pub(super) db: DB,
+    pub(super) db: Database,
     pub(super) queue_heads: QueueHeads,
     compactions: CompactionSwitch,
     collects_blobs: Mutex<bool>,
@@ -23,7 +24,7 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    fn new(db: DB, directory: PathBuf) -> Self {
+    fn new(db: Database, directory: PathBuf) -> Self {
         Self {
             db,
             queue_heads: QueueHeads::default(),
@@ -36,14 +37,14 @@ impl Generation {
     pub(super) fn open(directory: PathBuf, resources: &Resources) -> Result<Self, StoreError> {
         let db = DB::open(&resources.state_options(), &directory)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self::new(db, directory))
+        Ok(Self::new(resources.databases.add(db), directory))
     }
 
     /// Opens the database for reading. It does not change the files.
     pub(super) fn open_stopped(directory: PathBuf) -> Result<Self, StoreError> {
         let db = DB::open_for_read_only(&Options::default(), &directory, false)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self::new(db, directory))
+        Ok(Self::new(OpenDatabases::default().add(db), directory))
     }
 
     pub(super) fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {

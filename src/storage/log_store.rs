@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
 
+use super::database::Database;
 use super::generation::CompactionSwitch;
 use super::large_entries::LargeEntries;
 use super::log_rows::{family, ENTRIES, META};
@@ -18,7 +19,7 @@ use super::{fatal, journal, lost_log_marker, Resources, ShardLog, StoreError};
 /// The log of all shards of a node.
 pub struct LogStore {
     directory: PathBuf,
-    db: Arc<DB>,
+    db: Arc<Database>,
     queue: Arc<Queue>,
     tail_bytes_max: usize,
     shards: Mutex<BTreeMap<u32, Arc<ShardLog>>>,
@@ -31,7 +32,7 @@ impl LogStore {
     pub fn open(directory: &Path, resources: &Resources) -> Result<Arc<Self>, StoreError> {
         create_dir(directory).map_err(|error| StoreError::io("log directory", error))?;
         lost_log_marker::check(directory)?;
-        let db = open_database(directory, resources)?;
+        let db = resources.databases.add(open_database(directory, resources)?);
         let mut large = LargeEntries::open(&db)?;
         let (db, queue) = (Arc::new(db), Arc::new(Queue::default()));
         let syncer = {

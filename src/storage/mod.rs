@@ -21,6 +21,7 @@
 pub mod blocking;
 mod cached_payloads;
 pub mod checkpoint;
+mod database;
 pub mod disk;
 mod disk_state;
 mod entry;
@@ -51,6 +52,7 @@ mod syncer;
 mod tail;
 
 pub use checkpoint::Checkpoint;
+pub use database::OpenDatabases;
 pub use disk::{reserve_on, DiskWatch};
 pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};

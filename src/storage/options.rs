@@ -10,7 +10,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::StoreError;
+use super::{OpenDatabases, StoreError};
 
 /// Space for everything that is still written after new work is refused: rows in memory (96 MiB), the log's journal and the tables
 /// made from it (2 × 96) and a compaction (512), plus a quarter for running workflows.
@@ -59,6 +59,7 @@ const TABLE_FILES_MAX: u64 = 4096;
 #[derive(Clone)]
 pub struct Resources {
     pub config: StorageConfig,
+    pub databases: OpenDatabases,
     state_stores: Arc<AtomicU64>,
     cache: Cache,
     write_buffers: WriteBufferManager,
@@ -68,7 +69,13 @@ impl Resources {
     pub fn new(config: StorageConfig) -> Self {
         let cache = Cache::new_lru_cache(config.cache_bytes);
         let write_buffers = WriteBufferManager::new_write_buffer_manager(config.write_buffers_bytes, false);
-        Self { config, state_stores: Arc::new(AtomicU64::new(1)), cache, write_buffers }
+        Self {
+            config,
+            databases: OpenDatabases::default(),
+            state_stores: Arc::new(AtomicU64::new(1)),
+            cache,
+            write_buffers,
+        }
     }
 
     /// Limits compactions to one at a time, or allows as many as there are threads for. Applies to all databases of the process.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use rocksdb::{IteratorMode, ReadOptions, DB};
 
+use super::database::Database;
 use super::log_rows::{self, family, Field, Payload, ENTRIES, META};
 use super::syncer::{Done, Job, Queue};
 use super::tail::Tail;
@@ -12,7 +13,7 @@ use super::{failpoint, payload_files, LogEntry, LogId, StoreError, Vote};
 /// Handle of one shard's log.
 pub struct ShardLog {
     shard: u32,
-    db: Arc<DB>,
+    db: Arc<Database>,
     queue: Arc<Queue>,
     tail_bytes_max: usize,
     state: Mutex<State>,
@@ -49,7 +50,7 @@ impl State {
 impl ShardLog {
     pub(super) fn open(
         shard: u32,
-        db: Arc<DB>,
+        db: Arc<Database>,
         queue: Arc<Queue>,
         tail_bytes_max: usize,
     ) -> Result<Arc<Self>, StoreError> {

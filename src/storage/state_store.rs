@@ -204,7 +204,7 @@ impl StateStore {
         failpoint::hit("state.before_checkpoint").map_err(io)?;
         let _write_lock = self.lock_writes();
         self.flush()?;
-        rocksdb::checkpoint::Checkpoint::new(&self.generation().db)
+        rocksdb::checkpoint::Checkpoint::new(&*self.generation().db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&directory))
             .map_err(|error| StoreError::io("building a snapshot", error))?;
         Ok(UnfinishedCheckpoint { number, directory, progress: self.progress() })

@@ -1,6 +1,5 @@
 //! A running cluster changes over to TLS, node by node, while clients start workflows.
 
-use std::path::Path;
 use std::time::Duration;
 
 use everstep::client::TlsFlags;
@@ -16,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
 use super::in_process::{configs, starts};
-use super::members::moved;
 
 /// Returns the configuration of a node with both sections for TLS.
 fn encrypted(config: &Config, files: &CreatedFiles, required: bool) -> Config {
@@ -31,12 +29,7 @@ fn encrypted(config: &Config, files: &CreatedFiles, required: bool) -> Config {
 }
 
 /// Restarts each node with TLS, while the two others start workflows. Returns the new configurations.
-async fn change_over(
-    nodes: &mut Vec<Node>,
-    configs: &[Config],
-    (files, required): (&CreatedFiles, bool),
-    folder: &Path,
-) -> Vec<Config> {
+async fn change_over(nodes: &mut Vec<Node>, configs: &[Config], files: &CreatedFiles, required: bool) -> Vec<Config> {
     let mut changed = Vec::new();
     for (index, config) in configs.iter().enumerate() {
         let leaving = nodes.remove(index);
@@ -48,7 +41,7 @@ async fn change_over(
         });
         let load = tokio::spawn(join_all(load));
         leaving.shutdown().await;
-        let config = encrypted(&moved(config, folder), files, required);
+        let config = encrypted(config, files, required);
         nodes.insert(index, Node::start(config.clone()).await.expect("it takes part again"));
         tokio::time::sleep(Duration::from_millis(500)).await;
         stop.cancel();
@@ -77,8 +70,8 @@ async fn a_cluster_changes_over_to_tls_without_a_failed_call() {
     let files = create_files(&path("certificates"), 3, &[], "everstep-node").expect("created");
     let plain = configs(folder.path());
     let mut nodes = try_join_all(plain.clone().into_iter().map(Node::start)).await.expect("three nodes start");
-    let optional = change_over(&mut nodes, &plain, (&files, false), &path("optional")).await;
-    let required = change_over(&mut nodes, &optional, (&files, true), &path("required")).await;
+    let optional = change_over(&mut nodes, &plain, &files, false).await;
+    let required = change_over(&mut nodes, &optional, &files, true).await;
 
     let api = Endpoint::from_shared(format!("http://{}", nodes[0].api_address())).expect("an address");
     let peer = Endpoint::from_shared(format!("http://{}", required[0].listen.peer)).expect("an address");

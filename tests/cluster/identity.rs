@@ -2,6 +2,7 @@
 //! that is all that is left.
 
 use std::path::Path;
+use std::process::Command;
 
 use everstep::cluster::{Recovery, Target};
 use everstep::config::Config;
@@ -11,7 +12,7 @@ use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::tables;
 
 use super::in_process::{configs, free_addresses, soon, start};
-use super::members::{joining, moved, until};
+use super::members::{joining, until};
 
 const KEPT: &str = "kept";
 
@@ -47,17 +48,18 @@ async fn two_clusters_of_one_name_do_not_mix() {
     first.shutdown().await;
 
     let others = try_join_all(configs[1..].iter().cloned().map(Node::start)).await.expect("two of three start");
-    let again = moved(&configs[0], &directory.path().join("again"));
-    let why = refusal(again.clone()).await;
+    let why = refusal(configs[0].clone()).await;
     assert!(why.contains("another cluster than that of the nodes 2, 3"), "{why}");
-    let first = Node::start(alone(&moved(&again, &directory.path().join("alone")))).await.expect("it starts");
+    let first = Node::start(alone(&configs[0])).await.expect("it starts");
     assert!(has_kept(&first).await);
     assert!(!has_kept(&others[0]).await);
     join_all(others.into_iter().chain([first]).map(Node::shutdown)).await;
 }
 
-fn elsewhere(config: &Config, directory: &Path) -> Config {
-    let mut config = moved(config, directory);
+/// Returns a stopped node with a copy of its data and another address.
+fn elsewhere(config: &Config, data_dir: &Path) -> Config {
+    assert!(Command::new("cp").arg("-r").args([&config.data_dir, data_dir]).status().expect("cp runs").success());
+    let mut config = Config { data_dir: data_dir.to_owned(), ..config.clone() };
     config.listen.peer = free_addresses().next().expect("there are free ports");
     config.advertise = Some(config.listen.peer.to_string());
     config
@@ -69,14 +71,13 @@ async fn a_copy_of_a_node_is_refused_and_the_node_is_found_where_it_moved() {
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     nodes.pop().expect("there are three").shutdown().await;
-    let again = moved(&configs[2], &directory.path().join("again"));
-    let third = Node::start(again.clone()).await.expect("it takes part");
     let copy = elsewhere(&configs[2], &directory.path().join("copy"));
+    let third = Node::start(configs[2].clone()).await.expect("it takes part");
     let why = refusal(copy).await;
     assert!(why.contains("node 3 runs already"), "{why}");
     third.shutdown().await;
 
-    let third = elsewhere(&again, &directory.path().join("moved"));
+    let third = elsewhere(&configs[2], &directory.path().join("moved"));
     let address = third.listen.peer.to_string();
     nodes.push(Node::start(third).await.expect("it takes part"));
     for node in &nodes {
@@ -95,7 +96,7 @@ async fn one_node_that_is_left_becomes_a_cluster_again() {
     assert!(has_kept(&nodes[1]).await);
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 
-    let left = alone(&moved(&configs[1], &directory.path().join("left")));
+    let left = alone(&configs[1]);
     let recovery = Recovery::open(&left.data_dir, 2, &left.cluster_id).expect("it does not run");
     assert_eq!((recovery.lost(), recovery.ends().len()), ([1, 3].as_slice(), 4));
     recovery.run().expect("it is written");
@@ -107,7 +108,7 @@ async fn one_node_that_is_left_becomes_a_cluster_again() {
     assert!(has_kept(&fourth).await);
 
     // The others were not lost after all: they are a majority of the cluster that was, and have no part in the new one.
-    let lost = [&configs[0], &configs[2]].map(|config| Node::start(moved(config, &directory.path().join("lost"))));
+    let lost = [&configs[0], &configs[2]].map(|config| Node::start(config.clone()));
     let lost = try_join_all(lost).await.expect("they start");
     let led_by = |nodes: [u64; 2]| {
         move |now: &ClusterStatusResponse| {

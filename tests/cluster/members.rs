@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use everstep::config::{Config, NamespaceSeed};
@@ -160,29 +159,6 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 }
 
-/// The node with a copy of its data: this process keeps the original's files locked.
-pub(super) fn moved(config: &Config, to: &Path) -> Config {
-    let data_dir = to.join(config.node_id.to_string());
-    fs_err::create_dir_all(to).expect("a directory");
-    copy_unchanged(&config.data_dir, &data_dir);
-    Config { data_dir, ..config.clone() }
-}
-
-/// Copies a data directory, again if it changed meanwhile: the stores of a stopped node stay open in this process, and may still compact.
-fn copy_unchanged(from: &Path, to: &Path) {
-    let listing = || Command::new("ls").args(["-lR", "--full-time"]).arg(from).output().expect("ls runs").stdout;
-    for _ in 0..100 {
-        let before = listing();
-        let copied = Command::new("cp").arg("-r").args([from, to]).status().expect("cp runs");
-        if listing() == before {
-            assert!(copied.success());
-            return;
-        }
-        fs_err::remove_dir_all(to).expect("the copy is removed");
-    }
-    panic!("{} does not stop changing", from.display());
-}
-
 /// All nodes were down, and the one with the empty directory is back first: nobody can tell it at its start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_data_directory_is_noticed_when_the_others_come_back() {
@@ -194,8 +170,7 @@ async fn a_lost_data_directory_is_noticed_when_the_others_come_back() {
     lost.data_dir = directory.path().join("empty");
     let lost = tokio::spawn(Node::start(lost));
     tokio::time::sleep(Duration::from_millis(700)).await;
-    let copies = directory.path().join("copies");
-    let others = configs[..2].iter().map(|config| Node::start(moved(config, &copies)));
+    let others = configs[..2].iter().cloned().map(Node::start);
     let others = try_join_all(others).await.expect("two nodes start");
     let ended = tokio::time::timeout(Duration::from_secs(20), lost).await.expect("it ends").expect("no panic");
     let why = ended.map(|_| ()).expect_err("it is refused").to_string();

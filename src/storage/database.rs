@@ -1,0 +1,36 @@
+//! Counts a node's open databases. Each closes when its last user drops it, and until then it locks its directory and may compact.
+
+use std::ops::Deref;
+
+use rocksdb::DB;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tokio_util::task::TaskTracker;
+
+#[derive(Clone, Default)]
+pub struct OpenDatabases(TaskTracker);
+
+impl OpenDatabases {
+    pub(super) fn add(&self, db: DB) -> Database {
+        Database { db, _counted: self.0.token() }
+    }
+
+    /// Waits until all of them are closed.
+    pub async fn closed(&self) {
+        self.0.close();
+        self.0.wait().await;
+    }
+}
+
+pub(super) struct Database {
+    // Fields are dropped in this order.
+    db: DB,
+    _counted: TaskTrackerToken,
+}
+
+impl Deref for Database {
+    type Target = DB;
+
+    fn deref(&self) -> &DB {
+        &self.db
+    }
+}
