@@ -9,8 +9,6 @@ use openraft::raft::{
 };
 use proto::everstep::peer::v1::raft_server::Raft;
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request, snapshot_chunk};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::flow_control::window;
@@ -18,7 +16,7 @@ use super::types::TypeConfig;
 use super::{codec, early_election, machine, metric, Group, Groups};
 use crate::storage::{blocking, DiskState, StoreError};
 
-/// Maximum answers to one peer's control messages that wait to be sent.
+/// Maximum number of one peer's control messages that are being answered. Further ones wait.
 const CONTROL_MAX: usize = 1024;
 
 type Replies<T> = tonic::codegen::BoxStream<T>;
@@ -44,6 +42,33 @@ fn group(groups: &Groups, shard: u32) -> Result<Arc<Group>, Status> {
     groups.group(shard).ok_or_else(|| Status::unavailable(format!("shard {shard} is not started here")))
 }
 
+/// The control messages of one peer. Their end may mean that its process has ended.
+struct ControlStream {
+    groups: Weak<Groups>,
+    from: u64,
+    requests: Streaming<peer::ControlRequest>,
+}
+
+impl ControlStream {
+    async fn next(&mut self) -> Option<(Arc<Groups>, peer::ControlRequest)> {
+        loop {
+            let request = self.requests.message().await.ok()??;
+            let groups = self.groups.upgrade()?;
+            if !groups.is_cut(self.from) {
+                return Some((groups, request));
+            }
+        }
+    }
+}
+
+impl Drop for ControlStream {
+    fn drop(&mut self) {
+        if let Some(groups) = self.groups.upgrade() {
+            early_election::connection_lost(&groups, self.from);
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl Raft for Service {
     async fn control(
@@ -51,27 +76,15 @@ impl Raft for Service {
         request: Request<Streaming<peer::ControlRequest>>,
     ) -> Result<Response<Replies<peer::ControlReply>>, Status> {
         let (groups, from) = self.admit(&request)?;
-        let groups = Arc::downgrade(&groups);
-        let mut requests = request.into_inner();
-        let (replies, queue) = mpsc::channel(CONTROL_MAX);
-        tokio::spawn(async move {
-            while let Ok(Some(request)) = requests.message().await {
-                let (Some(groups), replies) = (groups.upgrade(), replies.clone()) else { return };
-                if groups.is_cut(from) {
-                    continue;
-                }
-                // One task per message, so that a shard that waits for its disk does not delay the others.
-                tokio::spawn(async move {
-                    let id = request.id;
-                    let kind = answer(&groups, request).await.unwrap_or_else(control_reply::Kind::Failure);
-                    replies.send(Ok(peer::ControlReply { id, kind: Some(kind) })).await.ok();
-                });
-            }
-            if let Some(groups) = groups.upgrade() {
-                early_election::connection_lost(&groups, from);
-            }
+        let stream = ControlStream { groups: Arc::downgrade(&groups), from, requests: request.into_inner() };
+        let requests = futures::stream::unfold(stream, |mut stream| async { Some((stream.next().await?, stream)) });
+        let replies = requests.map(|(groups, request)| async move {
+            let id = request.id;
+            let kind = answer(&groups, request).await.unwrap_or_else(control_reply::Kind::Failure);
+            Ok(peer::ControlReply { id, kind: Some(kind) })
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
+        // In any order, so that a shard that waits for its disk does not delay the others.
+        Ok(Response::new(replies.buffer_unordered(CONTROL_MAX).boxed()))
     }
 
     async fn append(
