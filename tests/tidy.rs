@@ -13,11 +13,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("audit", &[]),
     ("client", &[]),
     ("listener", &[]),
+    ("periodic", &[]),
     ("telemetry", &[]),
     ("frames", &[]),
     ("tls", &["frames"]),
-    ("storage", &[]),
-    ("raft", &["storage", "frames"]),
+    ("storage", &["periodic"]),
+    ("raft", &["storage", "frames", "periodic"]),
     ("cluster", &["storage", "raft", "frames"]),
     ("matching", &["storage", "raft", "cluster"]),
     ("effects", &["storage", "raft", "cluster", "matching"]),
@@ -40,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// What every folder of the root package may use.
-const SHARED: &[&str] = &["audit", "client", "config", "listener", "telemetry", "tls"];
+const SHARED: &[&str] = &["audit", "client", "config", "listener", "periodic", "telemetry", "tls"];
 
 /// Folders that may use none of these: `config` contains the sections that they define.
 const BELOW_CONFIG: &[&str] = &["storage", "raft"];

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{interval, MissedTickBehavior};
+use tokio::time::{sleep_until, Instant};
 
 use super::{Router, SYSTEM_SHARD};
+use crate::periodic;
 use crate::raft::FollowerStatus;
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,11 +63,11 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
 
 /// Runs until dropped. Moves nothing in a round in which leaderships have changed since the last one.
 pub async fn balance(router: Arc<Router>) {
-    let mut rounds = interval(BALANCE_INTERVAL);
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next_round = Instant::now();
     let mut before: Option<Vec<(u32, u64, Option<u64>)>> = None;
     loop {
-        rounds.tick().await;
+        sleep_until(next_round).await;
+        next_round = periodic::next(BALANCE_INTERVAL);
         if router.draining.is_set() {
             continue;
         }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::everstep::admin::v1::NodeStatus;
 use tokio::sync::watch;
-use tokio::time::{sleep, Instant};
+use tokio::time::Instant;
 
 use super::problems::shard_name;
 use super::tasks::Tasks;
 use super::{RouteError, Router, SYSTEM_SHARD};
+use crate::periodic;
 use crate::raft::{GroupStatus, Stopped};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -107,7 +108,7 @@ impl Router {
 /// Runs until dropped.
 pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
     loop {
-        sleep(CHECK_INTERVAL).await;
+        periodic::wait(CHECK_INTERVAL).await;
         let others =
             router.directory.peers.nodes().into_iter().filter(|node| node.node_id != router.directory.this_node());
         let others: Vec<NodeStatus> = join_all(others.map(|node| router.status_of(node))).await;

@@ -8,9 +8,10 @@ use statemachine::op::{answer, op, Op, Tick};
 use statemachine::tables::DeadlineKey;
 use statemachine::time::MILLISECOND;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until, Instant};
 
 use crate::cluster::Router;
+use crate::periodic;
 
 /// Maximum number of deadlines fired by one Tick. Larger Ticks would delay the next log entry.
 const TICK_MAX: u32 = 256;
@@ -55,10 +56,10 @@ impl Alarm {
             if left <= 0 {
                 return;
             }
-            let pause = Duration::from_nanos(left.unsigned_abs()).min(SLEEP_MAX);
+            let due = Instant::now() + Duration::from_nanos(left.unsigned_abs());
             tokio::select! {
                 () = self.lowered.notified() => {}
-                () = sleep(pause) => {}
+                () = sleep_until(due.min(periodic::next(SLEEP_MAX))) => {}
             }
         }
     }

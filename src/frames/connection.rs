@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::pin::Pin;
+use std::pin::{pin, Pin};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
@@ -21,7 +21,6 @@ use proto::everstep::peer::v1::frame::{Head, Headers, Kind, Ping, Stop};
 use proto::everstep::peer::v1::Frame;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, Semaphore};
-use tokio::time::{interval_at, Instant, MissedTickBehavior};
 use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
@@ -30,6 +29,7 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use super::{headers, Io};
+use crate::periodic;
 
 /// Maximum bytes of a body that were sent and not read yet.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -360,14 +360,14 @@ async fn receive(
     routes: Option<Routes>,
 ) -> io::Result<()> {
     let mut frames = LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_read(reader);
-    let mut check = interval_at(Instant::now() + keepalive, keepalive);
-    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut check = pin!(periodic::wait(keepalive));
     let (mut is_silent, mut pings) = (false, 0);
     loop {
         let received = tokio::select! {
             biased;
             received = frames.next() => received,
-            _ = check.tick() => {
+            () = &mut check => {
+                check.as_mut().reset(periodic::next(keepalive));
                 pings = 0;
                 if is_silent {
                     return Err(io::Error::other("the other side does not answer"));

@@ -25,6 +25,7 @@ use super::topology::{Call, TaskSource, Topology};
 use super::types::{Exhausted, Limits, PollRequest, Reservation, Started, Task};
 use super::wire;
 use super::workers::Workers;
+use crate::periodic;
 
 /// Extra time for a poll that is reserved at its deadline to get the outcome of the proposal.
 const RESERVED_GRACE: Duration = Duration::from_secs(5);
@@ -368,7 +369,7 @@ impl Matching {
 
     /// Runs the core's timers: a tick every second, and wake-ups, for example when a rate limit allows the next task.
     async fn run_ticks(self) {
-        let mut next_tick = Instant::now() + TICK;
+        let mut next_tick = periodic::next(TICK);
         loop {
             let (wake, moved) = self.with_inner(|inner, _| {
                 inner.sleeps_until = inner.core.next_wake();
@@ -384,7 +385,7 @@ impl Matching {
                 () = tokio::time::sleep_until(next_tick.min(Instant::now() + wait)) => {}
             }
             if Instant::now() >= next_tick {
-                next_tick = Instant::now() + TICK;
+                next_tick = periodic::next(TICK);
                 let (this, topology) = (self.shared.topology.this_node(), &self.shared.topology);
                 self.with_inner(|inner, now| inner.core.tick(now, &|queue| topology.home(queue) == Some(this)));
                 self.shared.full_queues.prune();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::{metric, Group, GroupStatus, Groups};
+use crate::periodic;
 use crate::storage::{self, blocking, fatal, DiskState, StorageConfig};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +25,7 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
     for round in 0_usize.. {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(ROUND_INTERVAL) => {}
+            () = periodic::wait(ROUND_INTERVAL) => {}
         }
         let Some(groups) = groups.upgrade() else { return };
         let (all, disk) = (groups.groups(), groups.disk());

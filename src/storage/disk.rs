@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::DiskState;
+use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,7 +70,7 @@ async fn check(
         }
         tokio::select! {
             _ = stopped.changed() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = periodic::wait(CHECK_INTERVAL) => {}
         }
         let free = free_bytes_on(&directory);
         free_bytes.store(free.unwrap_or(0), Ordering::Relaxed);

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::catalog::{self, Kind, Metric, Series};
 use super::process;
 use crate::listener::Listener;
+use crate::periodic;
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 /// Series of task queues, in the text format.
@@ -91,7 +92,7 @@ fn page(handle: &PrometheusHandle) -> String {
 }
 
 async fn keep_up(handle: PrometheusHandle, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(UPKEEP)).await.is_some() {
+    while stop.run_until_cancelled(periodic::wait(UPKEEP)).await.is_some() {
         handle.run_upkeep();
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, Instant};
 
 use super::greet::{ask, ANSWER_TIMEOUT};
 use crate::cluster::{clock, Router};
+use crate::periodic;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for checking whether the clock has jumped.
@@ -24,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) async fn watch_clock(router: Arc<Router>) {
     let mut compared = Instant::now();
     loop {
-        sleep(if clock::is_trusted() { JUMP_CHECK_INTERVAL } else { FIRST_CHECK_INTERVAL }).await;
+        periodic::wait(if clock::is_trusted() { JUMP_CHECK_INTERVAL } else { FIRST_CHECK_INTERVAL }).await;
         if clock::needs_comparison() || compared.elapsed() >= COMPARE_INTERVAL {
             compare_clocks(&router, &[]).await;
             compared = Instant::now();

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use statemachine::op::{op, Op, SettleShard};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::planner::Rows;
 use crate::cluster::balance::{caught_up, Follower};
 use crate::cluster::{Router, Target};
+use crate::periodic;
 use crate::raft::{ChangeError, DiskState, Group, GroupStatus};
 
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
@@ -113,7 +114,7 @@ pub(in crate::cluster) async fn drive(router: Arc<Router>) {
         let busy = join_all(led.into_iter().map(|group| one_step(&router, group))).await.contains(&true);
         let wait = if busy { BUSY_CHECK_INTERVAL } else { CHECK_INTERVAL };
         // The state is checked again after a change or a timeout.
-        let _ = timeout(wait, changed.changed()).await;
+        let _ = timeout_at(periodic::next(wait), changed.changed()).await;
         if busy {
             sleep(Duration::from_millis(10)).await;
         }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::sleep;
 
 use super::greet::{greet_address, Answer};
 use crate::cluster::Router;
+use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until dropped.
 pub(super) async fn find_nodes(router: Arc<Router>) {
     loop {
-        sleep(CHECK_INTERVAL).await;
+        periodic::wait(CHECK_INTERVAL).await;
         let ambiguous = router.directory.peers.addresses().ambiguous();
         join_all(ambiguous.iter().map(|(node, addresses)| find(&router, *node, addresses))).await;
     }

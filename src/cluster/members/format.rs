@@ -8,9 +8,9 @@ use std::time::Duration;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::{answer, op::Kind, Op, SwitchFormat};
 use statemachine::Format;
-use tokio::time::sleep;
 
 use crate::cluster::{Router, SYSTEM_SHARD};
+use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which every node must have run the new version before the switch. `everstep cluster upgrade` does not wait.
@@ -19,7 +19,7 @@ const SWITCH_DELAY: Duration = Duration::from_secs(60 * 60);
 /// Runs until dropped.
 pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
     loop {
-        sleep(CHECK_INTERVAL).await;
+        periodic::wait(CHECK_INTERVAL).await;
         if !router.directory.leads(SYSTEM_SHARD) || router.directory.format() == Format::NEWEST {
             continue;
         }

@@ -9,12 +9,13 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
 use statemachine::state::MemberState;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
 use super::admission::{decide, Admission, ThisNode};
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{Router, SYSTEM_SHARD};
+use crate::periodic;
 use crate::raft::Origin;
 
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -89,7 +90,7 @@ pub(super) async fn greet_address(address: &str, router: &Router) -> Answer {
 pub(in crate::cluster) async fn stop_if_removed(router: Arc<Router>, tasks: Tasks) {
     let node = router.directory.this_node();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        periodic::wait(CHECK_INTERVAL).await;
         let removed = match router.directory.rows().state(node) {
             MemberState::Removed => true,
             MemberState::Leaving => is_removed(&router).await,

@@ -9,10 +9,11 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
 use statemachine::state::{Member, MemberState, Placement};
 use statemachine::{tables, Fault, Kv};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
 use crate::cluster::{Router, Target, SYSTEM_SHARD};
+use crate::periodic;
 
 /// Interval of checks, as this node may have become the leader. Changes of the rows also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,7 +92,7 @@ pub(in crate::cluster) async fn plan_members(router: Arc<Router>) {
             }
         }
         // The rows are checked again after a change or a timeout.
-        let _ = timeout(CHECK_INTERVAL, changed.changed()).await;
+        let _ = timeout_at(periodic::next(CHECK_INTERVAL), changed.changed()).await;
     }
 }
 

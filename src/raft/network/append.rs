@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use super::connection::Connection;
 use super::unanswered::{Sent, Unanswered};
+use crate::periodic;
 use crate::raft::codec;
 use crate::raft::types::TypeConfig;
 
@@ -173,7 +174,7 @@ impl Session {
 
     async fn answer(&mut self) -> Option<Item> {
         loop {
-            let check = tokio::time::sleep(self.answer_timeout.saturating_sub(self.silence()));
+            let check = periodic::wait(self.answer_timeout.saturating_sub(self.silence()));
             tokio::select! {
                 reply = self.replies.message() => {
                     let commit_can_wait = matches!(&reply, Ok(Some(reply)) if reply.commit_can_wait);

@@ -21,6 +21,7 @@ mod history;
 mod invariants;
 mod net;
 mod node;
+mod periodic;
 #[allow(dead_code, unused_imports, reason = "the server uses more of it than the simulation does")]
 #[path = "../../../src/raft/mod.rs"]
 mod raft;
