@@ -233,10 +233,9 @@ impl Groups {
 
     /// Adapts compactions to the free disk space: one at a time when it is short, none when it is critical. Blocks on the disk.
     pub(super) fn limit_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
-        let allowed = disk < DiskState::Critical;
         self.resources.compact_one_at_a_time(disk != DiskState::Room)?;
-        self.log.allow_compactions(allowed)?;
-        self.groups().iter().try_for_each(|group| group.store().allow_compactions(allowed))
+        self.log.allow_compactions(disk < DiskState::Critical)?;
+        self.groups().iter().try_for_each(|group| group.store().adapt_compactions(disk))
     }
 
     /// Stops the process and marks its log as damaged, so that this node cannot start again: entries that it acknowledged are lost.

@@ -7,8 +7,9 @@ use std::sync::Mutex;
 use rocksdb::{Options, DB};
 
 use super::database::Database;
+use super::options::FLUSHES_PER_COMPACTION;
 use super::queue_heads::QueueHeads;
-use super::{OpenDatabases, Resources, StoreError};
+use super::{DiskState, OpenDatabases, Resources, StoreError};
 
 /// Share of deleted payloads in the blob files above which compactions move the others out of old files.
 const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
@@ -18,7 +19,7 @@ pub(super) struct Generation {
     // Fields are dropped in this order: the database is closed before its files are removed.
     pub(super) db: Database,
     pub(super) queue_heads: QueueHeads,
-    compactions: CompactionSwitch,
+    disk: Mutex<DiskState>,
     collects_blobs: Mutex<bool>,
     directory: RemovableDirectory,
 }
@@ -28,7 +29,7 @@ impl Generation {
         Self {
             db,
             queue_heads: QueueHeads::default(),
-            compactions: CompactionSwitch::default(),
+            disk: Mutex::new(DiskState::Room),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
         }
@@ -47,8 +48,22 @@ impl Generation {
         Ok(Self::new(OpenDatabases::default().add(db), directory))
     }
 
-    pub(super) fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {
-        self.compactions.allow(allowed, |options| self.db.set_options(options))
+    /// Compacts after every flush while disk space is short, so that deletions free it at once, and not at all while it is critical.
+    pub(super) fn adapt_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
+        let mut adapted_to = self.disk.lock().expect("nothing panics while setting an option");
+        // RocksDB writes all options to a file whenever one is set.
+        if *adapted_to != disk {
+            let flushes = if disk == DiskState::Room { FLUSHES_PER_COMPACTION } else { 1 }.to_string();
+            let is_disabled = (disk >= DiskState::Critical).to_string();
+            self.db
+                .set_options(&[
+                    ("level0_file_num_compaction_trigger", &flushes),
+                    ("disable_auto_compactions", &is_disabled),
+                ])
+                .map_err(|error| StoreError::io("adapting compactions", error))?;
+            *adapted_to = disk;
+        }
+        Ok(())
     }
 
     /// Switches the collection of old blob files on while there is garbage to collect. RocksDB would copy them even without any.
@@ -66,32 +81,6 @@ impl Generation {
 
     pub(super) fn retire(&self) {
         self.directory.retire();
-    }
-}
-
-/// Switches a database's compactions on and off.
-pub(super) struct CompactionSwitch {
-    allowed: AtomicBool,
-}
-
-impl Default for CompactionSwitch {
-    fn default() -> Self {
-        Self { allowed: AtomicBool::new(true) }
-    }
-}
-
-impl CompactionSwitch {
-    /// Sets the database's option, but only on a change, because RocksDB then writes all options to a file.
-    pub(super) fn allow(
-        &self,
-        allowed: bool,
-        set: impl FnOnce(&[(&str, &str)]) -> Result<(), rocksdb::Error>,
-    ) -> Result<(), StoreError> {
-        if self.allowed.swap(allowed, Ordering::Relaxed) == allowed {
-            return Ok(());
-        }
-        let disabled = if allowed { "false" } else { "true" };
-        set(&[("disable_auto_compactions", disabled)]).map_err(|error| StoreError::io("switching compactions", error))
     }
 }
 
@@ -160,19 +149,46 @@ mod tests {
         assert!(number("rocksdb.live-blob-file-size") < before / 2);
     }
 
+    /// Flushes new rows and tombstones, and returns the number of tables that then wait for a compaction.
+    fn uncompacted_after(generation: &Generation, rows: usize, tombstones: usize) -> u64 {
+        let db = &generation.db;
+        let key = |table: u8| [[table; 8], rand::random()].concat();
+        (0..rows).for_each(|_| db.put(key(1), b"value").expect("written"));
+        (0..tombstones).for_each(|_| db.delete(key(2)).expect("deleted"));
+        db.flush().expect("flushed");
+        db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacted");
+        db.property_int_value("rocksdb.num-files-at-level0").expect("it is known").expect("a number")
+    }
+
+    #[test]
+    fn a_flush_is_compacted_at_once_only_for_many_tombstones_or_for_disk_space() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let resources = Resources::new(StorageConfig::default());
+        let generation = Generation::open(directory.path().to_owned(), &resources).expect("it opens");
+        assert_eq!(uncompacted_after(&generation, 1000, 1000), 1);
+        assert_eq!(uncompacted_after(&generation, 1000, 2000), 2);
+        assert_eq!(uncompacted_after(&generation, 10, 100), 0, "mostly deletions");
+        assert_eq!(uncompacted_after(&generation, 70_000, 70_000), 0, "too many for a scan");
+        assert_eq!(uncompacted_after(&generation, 10, 10), 1);
+        generation.adapt_compactions(DiskState::Low).expect("the options are set");
+        assert_eq!(uncompacted_after(&generation, 10, 10), 0, "space is short");
+        generation.adapt_compactions(DiskState::Room).expect("the options are set");
+        assert_eq!(uncompacted_after(&generation, 10, 10), 1);
+    }
+
     #[test]
     fn tables_are_left_as_they_are_until_compactions_are_allowed() {
         let directory = tempfile::tempdir().expect("a directory");
         let resources = Resources::new(StorageConfig::default());
         let generation = Generation::open(directory.path().join("gen-1"), &resources).expect("it opens");
         let tables = || generation.db.property_int_value("rocksdb.num-files-at-level0").expect("a number");
-        generation.allow_compactions(false).expect("paused");
+        generation.adapt_compactions(DiskState::Critical).expect("paused");
         for number in 0..20_u8 {
             generation.db.put(b"key", [number]).expect("written");
             generation.db.flush().expect("flushed");
         }
         assert_eq!(tables(), Some(20));
-        generation.allow_compactions(true).expect("they go on");
+        generation.adapt_compactions(DiskState::Room).expect("they go on");
         generation.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacted");
         assert!(tables() < Some(8), "{:?}", tables());
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -9,7 +10,6 @@ use std::time::Duration;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
 
 use super::database::Database;
-use super::generation::CompactionSwitch;
 use super::large_entries::LargeEntries;
 use super::log_rows::{family, ENTRIES, META};
 use super::options::create_dir;
@@ -24,7 +24,7 @@ pub struct LogStore {
     tail_bytes_max: usize,
     shards: Mutex<BTreeMap<u32, Arc<ShardLog>>>,
     syncer: Mutex<Option<JoinHandle<()>>>,
-    compactions: CompactionSwitch,
+    compacts: AtomicBool,
 }
 
 impl LogStore {
@@ -50,7 +50,7 @@ impl LogStore {
             tail_bytes_max,
             shards: Mutex::default(),
             syncer: Mutex::new(Some(syncer)),
-            compactions: CompactionSwitch::default(),
+            compacts: AtomicBool::new(true),
         }))
     }
 
@@ -72,8 +72,13 @@ impl LogStore {
 
     /// Switches automatic compactions on or off.
     pub fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {
-        let entries = family(&self.db, ENTRIES)?;
-        self.compactions.allow(allowed, |options| self.db.set_options_cf(entries, options))
+        // RocksDB writes all options to a file whenever one is set.
+        if self.compacts.swap(allowed, Ordering::Relaxed) == allowed {
+            return Ok(());
+        }
+        self.db
+            .set_options_cf(family(&self.db, ENTRIES)?, &[("disable_auto_compactions", &(!allowed).to_string())])
+            .map_err(|error| StoreError::io("switching compactions", error))
     }
 
     /// Stops the process and marks the log, so that it is never opened again. This affects all shards, because they share the journal.

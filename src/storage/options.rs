@@ -50,6 +50,10 @@ pub fn background_jobs(cores: usize) -> i32 {
 
 /// Values of at least this size are stored in blob files, smaller ones in tables.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
+/// Number of flushed tables of a state store that are compacted together.
+pub(super) const FLUSHES_PER_COMPACTION: i32 = 8;
+/// Maximum number of tombstones that a table of a state store keeps close together.
+const TOMBSTONES_MAX: usize = 64 << 10;
 /// RocksDB's own minimum for the open table files of a database.
 const TABLE_FILES_MIN: u64 = 20;
 /// Maximum open table files of one database.
@@ -182,7 +186,7 @@ impl Resources {
         options.set_target_file_size_base(16 << 20);
         options.set_level_compaction_dynamic_level_bytes(true);
         // Run keys are random, so these two settings determine write amplification (docs/performance.md).
-        options.set_level_zero_file_num_compaction_trigger(8);
+        options.set_level_zero_file_num_compaction_trigger(FLUSHES_PER_COMPACTION);
         options.set_max_bytes_for_level_multiplier(5.0);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_blob_compression_type(DBCompressionType::Lz4);
@@ -191,8 +195,9 @@ impl Resources {
         // Most payloads are deleted in the order of their age, which empties whole files. So few need to be moved.
         options.set_blob_gc_age_cutoff(0.1);
         options.set_avoid_unnecessary_blocking_io(true);
-        // Ready tasks and deadlines are queues: without this, tombstones would pile up at the front of their key ranges.
-        options.add_compact_on_deletion_collector_factory(128, 64, 0.5);
+        // Compacts a table at once if its tombstones would slow scans down, or if it is mostly deletions. Half of an ordinary flush is
+        // tombstones of tasks and deadlines. That must not be enough, because a compaction of it rewrites the whole next level.
+        options.add_compact_on_deletion_collector_factory(2 * TOMBSTONES_MAX, TOMBSTONES_MAX, 0.8);
         options
     }
 }

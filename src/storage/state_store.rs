@@ -16,7 +16,9 @@ use super::cached_payloads::CachedPayloads;
 use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
-use super::{failpoint, log_rows, metric, Checkpoint, LogId, Resources, Snapshot, SnapshotReceiver, StoreError};
+use super::{
+    failpoint, log_rows, metric, Checkpoint, DiskState, LogId, Resources, Snapshot, SnapshotReceiver, StoreError,
+};
 
 /// Prefix of the store's own keys. All keys of the state machine sort before it.
 pub(super) const META_PREFIX: &[u8] = &[0xff; 4];
@@ -184,9 +186,9 @@ impl StateStore {
         Ok(())
     }
 
-    /// Switches automatic compactions on or off.
-    pub fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {
-        self.generation().allow_compactions(allowed)
+    /// Adapts automatic compactions to the free disk space.
+    pub fn adapt_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
+        self.generation().adapt_compactions(disk)
     }
 
     /// Returns the newest complete snapshot.

@@ -68,7 +68,7 @@ impl StateStore {
         Ok(Self { shard, disk, files, progress: Mutex::new(progress) })
     }
 
-    pub fn allow_compactions(&self, _allowed: bool) -> Result<(), StoreError> {
+    pub fn adapt_compactions(&self, _disk: super::DiskState) -> Result<(), StoreError> {
         Ok(())
     }
 
