@@ -29,6 +29,17 @@ rust_environment() {
     export ROCKSDB_LIB_DIR
   fi
   export ROCKSDB_STATIC=1
+  outdate_builds_of_other_checkout
+}
+
+# All checkouts share the builds, and Cargo compares only the times of files. It would run the programs of the checkout that built last.
+outdate_builds_of_other_checkout() {
+  local stamp=$CARGO_TARGET_DIR/checkout
+  if [ -f "$stamp" ] && [ "$(cat "$stamp")" != "$ROOT" ]; then
+    find "$ROOT"/{proto,src,tests} -name '*.rs' -exec touch {} +
+  fi
+  mkdir -p "$CARGO_TARGET_DIR"
+  printf '%s\n' "$ROOT" >"$stamp"
 }
 
 # Builds the server (profile: release or debug) and sets EVERSTEP to the program, unless EVERSTEP is already set.
