@@ -24,7 +24,7 @@ const SAMPLE_BYTES: usize = 2 << 10;
 /// Larger messages take a millisecond or more, so other tasks move to another thread meanwhile.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 /// gRPC's prefix of a message: 1 if it is compressed, and its length as a big-endian u32.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Returns true if the request is compressed and its client accepts gzip. Accepting is not enough, as in gRPC for Go: some clients
 /// do so even on a network that does not need it.

@@ -9,6 +9,7 @@ use proto::temporal::api::workflowservice::v1::workflow_service_server::{Workflo
 use tonic::body::Body;
 use tower::{Layer, Service};
 
+use super::prefix_first::PrefixFirst;
 use super::workflow_service::WorkflowService;
 
 #[derive(Clone)]
@@ -51,7 +52,7 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match is_of_workflow_service(request.uri().path()) {
-            true => self.workflow.call(request),
+            true => self.workflow.call(request.map(PrefixFirst::wrap)),
             false => Box::pin(self.others.call(request)),
         }
     }

@@ -24,6 +24,7 @@ mod gathered_writes;
 mod health;
 mod interceptor;
 mod operator_service;
+mod prefix_first;
 mod quotas;
 mod search_attributes;
 mod searches;
