@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name and the number of its data shards
-//! <UUID of the cluster>/<shard>/files/<SHA-256>            files of snapshots, each stored once
+//! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot: last entry, and a time after it
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before
 //! ```
@@ -59,8 +59,8 @@ impl LogName {
 }
 
 /// Returns the path of a snapshot's file.
-pub(super) fn file(sha256: &[u8]) -> String {
-    format!("files/{}", statemachine::text::hex(sha256))
+pub(super) fn file(hash: &[u8]) -> String {
+    format!("files/{}", statemachine::text::hex(hash))
 }
 
 /// A time span, with both ends.

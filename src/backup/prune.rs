@@ -48,7 +48,7 @@ async fn remove_files(storage: &Storage, folder: &str) -> anyhow::Result<usize> 
     for snapshot in objects.iter().filter(|object| object.name.starts_with("snapshots/")) {
         let data = storage.read(&format!("{folder}/{}", snapshot.name)).await?;
         let manifest = SnapshotManifest::decode(data).with_context(|| snapshot.name.clone())?;
-        used.extend(manifest.files.iter().map(|found| file(&found.sha256)));
+        used.extend(manifest.files.iter().map(|found| file(&found.hash)));
     }
     let mut removed = 0;
     for object in objects.iter().filter(|object| object.name.starts_with("files/")) {

@@ -92,7 +92,7 @@ async fn rebuild(
     let manifest = SnapshotManifest::decode(manifest).context("damaged snapshot")?;
     let mut receiver = blocking::in_place(|| replica.receive(manifest.clone()))?;
     for found in &manifest.files {
-        let path = format!("{folder}/{}", file(&found.sha256));
+        let path = format!("{folder}/{}", file(&found.hash));
         let mut parts = std::pin::pin!(storage.read_parts(&path, found.size));
         while let Some(data) = parts.try_next().await? {
             blocking::in_place(|| receiver.write(&data))?;

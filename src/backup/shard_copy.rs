@@ -12,7 +12,6 @@ use proto::everstep::backup::v1::{
     copy_snapshot_request, snapshot_part, CopyLogRequest, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
 };
 use proto::everstep::peer::v1::SnapshotFile;
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,7 +23,7 @@ use super::objects::{file, LogName, ShardObjects, SnapshotName};
 use super::pace::Pace;
 use super::source::{refused, SourceCluster};
 use super::Storage;
-use crate::storage::blocking;
+use crate::storage::{blocking, FileHash};
 
 /// Time without a message after which a node counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -112,13 +111,13 @@ impl ShardCopy {
         }
         let mut known: BTreeSet<String> = self.objects.files.keys().cloned().collect();
         let missing: Vec<SnapshotFile> =
-            manifest.files.iter().filter(|found| known.insert(file(&found.sha256))).cloned().collect();
+            manifest.files.iter().filter(|found| known.insert(file(&found.hash))).cloned().collect();
         let names = missing.iter().map(|file| file.name.clone()).collect();
         requests.send(request(copy_snapshot_request::Kind::Files(Files { names }))).await?;
         let mut log_copied = Instant::now();
         for found in missing {
             self.copy_file(&found, &mut parts).await.with_context(|| found.name.clone())?;
-            self.objects.files.insert(file(&found.sha256), found.size);
+            self.objects.files.insert(file(&found.hash), found.size);
             if log_copied.elapsed() >= LOG_INTERVAL {
                 if self.copy_log().await? == Log::Purged {
                     return Ok(Log::Purged);
@@ -133,11 +132,11 @@ impl ShardCopy {
     }
 
     async fn copy_file(&self, found: &SnapshotFile, parts: &mut Streaming<SnapshotPart>) -> anyhow::Result<()> {
-        let path = format!("{}/{}", self.folder, file(&found.sha256));
+        let path = format!("{}/{}", self.folder, file(&found.hash));
         if found.size == 0 {
             return self.storage.write(&path, Bytes::new()).await;
         }
-        let (mut left, mut hash) = (found.size, Sha256::new());
+        let (mut left, mut hash) = (found.size, FileHash::new(found.hash_function()));
         let mut upload = self.storage.upload(&path).await?;
         let received = async {
             while left > 0 {
@@ -149,7 +148,7 @@ impl ShardCopy {
                 hash.update(&data);
                 upload.write(data).await?;
             }
-            ensure!(hash.finalize().as_slice() == found.sha256.as_ref(), "the data does not match its hash");
+            ensure!(hash.matches(found), "the data does not match its hash");
             Ok(())
         };
         match received.await {

@@ -6,11 +6,10 @@ use anyhow::{ensure, Context};
 use futures::TryStreamExt;
 use prost::Message;
 use proto::everstep::peer::v1::SnapshotManifest;
-use sha2::{Digest, Sha256};
 
 use super::objects::{file, stored_clusters, ShardObjects};
 use super::{log_piece, Storage};
-use crate::storage::blocking;
+use crate::storage::{blocking, FileHash};
 
 /// Result of reading a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -42,14 +41,14 @@ async fn verify_shard(
         let manifest =
             SnapshotManifest::decode(storage.read(&path).await?).with_context(|| format!("{path}: damaged"))?;
         verified.objects += 1;
-        for found in manifest.files.iter().filter(|found| known.insert(found.sha256.clone())) {
-            let path = format!("{folder}/{}", file(&found.sha256));
-            let mut hash = Sha256::new();
+        for found in manifest.files.iter().filter(|found| known.insert(found.hash.clone())) {
+            let path = format!("{folder}/{}", file(&found.hash));
+            let mut hash = FileHash::new(found.hash_function());
             let mut parts = std::pin::pin!(storage.read_parts(&path, found.size));
             while let Some(data) = parts.try_next().await? {
                 blocking::in_place(|| hash.update(&data));
             }
-            ensure!(hash.finalize().as_slice() == found.sha256.as_ref(), "{path}: damaged");
+            ensure!(hash.matches(found), "{path}: damaged");
             verified.objects += 1;
             verified.bytes += found.size;
         }

@@ -7,12 +7,11 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use prost::Message;
-use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
-use sha2::{Digest, Sha256};
+use proto::everstep::peer::v1::{HashFunction, SnapshotFile, SnapshotManifest};
 
 use super::generation::RemovableDirectory;
 use super::options::sync_dir;
-use super::{LogId, StoreError};
+use super::{FileHash, LogId, StoreError};
 
 pub(super) const MANIFEST: &str = "snapshot.manifest";
 
@@ -79,7 +78,7 @@ fn is_immutable(name: &str) -> bool {
 
 /// Hashes of such files, so that each file is read only once, and a file that the disk changes later never gets a matching hash.
 #[derive(Default)]
-pub(super) struct HashCache(Mutex<BTreeMap<FileId, Vec<u8>>>);
+pub(super) struct HashCache(Mutex<BTreeMap<FileId, SnapshotFile>>);
 
 /// Identifies a file across all its hard links, and distinguishes it from a later file of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,14 +102,14 @@ impl HashCache {
         let mut hashes = BTreeMap::new();
         for file in checkpoint.manifest.files.iter().filter(|file| is_immutable(&file.name)) {
             let found = fs_err::metadata(checkpoint.directory().join(&file.name))?;
-            hashes.insert(FileId::of(&file.name, &found), file.sha256.to_vec());
+            hashes.insert(FileId::of(&file.name, &found), file.clone());
         }
         *self.0.lock().expect("nothing panics while holding the hashes") = hashes;
         Ok(())
     }
 
-    /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone.
-    pub(super) fn list(&self, directory: &Path) -> std::io::Result<Vec<SnapshotFile>> {
+    /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`.
+    pub(super) fn list(&self, directory: &Path, function: HashFunction) -> std::io::Result<Vec<SnapshotFile>> {
         let known = std::mem::take(&mut *self.0.lock().expect("nothing panics while holding the hashes"));
         let (mut files, mut hashes) = (Vec::new(), BTreeMap::new());
         for entry in fs_err::read_dir(directory)? {
@@ -118,14 +117,17 @@ impl HashCache {
             let name = entry.file_name().to_string_lossy().into_owned();
             let found = entry.metadata()?;
             let (size, key) = (found.len(), FileId::of(&name, &found));
-            let sha256 = match known.get(&key) {
-                Some(sha256) => sha256.clone(),
-                None => hash_file(&entry.path())?,
+            let file = match known.get(&key) {
+                Some(file) => file.clone(),
+                None => {
+                    let hash = hash_file(&entry.path(), function)?.to_vec().into();
+                    SnapshotFile { name, size, hash, hash_function: function.into() }
+                }
             };
-            if is_immutable(&name) {
-                hashes.insert(key, sha256.clone());
+            if is_immutable(&file.name) {
+                hashes.insert(key, file.clone());
             }
-            files.push(SnapshotFile { name, size, sha256: sha256.into() });
+            files.push(file);
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
         *self.0.lock().expect("nothing panics while holding the hashes") = hashes;
@@ -133,13 +135,13 @@ impl HashCache {
     }
 }
 
-fn hash_file(path: &Path) -> std::io::Result<Vec<u8>> {
+fn hash_file(path: &Path, function: HashFunction) -> std::io::Result<[u8; 32]> {
     let mut file = fs_err::File::open(path)?;
-    let mut hash = Sha256::new();
+    let mut hash = FileHash::new(function);
     let mut buffer = vec![0; 256 << 10];
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok(hash.finalize().to_vec()),
+            0 => return Ok(hash.finish()),
             length => hash.update(&buffer[..length]),
         }
     }

@@ -7,8 +7,8 @@
 //!   install: links in a new directory ─► an atomic rename makes it the live one
 //! ```
 //!
-//! Entries and rows are opaque bytes here, except that `queue_heads` asks which keys belong to queues, and `large_entries` which
-//! entries are newer than format 1.
+//! Entries and rows are opaque bytes here, except that `queue_heads` asks which keys belong to queues, and `large_entries` and
+//! snapshots depend on the format.
 //!
 //! Invariants:
 //! * **Callbacks run only after the fsync that covers their write.** One fsync covers the writes of all shards.
@@ -28,6 +28,7 @@ mod entry;
 mod error;
 pub mod failpoint;
 pub mod fatal;
+mod file_hash;
 mod generation;
 mod identity;
 mod journal;
@@ -57,6 +58,7 @@ pub use disk::{reserve_on, DiskWatch};
 pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};
 pub use error::StoreError;
+pub use file_hash::FileHash;
 pub use identity::{identify, note_cluster, noted_cluster};
 pub use log_mark::LogMark;
 pub use log_store::LogStore;

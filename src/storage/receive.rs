@@ -4,11 +4,10 @@ use std::io::Write;
 use std::sync::Arc;
 
 use proto::everstep::peer::v1::SnapshotManifest;
-use sha2::{Digest, Sha256};
 
 use super::checkpoint::write_manifest;
 use super::generation::RemovableDirectory;
-use super::{Checkpoint, StoreError};
+use super::{Checkpoint, FileHash, StoreError};
 
 const FILES_MAX: usize = 100_000;
 
@@ -23,7 +22,7 @@ pub struct SnapshotReceiver {
 
 struct Current {
     file: fs_err::File,
-    hash: Sha256,
+    hash: FileHash,
     left: u64,
 }
 
@@ -63,7 +62,7 @@ impl SnapshotReceiver {
             let path = self.directory.path().join(&file.name);
             let opened =
                 fs_err::File::create_new(path).map_err(|error| StoreError::io("receiving a snapshot", error))?;
-            self.current = Some(Current { file: opened, hash: Sha256::new(), left: file.size });
+            self.current = Some(Current { file: opened, hash: FileHash::new(file.hash_function()), left: file.size });
             self.close_complete()?;
         }
         Ok(())
@@ -72,7 +71,7 @@ impl SnapshotReceiver {
     fn close_complete(&mut self) -> Result<(), StoreError> {
         let Some(current) = self.current.take_if(|current| current.left == 0) else { return Ok(()) };
         let expected = &self.manifest.files[self.done];
-        if current.hash.finalize().as_slice() != expected.sha256.as_ref() {
+        if !current.hash.matches(expected) {
             return Err(StoreError::corrupt("snapshot", format!("{} does not match its hash", expected.name)));
         }
         current.file.sync_all().map_err(|error| StoreError::io("receiving a snapshot", error))?;

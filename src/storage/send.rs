@@ -5,9 +5,8 @@ use std::io::Read;
 use std::sync::Arc;
 
 use proto::everstep::peer::v1::SnapshotFile;
-use sha2::{Digest, Sha256};
 
-use super::{Checkpoint, StoreError};
+use super::{Checkpoint, FileHash, StoreError};
 
 /// Reader of a snapshot's files. It checks their hashes, because a faulty disk may have changed them, and keeps them from being removed.
 pub struct SnapshotReader {
@@ -20,7 +19,7 @@ pub struct SnapshotReader {
 
 struct Current {
     file: fs_err::File,
-    hash: Sha256,
+    hash: FileHash,
 }
 
 impl SnapshotReader {
@@ -44,8 +43,9 @@ impl SnapshotReader {
             let current = match &mut self.current {
                 Some(current) => current,
                 none => {
+                    let hash = FileHash::new(file.hash_function());
                     let file = fs_err::File::open(self.checkpoint.directory().join(&file.name)).map_err(io)?;
-                    none.insert(Current { file, hash: Sha256::new() })
+                    none.insert(Current { file, hash })
                 }
             };
             let mut data = Vec::with_capacity(bytes_max);
@@ -54,8 +54,7 @@ impl SnapshotReader {
             if !data.is_empty() {
                 return Ok(Some(data));
             }
-            let read = self.current.take().map(|current| current.hash.finalize());
-            if read.is_none_or(|hash| hash.as_slice() != file.sha256.as_ref()) {
+            if self.current.take().is_none_or(|current| !current.hash.matches(file)) {
                 return Err(StoreError::corrupt("snapshot", format!("{} does not match its hash", file.name)));
             }
             self.at += 1;

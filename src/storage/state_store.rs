@@ -11,13 +11,15 @@ use std::time::Instant;
 use bytes::Bytes;
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
+use statemachine::{tables, Format};
 
 use super::cached_payloads::CachedPayloads;
 use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
 use super::{
-    failpoint, log_rows, metric, Checkpoint, DiskState, LogId, Resources, Snapshot, SnapshotReceiver, StoreError,
+    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, LogId, Resources, Snapshot, SnapshotReceiver,
+    StoreError,
 };
 
 /// Prefix of the store's own keys. All keys of the state machine sort before it.
@@ -46,6 +48,7 @@ pub struct UnfinishedCheckpoint {
     number: u64,
     directory: PathBuf,
     progress: Progress,
+    format: Format,
 }
 
 pub struct StateStore {
@@ -209,7 +212,8 @@ impl StateStore {
         rocksdb::checkpoint::Checkpoint::new(&*self.generation().db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&directory))
             .map_err(|error| StoreError::io("building a snapshot", error))?;
-        Ok(UnfinishedCheckpoint { number, directory, progress: self.progress() })
+        let shard = tables::shard_row(&self.snapshot()).map_err(|fault| StoreError::corrupt("row", fault))?;
+        Ok(UnfinishedCheckpoint { number, directory, progress: self.progress(), format: shard.format })
     }
 
     /// Completes a snapshot and makes it the newest one. If a newer one was installed meanwhile, discards this one and returns the newer.
@@ -225,7 +229,7 @@ impl StateStore {
         let manifest = peer::SnapshotManifest {
             last: progress.applied.map(|id| peer::LogId { term: id.term, leader: id.leader, index: id.index }),
             membership: progress.membership.unwrap_or_default(),
-            files: self.hashes.list(&unfinished.directory).map_err(io)?,
+            files: self.hashes.list(&unfinished.directory, file_hash::function_for(unfinished.format)).map_err(io)?,
         };
         write_manifest(&unfinished.directory, &manifest)?;
         failpoint::hit("state.after_checkpoint").map_err(io)?;

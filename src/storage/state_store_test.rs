@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use statemachine::Kv;
+use proto::everstep::peer::v1::HashFunction;
+use statemachine::tables::{put_shard_row, ShardRow};
+use statemachine::{Format, Kv, Txn};
 
 use super::test_disk::TestDisk;
 use super::{Checkpoint, LogId, Resources, SnapshotReader, StateStore, StorageConfig};
@@ -20,6 +22,14 @@ fn id(index: u64) -> LogId {
 fn write(store: &StateStore, index: u64) {
     let rows = [(vec![1, index as u8], Some(index.to_be_bytes().to_vec()))];
     store.write(rows, id(index), Some(Bytes::from(format!("members at {index}"))), 100).expect("rows are taken");
+}
+
+fn switch_to_format_2(store: &StateStore, index: u64) {
+    let rows = store.snapshot();
+    let mut txn = Txn::new(&rows);
+    put_shard_row(&mut txn, ShardRow { time: 1, format: Format::V2 });
+    let writes = txn.into_writes();
+    store.write(writes.iter().map(|(key, value)| (key, value.as_ref())), id(index), None, 100).expect("rows are taken");
 }
 
 fn keys(store: &StateStore) -> Vec<u8> {
@@ -186,7 +196,10 @@ fn read_all(snapshot: &Arc<Checkpoint>) -> Result<Vec<u8>, super::StoreError> {
 fn a_snapshot_that_its_disk_changed_is_not_sent() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
-    (1..=100).for_each(|index| write(&store, index));
+    (1..=50).for_each(|index| write(&store, index));
+    build(&store);
+    switch_to_format_2(&store, 51);
+    (52..=100).for_each(|index| write(&store, index));
     let snapshot = build(&store);
     let size: u64 = snapshot.manifest().files.iter().map(|file| file.size).sum();
     assert_eq!(read_all(&snapshot).expect("it is whole").len() as u64, size);
@@ -236,6 +249,25 @@ fn files_keep_their_hashes_after_a_restart_and_an_installation() {
         let error = read_all(&build(&store)).expect_err("the next snapshot does not hide the damage");
         assert!(error.to_string().contains(".blob does not match its hash"), "{error}");
     }
+}
+
+#[test]
+fn only_files_made_after_the_switch_to_format_2_get_its_hash_function() {
+    let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (source, target) = (open(here.path()), open(there.path()));
+    write(&source, 1);
+    let before = build(&source);
+    assert!(before.manifest().files.iter().all(|file| file.hash_function() == HashFunction::Sha256));
+
+    switch_to_format_2(&source, 2);
+    let after = build(&source);
+    let tables = after.manifest().files.iter().filter(|file| file.name.ends_with(".sst"));
+    let functions: Vec<_> = tables.map(|file| file.hash_function()).collect();
+    assert_eq!(functions, [HashFunction::Sha256, HashFunction::Blake3]);
+
+    read_all(&after).expect("it can be sent");
+    target.install(&send(&after, &target, 1000).expect("it arrives")).expect("it is installed");
+    assert_eq!(keys(&target), [1]);
 }
 
 #[test]
