@@ -24,6 +24,11 @@ fn write(store: &StateStore, index: u64) {
     store.write(rows, id(index), Some(Bytes::from(format!("members at {index}"))), 100).expect("rows are taken");
 }
 
+/// Writes a row that gets a blob file. Unlike a table, which a compaction may replace at any time, it stays in later snapshots.
+fn write_payload(store: &StateStore, index: u64) {
+    store.write([(vec![1, index as u8], Some(vec![1; 64 << 10]))], id(index), None, 100).expect("rows are taken");
+}
+
 fn switch_to_format_2(store: &StateStore, index: u64) {
     let rows = store.snapshot();
     let mut txn = Txn::new(&rows);
@@ -196,10 +201,10 @@ fn read_all(snapshot: &Arc<Checkpoint>) -> Result<Vec<u8>, super::StoreError> {
 fn a_snapshot_that_its_disk_changed_is_not_sent() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
-    (1..=50).for_each(|index| write(&store, index));
+    write_payload(&store, 1);
     build(&store);
-    switch_to_format_2(&store, 51);
-    (52..=100).for_each(|index| write(&store, index));
+    switch_to_format_2(&store, 2);
+    (3..=100).for_each(|index| write(&store, index));
     let snapshot = build(&store);
     let size: u64 = snapshot.manifest().files.iter().map(|file| file.size).sum();
     assert_eq!(read_all(&snapshot).expect("it is whole").len() as u64, size);
@@ -240,7 +245,7 @@ fn damage_blob(snapshot: &Checkpoint) {
 fn files_keep_their_hashes_after_a_restart_and_an_installation() {
     let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (source, installed) = (open(here.path()), open(there.path()));
-    source.write([(vec![1, 1], Some(vec![1; 64 << 10]))], id(1), None, 100).expect("rows are taken");
+    write_payload(&source, 1);
     installed.install(&send(&build(&source), &installed, 1000).expect("it arrives")).expect("it is installed");
     drop(source);
     for store in [open(here.path()), installed] {
@@ -255,19 +260,20 @@ fn files_keep_their_hashes_after_a_restart_and_an_installation() {
 fn only_files_made_after_the_switch_to_format_2_get_its_hash_function() {
     let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (source, target) = (open(here.path()), open(there.path()));
-    write(&source, 1);
+    write_payload(&source, 1);
     let before = build(&source);
     assert!(before.manifest().files.iter().all(|file| file.hash_function() == HashFunction::Sha256));
 
     switch_to_format_2(&source, 2);
+    write_payload(&source, 3);
     let after = build(&source);
-    let tables = after.manifest().files.iter().filter(|file| file.name.ends_with(".sst"));
-    let functions: Vec<_> = tables.map(|file| file.hash_function()).collect();
+    let blobs = after.manifest().files.iter().filter(|file| file.name.ends_with(".blob"));
+    let functions: Vec<_> = blobs.map(|file| file.hash_function()).collect();
     assert_eq!(functions, [HashFunction::Sha256, HashFunction::Blake3]);
 
     read_all(&after).expect("it can be sent");
     target.install(&send(&after, &target, 1000).expect("it arrives")).expect("it is installed");
-    assert_eq!(keys(&target), [1]);
+    assert_eq!(keys(&target), [1, 3]);
 }
 
 #[test]
