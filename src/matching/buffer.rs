@@ -6,8 +6,6 @@ use super::types::{Task, TaskKey, DEFAULT_PRIORITY};
 
 /// Pass value that a task of weight 1 adds to its fairness key; weights range from 0.001 to 1000.
 const STRIDE: f32 = 1_000_000.0;
-/// Maximum number of tasks that [`Buffer::find_next`] looks at.
-const LOOKED_AT_MAX: usize = 64;
 /// Above this number of fairness keys, a level drops the pass value of keys without tasks.
 const IDLE_KEYS: usize = 1000;
 
@@ -115,13 +113,10 @@ impl Buffer {
         Some(task)
     }
 
-    /// Returns the oldest task that `is_wanted` accepts, among the first `LOOKED_AT_MAX` and those that are at most
-    /// `younger` nanoseconds younger than the first. Works for buffers that are ordered by age.
-    pub(super) fn find_next(&self, younger: i64, is_wanted: &dyn Fn(&Task) -> bool) -> Option<TaskKey> {
-        let until = self.oldest()? + younger;
-        let lane = self.levels.first_key_value()?.1.keys.get("")?;
-        let mut tasks = lane.tasks.iter().take(LOOKED_AT_MAX).take_while(|((ready_time, _), _)| *ready_time <= until);
-        tasks.find(|(_, task)| task.expires().is_none() && is_wanted(task)).map(|(_, task)| task.key())
+    /// Returns all tasks, the oldest first. Returns none unless that is their dispatch order.
+    pub(super) fn by_age(&self) -> impl Iterator<Item = &Task> {
+        let level = self.levels.get(&DEFAULT_PRIORITY).filter(|_| self.is_ordered_by_age());
+        level.and_then(|level| level.keys.get("")).into_iter().flat_map(|lane| lane.tasks.values())
     }
 
     /// Returns the fairness keys with buffered tasks.

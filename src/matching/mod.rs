@@ -25,6 +25,7 @@ mod home_calls;
 mod messages;
 mod namespace_usage;
 mod offers;
+mod overtaking;
 mod peer;
 mod poller_history;
 mod prefetch;

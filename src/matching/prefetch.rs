@@ -6,7 +6,8 @@ use statemachine::QueueKey;
 
 use super::core::Core;
 use super::messages::Output;
-use super::types::{span, Task};
+use super::overtaking;
+use super::types::{span, Task, TaskKey};
 
 /// Maximum number of tasks in one answer.
 const PREFETCH_MAX: usize = 32;
@@ -39,8 +40,9 @@ impl Core {
         let Some(queue) = self.queues.get_mut(key).filter(|queue| !queue.rate_limits.is_limited()) else {
             return Vec::new();
         };
-        let next = || queue.find_next(may_go).and_then(|next| queue.take(now, skew, &next));
-        let tasks: Vec<Task> = std::iter::from_fn(next).take(wanted.min(PREFETCH_MAX)).collect();
+        let found = overtaking::candidates(&queue.buffer, now + skew).filter(|task| may_go(task));
+        let keys: Vec<TaskKey> = found.take(wanted.min(PREFETCH_MAX)).map(Task::key).collect();
+        let tasks: Vec<Task> = keys.iter().filter_map(|key| queue.take(now, skew, key)).collect();
         self.buffered -= tasks.len();
         tasks
     }

@@ -24,8 +24,6 @@ const ADVICE_RATE: f64 = 10.0;
 const HOME_SHORT_AFTER: i64 = span::SECOND / 100;
 /// The home has priority over expected polls of this node if a task waited there this long, ns.
 const HOME_STARVED_AFTER: i64 = span::SECOND / 10;
-/// Maximum time by which a task may overtake older ones of other shards, ns.
-const OVERTAKEN_MAX: i64 = span::SECOND / 20;
 /// A poller registers at the home at once if none of this node did so for this long, ns.
 const HOME_PROBE_INTERVAL: i64 = span::SECOND / 100;
 
@@ -191,19 +189,16 @@ impl Queue {
         }
     }
 
-    /// Reserves the next poll of a busy worker. Used when no poller of this node is parked.
+    /// Reserves the next poll of a busy worker for a new task, unless the poll has to look for older ones. Used when no poller of this node
+    /// is parked.
     pub(super) fn reserve_expected(&mut self, now: i64, home: QueueHome) -> Option<op::Poller> {
-        let needed_at_home = self.home_starved_until.is_some_and(|until| now < until);
+        let needed_at_home = self.home_starved_until.is_some_and(|until| now < until)
+            || (home == QueueHome::Elsewhere && self.expected_polls.is_free_poll_due(now));
         if needed_at_home || !self.buffer.is_ordered_by_age() {
             None
         } else {
-            self.expected_polls.reserve(now, self.buffer.len(), home)
+            self.expected_polls.reserve(now, self.buffer.len())
         }
-    }
-
-    /// Returns the oldest buffered task that `may_go` accepts, unless others have been waiting much longer.
-    pub(super) fn find_next(&self, may_go: &dyn Fn(&Task) -> bool) -> Option<TaskKey> {
-        self.buffer.find_next(OVERTAKEN_MAX, may_go).filter(|_| self.buffer.is_ordered_by_age())
     }
 
     /// Takes a buffered task out of its turn.

@@ -6,6 +6,7 @@ use statemachine::{op, QueueKey};
 use super::core::Core;
 use super::expected_polls::same_worker;
 use super::messages::{Delivery, Output, PollerId, QueueHome};
+use super::overtaking;
 use super::types::{Reservation, Started, Task};
 
 /// A reservation whose proposal has no outcome yet.
@@ -69,7 +70,6 @@ impl Core {
         &mut self,
         now: i64,
         key: &QueueKey,
-        home: QueueHome,
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
         let skew = self.skew;
@@ -78,8 +78,8 @@ impl Core {
             return None;
         }
         let oldest = queue.buffer.oldest()? - skew;
-        let next = queue.find_next(may_start)?;
-        let worker = queue.expected_polls.reserve(now, 0, home)?;
+        let next = overtaking::candidates(&queue.buffer, now + skew).find(|task| may_start(task))?.key();
+        let worker = queue.expected_polls.reserve(now, 0)?;
         let task = queue.take(now, skew, &next).expect("it was just found");
         self.buffered -= 1;
         let id = self.new_reservation_id();

@@ -259,8 +259,7 @@ impl Matching {
                 self.shared.runtime.spawn(self.clone().prefetch(queue.clone(), home, max));
             }
         }
-        let home = self.home_of(&queue);
-        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, home, may_start))
+        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start))
     }
 
     /// Releases a reservation whose proposal was applied and started no task; the poller waits again.

@@ -16,12 +16,11 @@ use statemachine::op;
 
 use self::backoff::Backoff;
 use self::forecast::Forecast;
-use super::messages::QueueHome;
 use super::types::{span, Started};
 
 /// Maximum wait of a poll that counts as a sign of a busy worker, ns. After a longer one, its next poll may go to another node.
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
-/// At least one poll in this time stays free for tasks at a home on another node, ns.
+/// New tasks leave at least one poll in this time free for tasks at a home on another node, ns.
 const FREE_POLL_INTERVAL: i64 = span::SECOND / 5;
 /// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
@@ -115,11 +114,14 @@ impl ExpectedPolls {
         self.last_free_poll = now;
     }
 
-    /// Reserves the next poll of the worker with the most expected polls. `waiting` buffered tasks are served before. If the
-    /// home is elsewhere, at least one poll per `FREE_POLL_INTERVAL` stays free, so that tasks waiting there are found.
-    pub(super) fn reserve(&mut self, now: i64, waiting: usize, home: QueueHome) -> Option<op::Poller> {
-        let must_stay_free = home == QueueHome::Elsewhere && self.last_free_poll + FREE_POLL_INTERVAL < now;
-        if must_stay_free || self.backoff.is_paused(now) {
+    /// Returns whether no poll has been free for `FREE_POLL_INTERVAL`.
+    pub(super) fn is_free_poll_due(&self, now: i64) -> bool {
+        self.last_free_poll + FREE_POLL_INTERVAL < now
+    }
+
+    /// Reserves the next poll of the worker with the most expected polls. `waiting` buffered tasks are served before.
+    pub(super) fn reserve(&mut self, now: i64, waiting: usize) -> Option<op::Poller> {
+        if self.backoff.is_paused(now) {
             return None;
         }
         let available: usize = self.workers.iter().map(|worker| worker.available(now)).sum();

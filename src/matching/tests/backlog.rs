@@ -25,7 +25,7 @@ fn reserve(bench: &mut Bench) -> Option<Reservation> {
 }
 
 fn reserve_one_of(bench: &mut Bench, may_start: &dyn Fn(&Task) -> bool) -> Option<Reservation> {
-    bench.core.reserve_for_waiting(bench.now, &queue("q"), QueueHome::Here, may_start)
+    bench.core.reserve_for_waiting(bench.now, &queue("q"), may_start)
 }
 
 /// Returns the run of the waiting task that a reservation is for.
@@ -52,20 +52,29 @@ fn the_oldest_task_is_started_for_the_next_poll_of_the_worker_that_answers() {
     assert_eq!(reserve(&mut bench), None, "nothing waits");
 }
 
-/// The task may be of any shard, but a proposal can start only those of its own.
+/// Returns whether a proposal starts a task that has waited `own` ms, while `count` tasks of other shards have waited `others` ms.
+fn overtakes(own: i64, count: usize, others: i64) -> bool {
+    let mut bench = busy(&["w"]);
+    let mut offer = |run_id: &str, waited: i64| {
+        bench.offer_task(task(&queue("q"), run_id, 3, bench.now - waited * span::SECOND / 1000));
+    };
+    (0..count).for_each(|number| offer(&number.to_string(), others));
+    offer("own", own);
+    reserve_one_of(&mut bench, &|task| task.task.run_id == "own").is_some()
+}
+
 #[test]
-fn a_task_overtakes_only_slightly_older_ones() {
-    let mut bench = busy(&["w"]);
-    let wanted = |task: &Task| task.task.run_id == "wanted";
-    bench.offer("older");
-    bench.pass(50);
-    bench.offer("wanted");
-    assert_eq!(run_of(&reserve_one_of(&mut bench, &wanted).expect("they are nearly of the same age")), "wanted");
-    let mut bench = busy(&["w"]);
-    bench.offer("older");
-    bench.pass(51);
-    bench.offer("wanted");
-    assert_eq!(reserve_one_of(&mut bench, &wanted), None);
+fn the_longer_tasks_wait_the_further_one_may_overtake() {
+    for (oldest, youngest) in [(60, 10), (100, 50), (400, 200), (1000, 500), (60_000, 59_500)] {
+        assert!(overtakes(youngest, 1, oldest), "{youngest} and {oldest} ms");
+        assert!(!overtakes(youngest - 1, 1, oldest), "{youngest} and {oldest} ms");
+    }
+}
+
+#[test]
+fn a_task_overtakes_a_limited_number_of_others() {
+    assert!(overtakes(10, 255, 20));
+    assert!(!overtakes(10, 256, 20));
 }
 
 #[test]
@@ -168,6 +177,22 @@ fn a_node_prefetches_before_its_tasks_run_out() {
     assert_eq!(wanted(&mut bench), Some(6));
 }
 
+/// These tasks come from the home, so no poll has to go there to look for older ones.
+#[test]
+fn no_poll_has_to_stay_free_of_prefetched_tasks() {
+    let mut bench = busy(&["w"]);
+    for round in 0..100 {
+        let tasks = vec![task(&queue("q"), &round.to_string(), 3, bench.now - span::SECOND / 20)];
+        bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
+        let reserved = reserve(&mut bench).expect("a poll is expected");
+        bench.core.fulfil(bench.now, started(&reserved)).expect("it is held");
+        assert!(matches!(bench.try_poll("w", Origin::Local, None), Polled::Started(_)));
+        bench.pass(10);
+    }
+    assert_eq!(bench.core.reserve(bench.now, &queue("q"), QueueHome::Elsewhere), None, "a new task leaves it free");
+    assert!(bench.reserve(&queue("q")).is_some(), "except at the home");
+}
+
 #[test]
 fn a_home_gives_waiting_tasks_of_the_shards_that_the_node_leads() {
     let mut bench = Bench::new(Limits::default());
@@ -179,6 +204,17 @@ fn a_home_gives_waiting_tasks_of_the_shards_that_the_node_leads() {
     assert_eq!(bench.poll("w").as_deref(), Some("a"));
     assert_eq!(bench.poll("w").as_deref(), Some("d"));
     assert_eq!(bench.poll("w"), None);
+}
+
+#[test]
+fn a_home_keeps_tasks_whose_turn_is_far_off() {
+    let mut bench = Bench::new(Limits::default());
+    for run in ["a", "b", "c", "d"] {
+        bench.offer(run);
+        bench.pass(100);
+    }
+    let tasks = bench.core.prefetch(bench.now, &queue("q"), 10, &|task| task.task.run_id != "a");
+    assert_eq!(tasks.iter().map(|task| task.task.run_id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
 }
 
 #[test]
