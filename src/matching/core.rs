@@ -183,7 +183,7 @@ impl Core {
         let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
         let Some(poller) = waits.then_some(poller).or_else(|| queue.first_local()) else { return Err(Box::new(task)) };
         queue.recent_tasks.insert(now, task.key());
-        queue.home_served(now, self.pollers[&poller].since + self.skew, &task);
+        queue.remote_home.task_arrived(now, self.pollers[&poller].since + self.skew - task.ready_time);
         self.serve(now, poller, Delivery::Task(Box::new(task)));
         Ok(())
     }
@@ -228,7 +228,7 @@ impl Core {
             }
             is_free = !queue.gets_started_task(now, &poll.poller, queue.locals(), &self.pollers);
             if is_free {
-                queue.expected_polls.poll_was_free(now);
+                queue.remote_home.poll_was_free(now);
             }
         }
         if let Some(task) = is_free.then(|| queue.next_task(now, self.skew)).flatten() {

@@ -13,6 +13,14 @@
 //! The home of a queue is the node that leads the shard the queue's name hashes to. Pollers and tasks without a match
 //! on their own node meet there. When a home moves, polls and queries follow it at once, and tasks are offered again.
 //!
+//! Starting a task in the entry of another op saves the `StartTask` (docs/adr/0006-expected-polls.md). Each part answers one question:
+//!
+//! * `reservations`: which poll gets the task that a proposal starts?
+//! * `expected_polls`: how many polls that have not arrived yet may be reserved?
+//! * `overtaking`: which waiting tasks may a proposal start?
+//! * `prefetch`: how do they get from the home to the node that proposes?
+//! * `remote_home`: when does a poll have to go to the home instead?
+//!
 //! [`core`] and the modules it uses (such as `queue` and `buffer`) are synchronous and take the time as an argument.
 //! [`Matching`] is the async shell: it waits, calls peers and keeps deadlines.
 
@@ -34,6 +42,7 @@ mod queue;
 mod rate_limits;
 mod rate_meter;
 mod recent_tasks;
+mod remote_home;
 mod reservations;
 mod service;
 mod task_guards;

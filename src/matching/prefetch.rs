@@ -19,7 +19,10 @@ const KEPT_MAX: i64 = span::SECOND / 10;
 impl Core {
     /// Returns how many tasks to fetch, if tasks wait at the home and this node has few left. [`Core::keep_prefetched`] must follow.
     pub(super) fn begin_prefetch(&mut self, now: i64, key: &QueueKey) -> Option<usize> {
-        let queue = self.queues.get_mut(key).filter(|queue| queue.next_prefetch <= now && queue.is_home_short(now))?;
+        let queue = self
+            .queues
+            .get_mut(key)
+            .filter(|queue| queue.next_prefetch <= now && queue.remote_home.has_backlog(now))?;
         let (wanted, left) = (queue.expected_polls.expected(now), queue.buffer.len());
         if self.draining || left * 2 >= wanted {
             return None;
@@ -52,7 +55,7 @@ impl Core {
         let Some(queue) = self.queues.get_mut(key) else { return };
         queue.next_prefetch = now + INTERVAL_MIN;
         let Some(oldest) = tasks.first() else { return };
-        queue.home_served(now, now + self.skew, oldest);
+        queue.remote_home.task_arrived(now, now + self.skew - oldest.ready_time);
         let before = queue.buffer.len();
         for task in tasks {
             queue.buffer.insert(task, usize::MAX);

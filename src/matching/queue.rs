@@ -12,6 +12,7 @@ use super::poller_history::PollerHistory;
 use super::rate_limits::RateLimits;
 use super::rate_meter::{PriorityRates, TokenBucket};
 use super::recent_tasks::RecentTasks;
+use super::remote_home::RemoteHome;
 use super::types::{span, Started, Task, TaskKey, DEFAULT_PRIORITY};
 
 /// Minimum time between two pulls from the same node, ns.
@@ -20,12 +21,6 @@ const PULL_INTERVAL_MIN: i64 = span::SECOND / 50;
 const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;
 /// Maximum number of times per second that workers are advised to add pollers.
 const ADVICE_RATE: f64 = 10.0;
-/// The home is short of pollers if a task waited there this long before this node's poller came, ns.
-const HOME_SHORT_AFTER: i64 = span::SECOND / 100;
-/// The home has priority over expected polls of this node if a task waited there this long, ns.
-const HOME_STARVED_AFTER: i64 = span::SECOND / 10;
-/// A poller registers at the home at once if none of this node did so for this long, ns.
-const HOME_PROBE_INTERVAL: i64 = span::SECOND / 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -44,18 +39,13 @@ pub(super) struct Queue {
     local_at_home: BTreeSet<PollerId>,
     /// Pollers that other nodes registered here.
     remote: BTreeSet<PollerId>,
-    /// Time of the last registration of a poller of this node at the home.
-    last_home_registration: i64,
     pub(super) reserved: usize,
     pub(super) expected_polls: ExpectedPolls,
+    pub(super) remote_home: RemoteHome,
     /// The buffer of a queue with another home has prefetched tasks, which stay until this time.
     pub(super) prefetched_until: Option<i64>,
     /// Earliest time to ask for more of them; never while a request has no answer.
     pub(super) next_prefetch: i64,
-    /// Until this time, tasks are assumed to wait for pollers at the home.
-    home_short_until: Option<i64>,
-    /// Until this time, they are assumed to wait long.
-    home_starved_until: Option<i64>,
     /// Set for a worker's own sticky queue that was polled on this node.
     pub(super) sticky: bool,
     last_poll: Option<i64>,
@@ -104,7 +94,7 @@ impl Queue {
 
     /// Notes that a parked poller of this node is now also registered at the home.
     pub(super) fn registered_at_home(&mut self, now: i64, poller: PollerId) {
-        self.last_home_registration = now;
+        self.remote_home.poll_registered(now);
         if self.local.remove(&poller) {
             self.local_at_home.insert(poller);
         }
@@ -179,21 +169,10 @@ impl Queue {
         self.dispatched.count(now, priority);
     }
 
-    /// Learns from a task sent by the home whether tasks wait there. The poller came at `since`, in the shards' time.
-    pub(super) fn home_served(&mut self, now: i64, since: i64, task: &Task) {
-        if task.ready_time + HOME_SHORT_AFTER < since {
-            self.home_short_until = Some(now + span::SECOND);
-        }
-        if task.ready_time + HOME_STARVED_AFTER < since {
-            self.home_starved_until = Some(now + HOME_STARVED_AFTER);
-        }
-    }
-
     /// Reserves the next poll of a busy worker for a new task, unless the poll has to look for older ones. Used when no poller of this node
     /// is parked.
     pub(super) fn reserve_expected(&mut self, now: i64, home: QueueHome) -> Option<op::Poller> {
-        let needed_at_home = self.home_starved_until.is_some_and(|until| now < until)
-            || (home == QueueHome::Elsewhere && self.expected_polls.is_free_poll_due(now));
+        let needed_at_home = home == QueueHome::Elsewhere && self.remote_home.needs_free_poll(now);
         if needed_at_home || !self.buffer.is_ordered_by_age() {
             None
         } else {
@@ -215,16 +194,10 @@ impl Queue {
         self.expected_polls.take_held(poller, self.buffer.oldest().map(|oldest| oldest - skew))
     }
 
-    /// Returns whether tasks are assumed to wait for pollers at the home.
-    pub(super) fn is_home_short(&self, now: i64) -> bool {
-        self.home_short_until.is_some_and(|until| now < until)
-    }
-
     /// Returns whether another poller of this node should register at the home: either tasks are assumed to wait there,
     /// or no poller of this node has been there lately to find out.
     pub(super) fn home_wants_poller(&self, now: i64) -> bool {
-        self.is_home_short(now)
-            || (self.local_at_home.is_empty() && self.last_home_registration + HOME_PROBE_INTERVAL <= now)
+        self.remote_home.has_backlog(now) || (self.local_at_home.is_empty() && self.remote_home.is_probe_due(now))
     }
 
     /// Takes the next buffered task that the rate limits allow now.

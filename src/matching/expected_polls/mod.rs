@@ -20,8 +20,6 @@ use super::types::{span, Started};
 
 /// Maximum wait of a poll that counts as a sign of a busy worker, ns. After a longer one, its next poll may go to another node.
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
-/// New tasks leave at least one poll in this time free for tasks at a home on another node, ns.
-const FREE_POLL_INTERVAL: i64 = span::SECOND / 5;
 /// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
 /// Time for which a started activity is held for the poll, ns. It counts against the activity's timeouts.
@@ -34,8 +32,6 @@ const START_MAX: i64 = span::SECOND / 10;
 #[derive(Debug, Default)]
 pub(super) struct ExpectedPolls {
     workers: Vec<Worker>,
-    /// Time of the last poll for which no task was held, and which could take any other.
-    last_free_poll: i64,
     backoff: Backoff,
 }
 
@@ -107,16 +103,6 @@ impl ExpectedPolls {
         if let Some(worker) = self.find(poller) {
             worker.forecast = Forecast::default();
         }
-    }
-
-    /// Notes that no task was held for a poll of this node.
-    pub(super) fn poll_was_free(&mut self, now: i64) {
-        self.last_free_poll = now;
-    }
-
-    /// Returns whether no poll has been free for `FREE_POLL_INTERVAL`.
-    pub(super) fn is_free_poll_due(&self, now: i64) -> bool {
-        self.last_free_poll + FREE_POLL_INTERVAL < now
     }
 
     /// Reserves the next poll of the worker with the most expected polls. `waiting` buffered tasks are served before.
