@@ -174,7 +174,7 @@ fn looks_like_a_time(text: &str) -> bool {
     let digits =
         |range: std::ops::Range<usize>| bytes.get(range).is_some_and(|part| part.iter().all(u8::is_ascii_digit));
     let at = |index: usize, wanted: &[u8]| bytes.get(index).is_some_and(|byte| wanted.contains(byte));
-    let zone = text.len() > 19 && (text.ends_with(['Z', 'z']) || text[19..].contains(['+', '-']));
+    let zone = text.get(19..).is_some_and(|rest| rest.ends_with(['Z', 'z']) || rest.contains(['+', '-']));
     digits(0..4)
         && at(4, b"-")
         && digits(5..7)
@@ -215,6 +215,15 @@ mod tests {
         assert_eq!(checked(Format::V2, Type::Text, Some("Keyword"), "\"x\""), Ok("Keyword".into()));
         assert_eq!(checked(Format::V2, Type::Text, None, "\"x\""), Ok("Text".into()));
         assert_eq!(checked(Format::V1, Type::Text, Some("Keyword"), "\"x\""), Ok("Text".into()));
+    }
+
+    #[test]
+    fn a_date_in_words_is_refused() {
+        for format in [Format::V1, Format::V2] {
+            let refused = "invalid value for search attribute A of type Datetime: 26 décembre 2026 à 15:00";
+            assert_eq!(checked(format, Type::Datetime, None, "\"26 décembre 2026 à 15:00\""), Err(refused.into()));
+            assert!(checked(format, Type::Datetime, None, "\"2026-12-26T15:00:00+01:00\"").is_ok());
+        }
     }
 
     #[test]
