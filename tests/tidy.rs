@@ -228,6 +228,18 @@ fn the_core_uses_generated_types_only() {
 }
 
 #[test]
+fn code_asks_for_rules_by_name() {
+    let compares =
+        |line: &str| ["<", "<=", ">", ">=", "==", "!="].iter().any(|sign| line.contains(&format!(" {sign} Format::V")));
+    let mut wrong = Vec::new();
+    for source in sources(&["src"]) {
+        let lines = source.code().filter(|(_, line)| compares(line));
+        wrong.extend(lines.map(|(number, _)| format!("{}:{number}: name a `Rule` in format.rs instead", source.path)));
+    }
+    assert_none(&wrong);
+}
+
+#[test]
 fn files_are_short() {
     let mut wrong = Vec::new();
     let mut long = BTreeSet::new();

@@ -11,7 +11,7 @@ use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{self, answer, NamespaceFacts};
 use statemachine::reject::code;
 use statemachine::time::nanos_or_zero;
-use statemachine::{state, Format, Reject};
+use statemachine::{state, Reject, Rule};
 use tokio::time::Instant;
 
 use super::admission::Admission;
@@ -183,15 +183,8 @@ impl Frontend {
     // ---- ops ----
 
     /// Refuses a call for a feature whose data needs a newer format than the cluster's.
-    pub fn require_format(&self, feature: &str, format: Format) -> Result<(), ApiError> {
-        if self.router.directory.format() >= format {
-            return Ok(());
-        }
-        let why = format!(
-            "{feature} are available once the cluster has switched to data format {}: see `everstep cluster upgrade`",
-            format.number()
-        );
-        Err(Reject::new(code::FAILED_PRECONDITION, why).into())
+    pub fn require(&self, feature: &str, rule: Rule) -> Result<(), ApiError> {
+        Ok(self.router.directory.require(feature, rule).map_err(Reject::failed_precondition)?)
     }
 
     /// Commits an op on a workflow. A Reject becomes an error.

@@ -11,7 +11,7 @@ use proto::everstep::key::v1 as key;
 use statemachine::op::{
     answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, SwitchFormat,
 };
-use statemachine::{state, tables, Format};
+use statemachine::{state, tables, Rule};
 use tokio::time::{sleep, Instant};
 use tonic::{Code, Request, Response, Status};
 
@@ -86,12 +86,8 @@ impl AdminService {
         Ok(admin::ChangeResponse { note })
     }
 
-    fn require_format_2(&self, feature: &str) -> Result<(), Status> {
-        if self.router.directory.format() >= Format::V2 {
-            return Ok(());
-        }
-        let why = "are available once the cluster has switched to data format 2: see `everstep cluster upgrade`";
-        Err(refused(format!("{feature} {why}")))
+    fn require(&self, feature: &str, rule: Rule) -> Result<(), Status> {
+        self.router.directory.require(feature, rule).map_err(refused)
     }
 
     async fn change_keys(&self, kind: key::op::Kind) -> Result<admin::ChangeResponse, Status> {
@@ -280,7 +276,7 @@ impl AdminService {
 
     async fn create_key(&self, request: admin::CreateKeyRequest) -> Result<admin::ChangeResponse, Status> {
         let created = request.key.unwrap_or_default();
-        self.require_format_2("API keys")?;
+        self.require("API keys", Rule::ApiKeys)?;
         if created.id.is_empty() || created.hash.len() != 32 || created.encoded_len() > KEY_BYTES_MAX {
             return Err(Status::invalid_argument("the API key needs an id, a SHA-256, and at most 64 KiB"));
         }
@@ -305,7 +301,7 @@ impl AdminService {
         request: admin::LimitNamespaceRequest,
     ) -> Result<admin::LimitNamespaceResponse, Status> {
         let limits = request.limits.unwrap_or_default();
-        self.require_format_2("limits of a namespace")?;
+        self.require("limits of a namespace", Rule::NamespaceLimits)?;
         let answer = self.commit(Kind::SetNamespaceLimits(limits)).await?;
         let answer::Kind::Namespace(NamespaceAnswer { namespace: Some(namespace) }) = answer else {
             return Err(Status::internal("unexpected answer to SetNamespaceLimits"));

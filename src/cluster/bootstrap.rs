@@ -230,7 +230,7 @@ async fn first_format(router: &Arc<Router>) -> Format {
         match members::newest_of_all(&router.status().await) {
             Ok(format) => return format,
             Err(_) if Instant::now() < until => sleep(Duration::from_millis(50)).await,
-            Err(_) => return Format::V1,
+            Err(_) => return Format::OLDEST,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
-use statemachine::{state, tables, Format, Kv};
+use statemachine::{state, tables, Format, Kv, Rule};
 use tokio::sync::watch;
 
 use super::members::Rows;
@@ -31,6 +31,13 @@ struct ClusterMap {
     slots: Option<SlotMap>,
     ranges: Vec<state::SlotRange>,
     rows: Arc<Rows>,
+}
+
+impl ClusterMap {
+    fn format(&self) -> Format {
+        let number = self.cluster.as_ref().map_or(0, |cluster| cluster.feature_level);
+        Format::from_number(number).unwrap_or(Format::NEWEST)
+    }
 }
 
 impl Directory {
@@ -67,8 +74,16 @@ impl Directory {
 
     /// Returns the cluster's current format. Features of newer formats are not available yet.
     pub fn format(&self) -> Format {
-        let level = self.map().cluster.as_ref().map_or(0, |cluster| cluster.feature_level);
-        Format::from_number(level).unwrap_or(Format::NEWEST)
+        self.map().format()
+    }
+
+    /// Refuses a feature that the cluster's format does not have yet. `feature` is its name in the plural.
+    pub fn require(&self, feature: &str, rule: Rule) -> Result<(), String> {
+        if self.format().has(rule) {
+            return Ok(());
+        }
+        let format = rule.since().number();
+        Err(format!("{feature} are available once the cluster has switched to data format {format}: see `everstep cluster upgrade`"))
     }
 
     /// Returns the data shards; none until the cluster is bootstrapped.
@@ -167,7 +182,7 @@ impl Directory {
         if let Ok(nodes) = tables::nodes(&rows) {
             self.peers.update(nodes);
         }
-        if map.cluster.as_ref().is_some_and(|cluster| cluster.feature_level > Format::V1.number()) {
+        if map.format().has(Rule::OriginRequired) {
             self.peers.identity().require_origins();
         }
         *self.map.write().expect("no panic while held") = map.clone();

@@ -12,7 +12,7 @@ use proto::temporal::api::query::v1::WorkflowQuery;
 use rand::RngCore;
 use statemachine::limits::Limits;
 use statemachine::op_facts::{self, Purpose};
-use statemachine::{op, Format};
+use statemachine::{op, Format, Rule};
 
 use super::target::{Buffered, Committed, Queries, QueryResults};
 use crate::raft::{Applied, Command, Group, ProposeError, Work};
@@ -154,7 +154,7 @@ impl Proposer {
         let reservations = self.reserve(group, call);
         let ids: Vec<u64> = reservations.iter().map(|reserved| reserved.id).collect();
         let proposal = EncodedProposal {
-            format: if call.format > Format::V1 { call.format.number() } else { 0 },
+            format: if call.format.has(Rule::FormatIsStored) { call.format.number() } else { 0 },
             stamp: Some(op::Stamp { now: super::clock::in_shard(group), seed: Bytes::copy_from_slice(&seed) }),
             op: call.op.clone(),
             op_id: call.op_id.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use statemachine::op::{answer, op, MakePostings, Op};
-use statemachine::{tables, Format};
+use statemachine::{tables, Rule};
 use tokio::time::sleep;
 
 use crate::cluster::Router;
@@ -28,7 +28,7 @@ pub(super) async fn make_postings(shard: u32, router: Arc<Router>) {
             Err(fault) => return tracing::error!(shard, %fault, "cannot read the progress of the index of lists"),
         }
         drop(snapshot);
-        if router.directory.format() < Format::V2 {
+        if !router.directory.format().has(Rule::ListIndex) {
             sleep(RETRY_DELAY).await;
             continue;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::everstep::peer::v1::{MatchingQueue, RunRef, TaskHints};
 use statemachine::tables::{self, DeadlineKey, DeadlineKind, RunKey};
-use statemachine::{op, state, Fault, Format, Kv, QueueKey, TaskType};
+use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
 
 use crate::cluster::{Directory, Reservations, Target};
 use crate::matching::{Matching, Reservation, Task};
@@ -116,7 +116,7 @@ impl Reservations for PollerReservations {
                 reserved.extend(self.reserve_one(&namespace_id, TaskType::Workflow, queue));
             }
         }
-        if let Some(queue) = hints.answered.as_ref().filter(|_| format >= Format::V2) {
+        if let Some(queue) = hints.answered.as_ref().filter(|_| format.has(Rule::WaitingTasksStartWithOps)) {
             reserved.extend(std::iter::from_fn(|| self.reserve_for_waiting(shard, queue)).take(WAITING_TASKS_MAX));
         }
         reserved

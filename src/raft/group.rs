@@ -95,7 +95,7 @@ impl Group {
 
     /// Replicates a proposal of format 1 and waits until it is applied on this node. Only the leader accepts proposals.
     pub async fn propose(&self, proposal: Bytes) -> Result<Applied, ProposeError> {
-        self.propose_in(None, Command::new(proposal, Format::V1), Work::New).await
+        self.propose_in(None, Command::new(proposal, Format::OLDEST), Work::New).await
     }
 
     /// Replicates a proposal of any format. With a `term`, it is accepted only while this node leads in that term, so that a proposal

@@ -7,7 +7,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::{leader_id_adv, BoxedErrorSource, EmptyNode, InlineBatch, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
 use openraft::{alias, EntryPayload, OptionalSend, RaftTypeConfig};
-use statemachine::{op, Format};
+use statemachine::{op, Format, Rule};
 
 /// An encoded `op::Proposal`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Command {
 
 impl Command {
     pub fn new(proposal: Bytes, format: Format) -> Self {
-        Self { proposal, has_format: format > Format::V1 }
+        Self { proposal, has_format: format.has(Rule::FormatIsStored) }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{activity, batch, callback, deadline, namespace, outbox, schedule, standalone, system, tables, update};
 use crate::{visibility, workflow};
-use crate::{Context, Effect, Fault, Format, Reject, Txn};
+use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +40,7 @@ pub fn apply(txn: &mut Txn<'_>, proposal: &Proposal) -> Result<Outcome, Fault> {
         .and_then(|op| op.kind.as_ref())
         .map_or_else(|| Err(unknown().into()), |kind| decide(&mut context, kind));
     let mut outcome = keep_or_roll_back(&mut context, decided)?;
-    if format >= Format::V2 {
+    if format.has(Rule::WaitingTasksStartWithOps) {
         start_waiting_tasks(&mut context, &proposal.reservations, &mut outcome)?;
     }
     Ok(outcome)
@@ -96,23 +96,27 @@ fn unknown() -> Reject {
     Reject::new(code::UNIMPLEMENTED, "unknown operation: this node may run an older version of Everstep")
 }
 
-fn decide_since_format_2(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
+/// Returns the rule that introduced an op, unless the first format had it.
+fn rule_of(kind: &Kind) -> Option<Rule> {
     match kind {
-        Kind::Schedule(op) if ctx.format >= Format::V2 => schedule::decide(ctx, op),
-        Kind::Batch(op) if ctx.format >= Format::V2 => batch::decide(ctx, op),
-        Kind::Standalone(op) if ctx.format >= Format::V2 => standalone::decide(ctx, op),
-        Kind::Key(op) if ctx.format >= Format::V2 => once(ctx, |ctx| system::api_keys::decide(ctx, op)),
-        Kind::SetNamespaceLimits(op) if ctx.format >= Format::V2 => system::namespace_limits::set(ctx, op),
-        _ => Err(unknown().into()),
+        Kind::Schedule(_) => Some(Rule::Schedules),
+        Kind::Batch(_) => Some(Rule::BatchOperations),
+        Kind::Standalone(_) => Some(Rule::StandaloneActivities),
+        Kind::Key(_) => Some(Rule::ApiKeys),
+        Kind::SetNamespaceLimits(_) => Some(Rule::NamespaceLimits),
+        _ => None,
     }
 }
 
 fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
     match kind {
+        _ if rule_of(kind).is_some_and(|rule| !ctx.has(rule)) => Err(unknown().into()),
         _ if standalone::has_task(kind) => standalone::decide_task(ctx, kind),
-        Kind::Schedule(_) | Kind::Batch(_) | Kind::Standalone(_) | Kind::Key(_) | Kind::SetNamespaceLimits(_) => {
-            decide_since_format_2(ctx, kind)
-        }
+        Kind::Schedule(op) => schedule::decide(ctx, op),
+        Kind::Batch(op) => batch::decide(ctx, op),
+        Kind::Standalone(op) => standalone::decide(ctx, op),
+        Kind::Key(op) => once(ctx, |ctx| system::api_keys::decide(ctx, op)),
+        Kind::SetNamespaceLimits(op) => system::namespace_limits::set(ctx, op),
         Kind::InitCluster(op) => system::cluster::init(ctx, op),
         Kind::PutNode(op) => system::cluster::put_node(ctx, op),
         Kind::RegisterNamespace(op) => once(ctx, |ctx| system::namespace::register(ctx, op)),

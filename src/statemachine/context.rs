@@ -2,7 +2,7 @@
 
 use crate::limits::Limits;
 use crate::time::MILLISECOND;
-use crate::{op, Format, QueueKey, Reject, Txn};
+use crate::{op, Format, QueueKey, Reject, Rule, Txn};
 
 /// A proposal that is being applied.
 pub struct Context<'a, 'b> {
@@ -39,6 +39,11 @@ impl<'a, 'b> Context<'a, 'b> {
             over_limit: None,
             ids: Ids::new(seed),
         }
+    }
+
+    /// Returns whether a rule holds in the format of this op.
+    pub fn has(&self, rule: Rule) -> bool {
+        self.format.has(rule)
     }
 
     /// Removes and returns a parked poller of this queue, if the proposal has one.

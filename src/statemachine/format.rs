@@ -1,23 +1,137 @@
 //! Formats: numbered sets of the rules that `apply` follows and of the rows that it writes.
 //!
-//! All replicas of a shard must apply an entry alike, even while half of the nodes run an older program. So each entry
+//! All replicas of a shard must apply an entry alike, even while half of the nodes run an older version. So each entry
 //! names the format it is applied by, and new rules, ops, fields and tables are used only from their format on. A
 //! cluster switches to a newer format by an entry of the system shard, once every node knows it. A shard never returns
 //! to an older one.
+//!
+//! Code asks for a [`Rule`] by its name and never compares formats: `ctx.has(Rule::ListIndex)`. A released format is
+//! frozen and never retires, because logs and backups of any age must stay readable. Old behaviour that takes more than
+//! a branch lives in `legacy`.
 
 use crate::Fault;
 
-/// A format. New behaviour of `apply` checks for it: `ctx.format >= Format::V2`.
+/// Defines [`Rule`] from a table of names, each with a sentence and its first format.
+macro_rules! rules {
+    ($($(#[$sentence:meta])+ $name:ident since $format:ident;)*) => {
+        /// A change of behaviour. It holds in its first format and in all later ones.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Rule {
+            $($(#[$sentence])+ $name,)*
+        }
+
+        impl Rule {
+            /// Returns the first format in which the rule holds.
+            pub const fn since(self) -> Format {
+                match self {
+                    $(Self::$name => Format::$format,)*
+                }
+            }
+        }
+    };
+}
+
+rules! {
+    // Features
+    /// Schedules exist.
+    Schedules since V2;
+    /// Batch operations exist.
+    BatchOperations since V2;
+    /// Activities can run without a workflow.
+    StandaloneActivities since V2;
+    /// API keys exist.
+    ApiKeys since V2;
+    /// An operator can set limits for a single namespace.
+    NamespaceLimits since V2;
+    /// Visibility rows have postings, the index for lists.
+    ListIndex since V2;
+    /// An entry also starts the waiting tasks that its reservations name.
+    WaitingTasksStartWithOps since V2;
+
+    // Storage and cluster
+    /// Log entries and the shard's row name their format, so that older versions refuse them.
+    FormatIsStored since V2;
+    /// New files of snapshots are hashed with BLAKE3 instead of SHA-256.
+    Blake3Hashes since V2;
+    /// Every call between nodes must identify its cluster.
+    OriginRequired since V2;
+    /// A message between shards is never applied with a time before it was sent.
+    DeliveryNotBeforeSending since V2;
+
+    // Workflows
+    /// Cron schedules of workflows are parsed and searched as Temporal does it.
+    CronAsInTemporal since V2;
+    /// Null fields of a new run's memo are not stored.
+    NullMemoFieldsDropped since V2;
+    /// The minimum gap between two runs counts from the end of the first one's start delay.
+    RunGapFromExecutionTime since V2;
+    /// The call that makes a history exceed its limit gets an error.
+    CallOverHistoryLimitRefused since V2;
+    /// After a reset, the new run asks its started children whether they have closed.
+    ResetAsksChildren since V2;
+    /// A search attribute keeps the type that its caller named.
+    SentAttributeTypeKept since V2;
+    /// A single text is not a valid KeywordList.
+    KeywordListMustBeList since V2;
+    /// The search attribute TemporalReportedProblems marks workflows whose tasks keep failing.
+    ReportedProblems since V2;
+    /// The search attribute TemporalPauseInfo names the types of paused activities.
+    PausedActivitiesListed since V2;
+
+    // Workflow tasks
+    /// Events caused by a task's own commands do not keep that task from closing the run.
+    OwnEventsDoNotPreventClosing since V2;
+    /// A task that fails or times out ends the refusal of signals to a closing run.
+    FailedTaskEndsCloseAttempt since V2;
+    /// A sticky task that moves to the normal queue keeps its schedule-to-start timeout.
+    UnqueuedTaskKeepsDeadline since V2;
+    /// Commands cannot name the task queue of Temporal's own workflows.
+    InternalQueueRefused since V2;
+    /// A workflow result that is too large fails the task with the same cause as on Temporal.
+    OversizedResultCause since V2;
+
+    // Updates
+    /// An update gets a workflow task even while the run waits for its first one.
+    UpdatesSkipStartDelay since V2;
+    /// A speculative task that no worker takes is replaced by a normal one.
+    SpeculativeTaskTimesOut since V2;
+    /// The first task of a run is recorded even if it only rejects updates.
+    FirstTaskNeverDiscarded since V2;
+    /// The task that closes a run can still reject updates.
+    ClosingTaskRejectsUpdates since V2;
+    /// A worker can accept or reject an update that it knows from a lost task.
+    UnsentUpdateAnswerable since V2;
+    /// A malformed or oversized message about an update fails the workflow task.
+    UpdateMessagesValidated since V2;
+
+    // Activities
+    /// A paused activity whose task comes back from a lost poller does not become ready.
+    ReturnedActivityStaysPaused since V2;
+    /// A heartbeat updates the identity of the activity's last worker.
+    HeartbeatSetsIdentity since V2;
+    /// A request to restore an activity's options may have an empty update mask.
+    RestoreAllowsEmptyMask since V2;
+}
+
+/// A format. New rules belong to the newest one, until a release freezes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Format {
-    /// The format of version 0.1.0 at commit 417d7b9.
+    /// Released with version 0.1.0.
     #[default]
     V1 = 1,
+    /// Released with version 0.2.0.
     V2 = 2,
+    V3 = 3,
 }
 
 impl Format {
-    pub const NEWEST: Self = Self::V2;
+    pub const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
+    pub const OLDEST: Self = Self::V1;
+    pub const NEWEST: Self = Self::V3;
+
+    pub fn has(self, rule: Rule) -> bool {
+        self >= rule.since()
+    }
 
     pub fn number(self) -> u32 {
         self as u32
@@ -26,11 +140,8 @@ impl Format {
     /// Returns the format that a row, an entry or another node names. 0 is the first format, which was stored without a
     /// number.
     pub fn from_number(number: u32) -> Result<Self, Fault> {
-        match number {
-            0 | 1 => Ok(Self::V1),
-            2 => Ok(Self::V2),
-            newer => Err(Fault::NewerFormat { found: newer, known: Self::NEWEST.number() }),
-        }
+        let known = Self::ALL.into_iter().find(|format| format.number() == number.max(1));
+        known.ok_or(Fault::NewerFormat { found: number, known: Self::NEWEST.number() })
     }
 }
 

@@ -5,11 +5,11 @@
 
 use proto::everstep::peer::v1::{HashFunction, SnapshotFile};
 use sha2::{Digest, Sha256};
-use statemachine::Format;
+use statemachine::{Format, Rule};
 
 /// Returns the function for new files of a shard with this format. Programs of format 1 know only SHA-256.
 pub(super) fn function_for(format: Format) -> HashFunction {
-    if format >= Format::V2 {
+    if format.has(Rule::Blake3Hashes) {
         HashFunction::Blake3
     } else {
         HashFunction::Sha256

@@ -13,7 +13,7 @@ use statemachine::batch::{is_running, type_of};
 use statemachine::op::op::Kind;
 use statemachine::tables::{self, List};
 use statemachine::time::{timestamp, timestamp_if_set};
-use statemachine::{Format, Reject};
+use statemachine::{Reject, Rule};
 use tokio::time::Instant;
 
 use super::standalone::reason;
@@ -36,7 +36,7 @@ pub async fn start(
     mut call: Call<service::StartBatchOperationRequest>,
 ) -> Result<service::StartBatchOperationResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    frontend.require_format(FEATURE, Format::V2)?;
+    frontend.require(FEATURE, Rule::BatchOperations)?;
     let request = &mut call.message;
     check_required(request)?;
     check_targets(request)?;
@@ -63,7 +63,7 @@ pub async fn stop(
     call: Call<service::StopBatchOperationRequest>,
 ) -> Result<service::StopBatchOperationResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    frontend.require_format(FEATURE, Format::V2)?;
+    frontend.require(FEATURE, Rule::BatchOperations)?;
     validate::required("JobId", &call.message.job_id)?;
     if call.message.reason.is_empty() {
         return Err(Reject::invalid_argument("Reason is not set on request.").into());

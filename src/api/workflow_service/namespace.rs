@@ -9,7 +9,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, DeprecateNamespace, RegisterNamespace, UpdateNamespace};
-use statemachine::{state, Format, Reject};
+use statemachine::{state, Reject, Rule};
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
@@ -75,7 +75,7 @@ fn state_of(namespace: &state::Namespace) -> NamespaceState {
 /// Describes a namespace with its capabilities, from which workers choose the features they use.
 fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> DescribeNamespaceResponse {
     let config = &frontend.config;
-    let has_activities = frontend.router.directory.format() >= Format::V2;
+    let has_activities = frontend.router.directory.format().has(Rule::StandaloneActivities);
     let mut response = reads::namespaces::describe(namespace, &config.cluster_name);
     let info = response.namespace_info.get_or_insert_default();
     info.supports_schedules = true;

@@ -8,7 +8,7 @@ use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, CancelActivity, CompleteActivity, FailActivity, HeartbeatActivity, TaskRef};
-use statemachine::{tables, Format, Reject, TaskType};
+use statemachine::{tables, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
 use crate::api::call::Call;
@@ -166,7 +166,7 @@ fn named(
 ) -> Result<TaskRef, ApiError> {
     let standalone = workflow_id.is_empty();
     if standalone {
-        frontend.require_format("standalone activities", Format::V2)?;
+        frontend.require("standalone activities", Rule::StandaloneActivities)?;
     }
     validate::length("WorkflowId", workflow_id)?;
     validate::required("ActivityId", activity_id)?;

@@ -11,7 +11,7 @@ use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
 use statemachine::op::NamespaceFacts;
 use statemachine::tables::List;
-use statemachine::{schedule, tables, Format};
+use statemachine::{schedule, tables, Rule};
 use tokio::time::Instant;
 
 use super::schedule_actions::up_to_date_rows;
@@ -26,7 +26,7 @@ use crate::reads::{schedules, Decided};
 /// Finds the namespace of a call. Schedules need a newer format than the oldest one.
 async fn namespace<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
-    frontend.require_format("schedules", Format::V2)?;
+    frontend.require("schedules", Rule::Schedules)?;
     Ok(namespace)
 }
 

@@ -16,7 +16,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, NamespaceFacts};
 use statemachine::standalone::start::scheduled;
 use statemachine::tables::{self, List};
-use statemachine::{Format, Reject};
+use statemachine::{Reject, Rule};
 use tokio::time::{timeout_at, Instant};
 
 use super::activity_control;
@@ -47,7 +47,7 @@ struct Seen {
 /// Finds the namespace of a call, unless the cluster's data format is too old for standalone activities.
 async fn namespace_of<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
-    frontend.require_format("standalone activities", Format::V2)?;
+    frontend.require("standalone activities", Rule::StandaloneActivities)?;
     Ok(namespace)
 }
 

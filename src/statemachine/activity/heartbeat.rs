@@ -7,7 +7,7 @@ use super::owner::Owner;
 use super::{lookup, texts};
 use crate::op::{answer, HeartbeatActivity, HeartbeatAnswer};
 use crate::reject::Decided;
-use crate::{Context, Format};
+use crate::{Context, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &HeartbeatActivity) -> Decided<answer::Kind> {
     let run = lookup::run(ctx, op.task.as_ref())?;
@@ -26,7 +26,7 @@ pub fn decide_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &Heartbea
     let mut activity = lookup::started(ctx, &owner, op.task.as_ref())?;
     activity.heartbeat_details.clone_from(&op.details);
     activity.last_heartbeat_time = ctx.now;
-    if ctx.format >= Format::V2 && !op.identity.is_empty() {
+    if ctx.has(Rule::HeartbeatSetsIdentity) && !op.identity.is_empty() {
         activity.last_worker_identity.clone_from(&op.identity);
     }
     owner.save(ctx.txn, &activity);

@@ -8,7 +8,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
 use crate::workflow::commands::ID_LENGTH_MAX;
 use crate::workflow::Run;
-use crate::{Context, Format};
+use crate::{Context, Rule};
 
 const FAIRNESS_KEY_LENGTH_MAX: usize = 64;
 /// Prefix of task queue names that are reserved for the server.
@@ -97,7 +97,7 @@ pub fn queue(given: Option<&TaskQueue>) -> Result<TaskQueue, String> {
 
 /// Refuses the task queue of Temporal's own workflows, which commands must not name.
 pub fn refuse_internal_queue(ctx: &Context<'_, '_>, run: &Run, queue: Option<&TaskQueue>) -> Result<(), String> {
-    if ctx.format < Format::V2 || queue.is_none_or(|queue| queue.name != INTERNAL_QUEUE) {
+    if !ctx.has(Rule::InternalQueueRefused) || queue.is_none_or(|queue| queue.name != INTERNAL_QUEUE) {
         return Ok(());
     }
     let own = &run.row.task_queue;

@@ -7,7 +7,7 @@ use proto::temporal::api::failure::v1::Failure;
 use super::deadlines;
 use super::owner::Owner;
 use crate::state::Activity;
-use crate::{failure, retry_policy, task_queue, Context, Format};
+use crate::{failure, retry_policy, task_queue, Context, Rule};
 
 pub fn is_started(activity: &Activity) -> bool {
     activity.started_time != 0
@@ -68,7 +68,7 @@ pub fn undo_start(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &
     activity.started_time = 0;
     activity.request_id.clear();
     activity.identity.clear();
-    if activity.pause.is_some() && ctx.format >= Format::V2 {
+    if activity.pause.is_some() && ctx.has(Rule::ReturnedActivityStaysPaused) {
         return owner.save(ctx.txn, activity);
     }
     make_ready(ctx, owner, activity);

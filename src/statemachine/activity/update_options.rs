@@ -18,7 +18,7 @@ use crate::op::{answer, UpdateActivityOptions, UpdateActivityOptionsAnswer};
 use crate::reject::Decided;
 use crate::state::{self, Activity};
 use crate::time::duration;
-use crate::{retry_policy, Context, Fault, Format, Reject};
+use crate::{retry_policy, Context, Fault, Format, Reject, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateActivityOptions) -> Decided<answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("activity op", "no request"))?;
@@ -45,7 +45,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateActivityOptions) -> Decided<
 /// Returns the mask of the fields to change, or `None` to restore the original options.
 pub fn change_asked(request: &UpdateActivityOptionsRequest, format: Format) -> Result<Option<&FieldMask>, Reject> {
     match (request.restore_original, &request.update_mask) {
-        (true, Some(mask)) if format >= Format::V2 && mask.paths.is_empty() => Ok(None),
+        (true, Some(mask)) if format.has(Rule::RestoreAllowsEmptyMask) && mask.paths.is_empty() => Ok(None),
         (true, Some(_)) => Err(Reject::invalid_argument(texts::MASK_AND_RESTORE)),
         (true, None) => Ok(None),
         (false, _) if request.activity_options.is_none() => Err(Reject::invalid_argument(texts::OPTIONS_MISSING)),

@@ -14,7 +14,7 @@ use prost::Message;
 
 use crate::op::{answer, op::Kind, AckOutbox, Deliver, Done, Op, Proposal};
 use crate::reject::{code, Decided};
-use crate::{child, external, schedule, state, tables, Context, Effect, Format, Reject};
+use crate::{child, external, schedule, state, tables, Context, Effect, Format, Reject, Rule};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
 const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
@@ -24,7 +24,7 @@ const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
 pub fn not_before_sent(now: i64, format: Format, proposal: &Proposal) -> i64 {
     match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
         Some(Kind::Deliver(deliver))
-            if format >= Format::V2 && deliver.sent.saturating_sub(now) <= CLOCKS_DIFFER_MAX =>
+            if format.has(Rule::DeliveryNotBeforeSending) && deliver.sent.saturating_sub(now) <= CLOCKS_DIFFER_MAX =>
         {
             now.max(deliver.sent)
         }

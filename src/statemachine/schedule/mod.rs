@@ -30,7 +30,7 @@ use crate::op::answer;
 use crate::op_facts::Purpose;
 use crate::reject::{code, Decided};
 use crate::tables::{DeadlineKey, RunKey};
-use crate::{Context, Format, Reject};
+use crate::{Context, Reject, Rule};
 
 pub use due::upcoming;
 pub use entity::{is_open, is_starting, Schedule, PAUSED};
@@ -60,7 +60,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
 pub fn deliver(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {
         // This shard has not switched yet. The message is sent again.
-        _ if ctx.format < Format::V2 => Err(unknown().into()),
+        _ if !ctx.has(Rule::Schedules) => Err(unknown().into()),
         Some(Kind::Start(message)) => workflow::start(ctx, message),
         Some(Kind::Stop(message)) => workflow::stop(ctx, message),
         Some(Kind::ReportStart(message)) => action::started(ctx, message),

@@ -18,7 +18,7 @@ use prost::Message;
 use super::rows::{decode, read, read_all};
 use super::{id_bytes, id_text, prefix_end, KeyWriter, Table};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Format, Kv, QueueKey, Txn};
+use crate::{state, Fault, Format, Kv, QueueKey, Rule, Txn};
 
 /// Number of calls that are remembered. A call is retried for up to half a minute, so this suffices for dozens per
 /// second.
@@ -198,7 +198,7 @@ pub fn shard_row(kv: &dyn Kv) -> Result<ShardRow, Fault> {
     let damaged = || Fault::corrupt("shard time row", "wrong length");
     let (time, format) = bytes.split_first_chunk::<8>().ok_or_else(damaged)?;
     let format = match format {
-        [] => Format::V1,
+        [] => Format::OLDEST,
         format => Format::from_number(u32::from_be_bytes(format.try_into().map_err(|_| damaged())?))?,
     };
     Ok(ShardRow { time: i64::from_be_bytes(*time), format })
@@ -206,7 +206,7 @@ pub fn shard_row(kv: &dyn Kv) -> Result<ShardRow, Fault> {
 
 pub fn put_shard_row(txn: &mut Txn<'_>, row: ShardRow) {
     let mut value = row.time.to_be_bytes().to_vec();
-    if row.format > Format::V1 {
+    if row.format.has(Rule::FormatIsStored) {
         value.extend(row.format.number().to_be_bytes());
     }
     txn.put(key(Table::ShardTime).done(), value);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Harness;
 use crate::tables::{postings_made, Table, VisibleKey};
 use crate::visibility::postings::keys;
-use crate::{Format, MemoryKv};
+use crate::{MemoryKv, Rule};
 
 /// Checks that every posting belongs to a row, and that every row has its postings. `may_lack_some` allows rows without
 /// them, as there are before the index is complete.
@@ -27,6 +27,6 @@ pub fn check(kv: &MemoryKv, may_lack_some: bool) -> Result<(), String> {
 /// Checks the store of a harness.
 pub fn check_harness(harness: &Harness) -> Result<(), String> {
     let is_made = postings_made(&harness.kv).map_err(|fault| fault.to_string())?.all;
-    let has_older = harness.log.iter().any(|proposal| proposal.format < Format::V2.number());
+    let has_older = harness.log.iter().any(|proposal| proposal.format < Rule::ListIndex.since().number());
     check(&harness.kv, has_older && !is_made)
 }

@@ -10,7 +10,7 @@ use crate::reject::{code, Decided};
 use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::{task, Run};
-use crate::{tables, Context, Fault, Format, Reject};
+use crate::{tables, Context, Fault, Reject, Rule};
 
 /// Attempt of a workflow task from which on updates are refused, because the workflow makes no progress.
 const FAILING_ATTEMPTS: i32 = 3;
@@ -32,7 +32,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &AdmitUpdate) -> Decided<answer::Ki
 
 /// Schedules a task for a newly admitted update. The update doesn't wait until the run's first task is due.
 pub(super) fn schedule_task(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
-    if ctx.format >= Format::V2 || run.row.first_task_deadline == 0 {
+    if ctx.has(Rule::UpdatesSkipStartDelay) || run.row.first_task_deadline == 0 {
         task::schedule_speculative(ctx, &mut run)?;
     }
     run.finish(ctx)

@@ -17,7 +17,7 @@ use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::commands::{properties::check_blob, Refused};
 use crate::workflow::Run;
-use crate::{tables, Context, Format};
+use crate::{tables, Context, Rule};
 
 /// Messages of a task that were not handled yet.
 #[derive(Debug, Default)]
@@ -136,21 +136,21 @@ fn is_expected(ctx: &Context<'_, '_>, body: &Body, state: &State) -> bool {
     match (body, state) {
         (Body::Acceptance(_) | Body::Rejection(_), State::Sent) | (Body::Response(_), State::Accepted) => true,
         // The worker knows the update from a task that was lost, and the update was not sent again yet.
-        (Body::Acceptance(_) | Body::Rejection(_), State::Admitted) => ctx.format >= Format::V2,
+        (Body::Acceptance(_) | Body::Rejection(_), State::Admitted) => ctx.has(Rule::UnsentUpdateAnswerable),
         (Body::Acceptance(_) | Body::Rejection(_), State::Accepted | State::Completed)
         | (Body::Response(_), State::Admitted | State::Sent | State::Completed) => false,
     }
 }
 
 fn check_size(ctx: &Context<'_, '_>, message: &Message) -> Result<(), Refused> {
-    let Some(any) = message.body.as_ref().filter(|_| ctx.format >= Format::V2) else { return Ok(()) };
+    let Some(any) = message.body.as_ref().filter(|_| ctx.has(Rule::UpdateMessagesValidated)) else { return Ok(()) };
     let what = format!("Message type {}", any.type_url.rsplit('/').next().unwrap_or_default());
     check_blob(ctx, any.encoded_len(), &what, Cause::BadUpdateWorkflowExecutionMessage)
 }
 
 /// Validates the fields of a message (Temporal: update/validation.go).
 fn check(ctx: &Context<'_, '_>, id: &str, body: &Body) -> Result<(), Refused> {
-    if ctx.format < Format::V2 {
+    if !ctx.has(Rule::UpdateMessagesValidated) {
         return Ok(());
     }
     let unset = |field: &str| format!("{field} is not set");

@@ -20,7 +20,7 @@ use crate::reject::Decided;
 use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::{task, Run};
-use crate::{tables, Context, Fault, Format, Kv};
+use crate::{tables, Context, Fault, Kv, Rule};
 
 /// Number of rejected and aborted updates whose rows a run keeps.
 const REFUSED_MAX: usize = 16;
@@ -43,7 +43,7 @@ pub fn any_unsent(ctx: &Context<'_, '_>, run: &Run) -> Decided<bool> {
 
 /// Schedules a task at once for updates that were admitted before the run's first task was due.
 pub fn schedule_admitted(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
-    if ctx.format >= Format::V2 && any_unsent(ctx, run)? {
+    if ctx.has(Rule::UpdatesSkipStartDelay) && any_unsent(ctx, run)? {
         task::schedule_speculative(ctx, run)?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::op::NamespaceFacts;
 use crate::workflow::evolve::is_null;
-use crate::Format;
+use crate::{Format, Rule};
 
 const KEYS_MAX: usize = 100;
 const VALUE_SIZE_MAX: usize = 2048;
@@ -69,7 +69,7 @@ pub fn check(namespace: &NamespaceFacts, sent: &SearchAttributes, format: Format
             check_value(name, kind, payload, format)?;
         }
         // Keep the type that a caller gave, such as Keyword for a Text: callers get back what they sent.
-        let is_typed = format >= Format::V2 && payload.metadata.contains_key("type");
+        let is_typed = format.has(Rule::SentAttributeTypeKept) && payload.metadata.contains_key("type");
         let stored = if is_typed { payload.clone() } else { with_type(payload, kind) };
         typed.indexed_fields.insert(name.clone(), stored);
     }
@@ -130,7 +130,7 @@ fn check_value(name: &str, kind: Type, payload: &Payload, format: Format) -> Res
     let value = serde_json::from_slice::<Value>(&payload.data).ok();
     let fits = value.as_ref().is_some_and(|value| match value {
         Value::Array(items) if kind == Type::KeywordList => items.iter().all(Value::is_string),
-        _ if kind == Type::KeywordList && format >= Format::V2 => false,
+        _ if kind == Type::KeywordList && format.has(Rule::KeywordListMustBeList) => false,
         // A list with one item counts as a scalar (Temporal: system.visibilityAllowList).
         Value::Array(items) => items.len() <= 1 && items.iter().all(|item| is_of_type(kind, item)),
         scalar => is_of_type(kind, scalar),

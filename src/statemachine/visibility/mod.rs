@@ -11,7 +11,7 @@ use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
 use crate::workflow::Run;
-use crate::{Context, Fault, Format, Kv};
+use crate::{Context, Fault, Kv, Rule};
 
 /// Writes the run's row. When the run closes, the row moves from the open runs to the closed ones.
 pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
@@ -75,7 +75,7 @@ fn change(ctx: &mut Context<'_, '_>, old: Option<&(VisibleKey, Visible)>, new: O
     if let Some((key, row)) = new {
         key.put(ctx.txn, row);
     }
-    if ctx.format >= Format::V2 {
+    if ctx.has(Rule::ListIndex) {
         postings::change(ctx.txn, old, new);
     }
 }

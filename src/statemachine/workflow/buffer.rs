@@ -8,7 +8,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 
 use super::{events, Run};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Format};
+use crate::{state, tables, Context, Rule};
 
 /// Buffers an event whose state change is already applied.
 pub fn put(ctx: &mut Context<'_, '_>, run: &mut Run, event: HistoryEvent) {
@@ -26,7 +26,7 @@ pub fn is_over_limit(ctx: &Context<'_, '_>, run: &Run) -> bool {
 /// Returns whether events arrived while a worker had the task: the workflow must see them before it may close. Events
 /// that the task's own commands caused don't count.
 pub fn has_unseen_events(ctx: &Context<'_, '_>, run: &Run) -> bool {
-    let caused_events = if ctx.format >= Format::V2 { run.caused_events } else { 0 };
+    let caused_events = if ctx.has(Rule::OwnEventsDoNotPreventClosing) { run.caused_events } else { 0 };
     run.row.buffered_events > caused_events
 }
 

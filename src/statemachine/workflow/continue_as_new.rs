@@ -17,7 +17,7 @@ use crate::op::NamespaceFacts;
 use crate::reject::Decided;
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp};
 use crate::visibility::attributes;
-use crate::{callback, retry_policy, Context, Format};
+use crate::{callback, retry_policy, Context, Rule};
 
 const COMMAND: &str = "ContinueAsNewWorkflowExecution";
 
@@ -115,7 +115,8 @@ fn fill_in(run: &Run, sent: &mut ContinueAsNewWorkflowExecutionCommandAttributes
 /// a chain cannot spin.
 fn wait_before_next_run(ctx: &Context<'_, '_>, run: &Run, asked: i64) -> i64 {
     // A run starts to work after the wait for its first task, or earlier if the wait was cut short.
-    let began = if ctx.format >= Format::V2 { run.row.execution_time.min(ctx.now) } else { run.row.start_time };
+    let began =
+        if ctx.has(Rule::RunGapFromExecutionTime) { run.row.execution_time.min(ctx.now) } else { run.row.start_time };
     asked.max(ctx.limits.run_gap_min.saturating_sub(ctx.now.saturating_sub(began))).max(0)
 }
 

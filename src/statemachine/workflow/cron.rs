@@ -6,7 +6,7 @@ use chrono::{DateTime, Datelike, Duration, LocalResult, NaiveDate, TimeZone, Utc
 use chrono_tz::Tz;
 
 use crate::time::SECOND;
-use crate::Format;
+use crate::{legacy, Format, Rule};
 
 /// Days that are searched for a match. After five years without one (such as 30 February) the search gives up.
 const DAYS_MAX: usize = 5 * 366;
@@ -22,17 +22,25 @@ pub enum Cron {
 
 /// Validates a cron schedule that is not empty. Errors have Temporal's words.
 pub fn check(schedule: &str, format: Format) -> Result<(), &'static str> {
-    let cron = Cron::parse(schedule, format).ok_or("invalid CronSchedule.")?;
-    match cron.next(0, 0) {
-        Some(_) => Ok(()),
-        None => Err("invalid CronSchedule, no time can be found to satisfy the schedule"),
-    }
+    let first = next(schedule, 0, 0, format).ok_or("invalid CronSchedule.")?;
+    first.map(drop).ok_or("invalid CronSchedule, no time can be found to satisfy the schedule")
 }
 
 /// Returns the nanoseconds from `now` to the next time of a schedule.
 pub fn wait(schedule: &str, start: i64, now: i64, format: Format) -> Option<i64> {
-    Some(Cron::parse(schedule, format)?.next(start, now)?.saturating_sub(now))
+    Some(next(schedule, start, now, format)??.saturating_sub(now))
 }
+
+/// Returns `None` if the text is not a valid schedule, and else its first time after `now`, if it has one.
+fn next(schedule: &str, start: i64, now: i64, format: Format) -> Option<Option<i64>> {
+    match format.has(Rule::CronAsInTemporal) {
+        true => Some(Cron::parse(schedule)?.next(start, now, Fields::first_on)),
+        false => Some(legacy::cron::parse(schedule)?.next(start, now, legacy::cron::first_on)),
+    }
+}
+
+/// Finds the first matching minute of a day after a time.
+type FirstOn = fn(&Fields, NaiveDate, DateTime<Utc>) -> Option<DateTime<Utc>>;
 
 /// The five fields as sets of bits.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,20 +50,17 @@ pub struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    any_day: bool,
-    any_weekday: bool,
+    pub(crate) any_day: bool,
+    pub(crate) any_weekday: bool,
     zone: Tz,
-    format: Format,
 }
 
 impl Cron {
     /// Returns `None` if the text is not a valid schedule.
-    pub fn parse(text: &str, format: Format) -> Option<Self> {
-        let (zone, text) = split_zone(text.trim(), format)?;
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (zone, text) = split_zone(text.trim())?;
         if let Some(interval) = text.strip_prefix("@every ") {
-            let nanos = parse_duration(interval.trim(), format)?;
-            let least = if format >= Format::V2 { i64::MIN } else { SECOND };
-            return (nanos >= least).then_some(Self::Every(nanos.max(SECOND) / SECOND * SECOND));
+            return Some(Self::Every(parse_duration(interval.trim())?.max(SECOND) / SECOND * SECOND));
         }
         let expanded = match text {
             "@yearly" | "@annually" => "0 0 1 1 *",
@@ -68,39 +73,38 @@ impl Cron {
         let parts: Vec<&str> = expanded.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = parts.as_slice() else { return None };
         Some(Self::Fields(Box::new(Fields {
-            minutes: field(minutes, (0, 59), &[], format)?,
-            hours: field(hours, (0, 23), &[], format)?,
-            days: field(days, (1, 31), &[], format)?,
-            months: field(months, (1, 12), &MONTHS, format)?,
-            weekdays: field(weekdays, (0, 6), &DAYS, format)?,
-            any_day: matches_any_day(days, format),
-            any_weekday: matches_any_day(weekdays, format),
+            minutes: field(minutes, (0, 59), &[])?,
+            hours: field(hours, (0, 23), &[])?,
+            days: field(days, (1, 31), &[])?,
+            months: field(months, (1, 12), &MONTHS)?,
+            weekdays: field(weekdays, (0, 6), &DAYS)?,
+            any_day: matches_any_day(days),
+            any_weekday: matches_any_day(weekdays),
             zone,
-            format,
         })))
     }
 
     /// Returns the first time after `now`, in whole seconds, for a run that started at `start`. Both are ns since the
     /// epoch.
-    pub fn next(&self, start: i64, now: i64) -> Option<i64> {
+    fn next(&self, start: i64, now: i64, first_on: FirstOn) -> Option<i64> {
         match self {
             Self::Every(interval) => {
                 let passed = now.saturating_sub(start).max(0) / interval + 1;
                 Some(start.saturating_add(passed.saturating_mul(*interval)))
             }
-            Self::Fields(fields) => fields.next(now),
+            Self::Fields(fields) => fields.next(now, first_on),
         }
     }
 }
 
 impl Fields {
-    fn next(&self, now: i64) -> Option<i64> {
+    fn next(&self, now: i64, first_on: FirstOn) -> Option<i64> {
         let now = DateTime::<Utc>::from_timestamp(now.div_euclid(SECOND), 0)?;
         let local = now.with_timezone(&self.zone);
         let mut date = local.date_naive();
         for _ in 0..DAYS_MAX {
             if self.has_day(date) {
-                if let Some(found) = self.first_on(date, now) {
+                if let Some(found) = first_on(self, date, now) {
                     return Some(found.timestamp() * SECOND);
                 }
             }
@@ -116,20 +120,20 @@ impl Fields {
         month && if self.any_day || self.any_weekday { day && weekday } else { day || weekday }
     }
 
-    /// Returns the first matching minute of a day after `now`. Local times that a clock change skips don't match.
-    fn first_on(&self, date: NaiveDate, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    /// Returns the matching minutes of a day. Local times that a clock change skips don't match.
+    pub(crate) fn times_on(&self, date: NaiveDate) -> impl Iterator<Item = LocalResult<DateTime<Utc>>> + Clone + '_ {
         let hours = (0..24).filter(|hour| self.hours >> hour & 1 == 1);
         let minutes = hours.flat_map(|hour| {
             (0..60).filter(|minute| self.minutes >> minute & 1 == 1).map(move |minute| (hour, minute))
         });
-        let times = minutes
-            .filter_map(|(hour, minute)| Some(self.zone.from_local_datetime(&date.and_hms_opt(hour, minute, 0)?)))
-            .map(|time| time.map(|time| time.with_timezone(&Utc)));
-        if self.format < Format::V2 {
-            return times
-                .filter_map(|time| time.earliest().filter(|first| *first > now).or(time.latest()))
-                .find(|time| *time > now);
-        }
+        minutes
+            .filter_map(move |(hour, minute)| Some(self.zone.from_local_datetime(&date.and_hms_opt(hour, minute, 0)?)))
+            .map(|time| time.map(|time| time.with_timezone(&Utc)))
+    }
+
+    /// Returns the first matching minute of a day after `now`.
+    fn first_on(&self, date: NaiveDate, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        let times = self.times_on(date);
         // In a repeated hour, the times of each pass are in order, but not those of both passes.
         let first_pass = times.clone().filter_map(LocalResult::earliest).find(|time| *time > now);
         let second_pass = times.filter_map(LocalResult::latest).find(|time| *time > now);
@@ -138,22 +142,19 @@ impl Fields {
 }
 
 /// Returns whether a day field places no condition on the day: one of its items is `*` or `*/1`.
-fn matches_any_day(field: &str, format: Format) -> bool {
-    if format < Format::V2 {
-        return field.starts_with(['*', '?']);
-    }
+fn matches_any_day(field: &str) -> bool {
     field.split(',').any(|item| match item.split_once('/') {
         Some((range, step)) => matches!(range, "*" | "?") && step.parse() == Ok(1),
         None => matches!(item, "*" | "?"),
     })
 }
 
-fn split_zone(text: &str, format: Format) -> Option<(Tz, &str)> {
+pub(crate) fn split_zone(text: &str) -> Option<(Tz, &str)> {
     for prefix in ["CRON_TZ=", "TZ="] {
         if let Some(rest) = text.strip_prefix(prefix) {
             let (name, rest) = rest.split_once(' ')?;
             let zone = match name {
-                "" | "Local" if format >= Format::V2 => Tz::UTC,
+                "" | "Local" => Tz::UTC,
                 name => name.parse().ok()?,
             };
             return Some((zone, rest.trim()));
@@ -163,7 +164,7 @@ fn split_zone(text: &str, format: Format) -> Option<(Tz, &str)> {
 }
 
 /// Parses a field: a list of `*`, values and ranges, each with an optional step.
-fn field(text: &str, range: (u32, u32), names: &[&str], format: Format) -> Option<u64> {
+fn field(text: &str, range: (u32, u32), names: &[&str]) -> Option<u64> {
     let (least, most) = range;
     let value = |text: &str| -> Option<u32> {
         let lower = text.to_ascii_lowercase();
@@ -173,7 +174,7 @@ fn field(text: &str, range: (u32, u32), names: &[&str], format: Format) -> Optio
         text.parse().ok()
     };
     let mut bits = 0u64;
-    for item in text.split(',').filter(|item| format < Format::V2 || !item.is_empty()) {
+    for item in text.split(',').filter(|item| !item.is_empty()) {
         let (range, step) = match item.split_once('/') {
             Some((range, step)) => (range, Some(step.parse::<u32>().ok().filter(|step| *step > 0)?)),
             None => (item, None),
@@ -196,35 +197,31 @@ fn field(text: &str, range: (u32, u32), names: &[&str], format: Format) -> Optio
     (bits != 0).then_some(bits)
 }
 
-/// Parses Go's duration format, such as 1h30m, 90s or 1.5h. In the first format, signs and units below 1 ms are errors.
-fn parse_duration(text: &str, format: Format) -> Option<i64> {
-    let mut total = 0i64;
-    let newer = format >= Format::V2;
-    let (sign, text) = match text.as_bytes().first() {
-        Some(b'-') if newer => (-1, &text[1..]),
-        Some(b'+') if newer => (1, &text[1..]),
-        _ => (1, text),
+/// Parses Go's duration format, such as 1h30m, 90s or 1.5h.
+pub(crate) fn parse_duration(text: &str) -> Option<i64> {
+    let (sign, text) = match text.strip_prefix('-') {
+        Some(rest) => (-1, rest),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
     };
-    if newer && text == "0" {
+    if text == "0" {
         return Some(0);
     }
-    let mut rest = text;
+    let (mut total, mut rest) = (0i64, text);
     while !rest.is_empty() {
-        let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit_end = rest.find(|letter: char| letter.is_ascii_digit()).unwrap_or(rest.len());
-        let unit = match &rest[..unit_end] {
+        let (number, tail) = rest.split_at(rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
+        let number: f64 = number.parse().ok()?;
+        let (unit, tail) = tail.split_at(tail.find(|letter: char| letter.is_ascii_digit()).unwrap_or(tail.len()));
+        let unit = match unit {
             "h" => Duration::hours(1),
             "m" => Duration::minutes(1),
             "s" => Duration::seconds(1),
             "ms" => Duration::milliseconds(1),
-            "us" | "µs" | "μs" if newer => Duration::microseconds(1),
-            "ns" if newer => Duration::nanoseconds(1),
+            "us" | "µs" | "μs" => Duration::microseconds(1),
+            "ns" => Duration::nanoseconds(1),
             _ => return None,
         };
         total = total.checked_add((number * unit.num_nanoseconds()? as f64) as i64)?;
-        rest = &rest[unit_end..];
+        rest = tail;
     }
     (!text.is_empty()).then_some(sign * total)
 }
@@ -239,7 +236,7 @@ mod tests {
 
     fn next_in(format: Format, text: &str, now: &str) -> String {
         let now = DateTime::parse_from_rfc3339(now).expect("a time").timestamp() * SECOND;
-        let next = Cron::parse(text, format).expect("a schedule").next(now, now).expect("a next time");
+        let next = super::next(text, now, now, format).expect("a schedule").expect("a next time");
         DateTime::<Utc>::from_timestamp(next / SECOND, 0).expect("a time").to_rfc3339()
     }
 
@@ -263,7 +260,7 @@ mod tests {
         for text in
             ["", "never", "* * * *", "60 * * * *", "* * 0 * *", "5-1 * * * *", "*/0 * * * *", "@every", "@every x"]
         {
-            assert_eq!(Cron::parse(text, Format::V2), None, "{text}");
+            assert_eq!(Cron::parse(text), None, "{text}");
         }
     }
 
@@ -307,7 +304,7 @@ mod tests {
             ("CRON_TZ= 0 12 * * *", "2026-11-22T12:00:00+00:00"),
         ] {
             assert_eq!(next(text, "2026-11-22T10:00:00Z"), expected, "{text}");
-            assert_eq!(Cron::parse(text, Format::V1), None, "{text}");
+            assert_eq!(legacy::cron::parse(text), None, "{text}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{close, Run};
 use crate::op::answer;
 use crate::reject::Decided;
-use crate::{Context, Format, Reject};
+use crate::{Context, Reject, Rule};
 
 /// Terminates an open run whose history exceeds a limit.
 pub fn enforce(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
@@ -33,7 +33,7 @@ pub fn within_limits<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     decide: impl FnOnce(&mut Context<'a, 'b>) -> Decided<answer::Kind>,
 ) -> Decided<answer::Kind> {
-    ctx.refuses_over_limit = ctx.format >= Format::V2;
+    ctx.refuses_over_limit = ctx.has(Rule::CallOverHistoryLimitRefused);
     let answer = decide(ctx)?;
     Ok(ctx.over_limit.take().map_or(answer, |reject| answer::Kind::Reject(*reject.0)))
 }

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use super::versions::keyword_list_payload;
 use super::Run;
 use crate::reject::Decided;
-use crate::{tables, Context, Format};
+use crate::{tables, Context, Rule};
 
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
 
 /// Updates the attribute after an activity was paused or unpaused, or closed while paused. No event records that.
 pub fn update(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<()> {
-    if ctx.format < Format::V2 {
+    if !ctx.has(Rule::PausedActivitiesListed) {
         return Ok(());
     }
     let activities = tables::activities(ctx.txn, run.key)?;

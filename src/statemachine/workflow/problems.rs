@@ -4,7 +4,7 @@
 use super::versions::keyword_list_payload;
 use super::Run;
 use crate::text::pascal_case;
-use crate::{Context, Format};
+use crate::{Context, Rule};
 
 pub const ATTRIBUTE: &str = "TemporalReportedProblems";
 /// Number of workflow tasks that must fail in a row before the attribute is set (Temporal:
@@ -21,7 +21,7 @@ pub struct Problem {
 /// Counts a failed workflow task that was just removed from the run. Only the first one in a row has an event, and so a
 /// problem.
 pub fn count(ctx: &Context<'_, '_>, run: &mut Run, problem: Option<Problem>) {
-    if ctx.format < Format::V2 {
+    if !ctx.has(Rule::ReportedProblems) {
         return;
     }
     if let Some(Problem { category, cause }) = problem {
@@ -46,7 +46,7 @@ pub fn count(ctx: &Context<'_, '_>, run: &mut Run, problem: Option<Problem>) {
 
 /// Removes the attribute after a completed workflow task.
 pub fn clear(ctx: &Context<'_, '_>, run: &mut Run) {
-    if ctx.format < Format::V2 {
+    if !ctx.has(Rule::ReportedProblems) {
         return;
     }
     let attributes = run.row.search_attributes.as_mut();

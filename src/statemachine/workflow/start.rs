@@ -19,7 +19,7 @@ use crate::reject::{code, Decided};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
-use crate::{callback, tables, update, Context, Fault, Format, Reject};
+use crate::{callback, tables, update, Context, Fault, Reject, Rule};
 
 const TASK_TIMEOUT_DEFAULT: i64 = 10 * SECOND;
 const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
@@ -344,7 +344,7 @@ pub fn task_timeout(asked: i64, run_timeout: i64) -> i64 {
 
 /// Returns the memo without its null fields, or `None` if no field remains. Events and lists have it in this form.
 pub fn stored_memo(ctx: &Context<'_, '_>, memo: Option<Memo>) -> Option<Memo> {
-    if ctx.format < Format::V2 {
+    if !ctx.has(Rule::NullMemoFieldsDropped) {
         return memo;
     }
     let mut memo = memo?;
@@ -421,6 +421,7 @@ mod tests {
     use super::*;
     use crate::op::op::Kind;
     use crate::testing::Harness;
+    use crate::Format;
 
     /// Returns the names in the memo of a run that was started with a text field and a null field.
     fn memo_fields(format: Format) -> Vec<String> {

@@ -3,7 +3,7 @@
 use super::{task, Run};
 use crate::op::{answer, Done, UnqueueTask};
 use crate::reject::Decided;
-use crate::{op, Context, Fault, Format, Reject};
+use crate::{op, Context, Fault, Reject, Rule};
 
 /// Handles a worker that evicted the run from its cache: the next task goes to the normal queue.
 pub fn reset(ctx: &mut Context<'_, '_>, op: &op::ResetSticky) -> Decided<answer::Kind> {
@@ -28,7 +28,7 @@ pub fn unqueue(ctx: &mut Context<'_, '_>, op: &UnqueueTask) -> Decided<answer::K
     if !waits {
         return Err(Reject::workflow_task_not_found().into());
     }
-    if ctx.format >= Format::V2 {
+    if ctx.has(Rule::UnqueuedTaskKeepsDeadline) {
         // If no worker takes it there either, it times out like a task in the sticky queue.
         task::unqueue(ctx, &mut run);
     } else {

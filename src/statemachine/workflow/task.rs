@@ -26,7 +26,7 @@ use crate::reject::Decided;
 use crate::state::{workflow_task::Type, WorkflowTask};
 use crate::tables::{DeadlineKey, DeadlineKind};
 use crate::time::{duration, timestamp, MINUTE, SECOND};
-use crate::{op, task_queue, update, Context, Format};
+use crate::{op, task_queue, update, Context, Rule};
 
 /// Number of attempts with the normal timeout. Later attempts get a longer one instead of a delay.
 const NORMAL_TIMEOUT_ATTEMPTS: i32 = 3;
@@ -94,7 +94,7 @@ fn schedule_attempt(ctx: &mut Context<'_, '_>, run: &mut Run, original: i64, kin
     let stamp = run.next_stamp();
     let schedule_to_start = match (&run.row.sticky, kind) {
         (Some(sticky), _) => sticky.schedule_to_start,
-        (None, Type::Speculative) if ctx.format >= Format::V2 => SPECULATIVE_SCHEDULE_TO_START,
+        (None, Type::Speculative) if ctx.has(Rule::SpeculativeTaskTimesOut) => SPECULATIVE_SCHEDULE_TO_START,
         (None, _) => 0,
     };
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
@@ -366,7 +366,7 @@ pub fn fail(
 /// Cleans up after a task that ended without a completion.
 fn release_failed(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     disarm(ctx, run);
-    if ctx.format >= Format::V2 {
+    if ctx.has(Rule::FailedTaskEndsCloseAttempt) {
         run.row.close_attempted = false;
     }
     update::mark_unsent(ctx, run)

@@ -19,7 +19,7 @@ use crate::state::Sticky;
 use crate::text::pascal_case;
 use crate::time::nanos_or_zero;
 use crate::update::messages::{self, Messages};
-use crate::{external, update, Context, Fault, Format, Reject};
+use crate::{external, update, Context, Fault, Reject, Rule};
 
 /// Maximum number of new events that a worker can rewind when its speculative task is discarded (Temporal:
 /// history.discardSpeculativeWorkflowTaskMaximumEventsCount).
@@ -132,7 +132,7 @@ fn complete(
     run.buffers_events = false;
     run.row.close_attempted = false;
     if closes {
-        if ctx.format >= Format::V2 {
+        if ctx.has(Rule::ClosingTaskRejectsUpdates) {
             results.messages.handle_rest(ctx, &mut run)?;
         }
         external::withdraw_after(ctx, &run, completed_event_id)?;
@@ -169,7 +169,7 @@ fn refuse_bad_binary(op: &CompleteWorkflowTask, request: &Request) -> Result<(),
 /// task brought it no new events, or so few that it can rewind. The first task of a run is never dropped, since the
 /// worker has no earlier one to return to.
 fn leaves_no_trace(ctx: &Context<'_, '_>, run: &Run, request: &Request) -> bool {
-    let first = ctx.format >= Format::V2 && run.row.previous_started_event_id == 0;
+    let first = ctx.has(Rule::FirstTaskNeverDiscarded) && run.row.previous_started_event_id == 0;
     if first || !task::is_speculative(run) || !request.commands.is_empty() || request.force_create_new_workflow_task {
         return false;
     }

@@ -17,7 +17,7 @@ use super::{missing_attributes, Refused, Scope};
 use crate::workflow::run::Extras;
 use crate::workflow::start::NewRun;
 use crate::workflow::{next_run, Run};
-use crate::{Context, Format};
+use crate::{Context, Rule};
 
 type Successor = Option<(String, NewRun)>;
 
@@ -35,7 +35,7 @@ pub fn complete(
     let cause = Cause::BadCompleteWorkflowExecutionAttributes;
     let sent = sent.ok_or_else(|| Refused::task(cause, missing_attributes("CompleteWorkflowExecution")))?;
     // Temporal uses the wrong cause here; it is kept because people search for its text.
-    let too_large = if ctx.format >= Format::V2 { Cause::BadScheduleActivityAttributes } else { cause };
+    let too_large = if ctx.has(Rule::OversizedResultCause) { Cause::BadScheduleActivityAttributes } else { cause };
     check_blob(ctx, size(sent.result.as_ref()), "CompleteWorkflowExecutionCommandAttributes.Result", too_large)?;
     let successor = next_run::after_completion(ctx, run, sent.result.clone())?.map(|next| (ctx.new_id(), next));
     let completed = WorkflowExecutionCompletedEventAttributes {

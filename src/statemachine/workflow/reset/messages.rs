@@ -11,7 +11,7 @@ use crate::op::{AskChild, CancelExternal, ChildRef, NamespaceFacts, SignalExtern
 use crate::reject::Decided;
 use crate::state::{Child, External};
 use crate::workflow::Run;
-use crate::{child, external, outbox, tables, Context, Fault, Format};
+use crate::{child, external, outbox, tables, Context, Fault, Rule};
 
 /// Withdraws the old run's messages that are still in the outbox.
 pub fn withdraw(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
@@ -29,7 +29,7 @@ pub fn repeat(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run) -> Decided<(
     for child in tables::children(ctx.txn, run.key)? {
         if child.run_id.is_empty() {
             repeat_start(ctx, run, base, child)?;
-        } else if ctx.format >= Format::V2 {
+        } else if ctx.has(Rule::ResetAsksChildren) {
             ask_child(ctx, run, child)?;
         }
     }
