@@ -23,4 +23,5 @@ pub mod reads;
 pub mod storage;
 pub mod telemetry;
 pub mod tls;
+pub mod version;
 pub mod web;

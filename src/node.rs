@@ -147,7 +147,8 @@ impl Node {
             core.tasks.spawn("backlogs", report_backlogs(core.router.clone()));
         }
         serving.send_replace(true);
-        tracing::info!(node = config.node_id, api = %api_address, "serving");
+        let format = core.router.directory.format().number();
+        tracing::info!(node = config.node_id, api = %api_address, format, "serving");
         Ok(Self { core, namespaces, serving, stop_api, api, peer_server, traces, api_address })
     }
 
@@ -238,14 +239,7 @@ impl Listeners {
         };
         let incarnation = storage::identify(&config.data_dir, config.node_id, rand::random())
             .with_context(|| format!("data_dir: cannot use {}", config.data_dir.display()))?;
-        let version = env!("CARGO_PKG_VERSION").into();
-        Ok(NodeFacts {
-            version,
-            started: crate::cluster::now(),
-            incarnation: incarnation.into(),
-            chaos: config.chaos,
-            node,
-        })
+        Ok(NodeFacts { started: crate::cluster::now(), incarnation: incarnation.into(), chaos: config.chaos, node })
     }
 }
 

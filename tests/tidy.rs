@@ -15,6 +15,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("listener", &[]),
     ("periodic", &[]),
     ("telemetry", &[]),
+    ("version", &[]),
     ("frames", &[]),
     ("tls", &["frames"]),
     ("storage", &["periodic"]),
@@ -41,7 +42,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// What every folder of the root package may use.
-const SHARED: &[&str] = &["audit", "client", "config", "listener", "periodic", "telemetry", "tls"];
+const SHARED: &[&str] = &["audit", "client", "config", "listener", "periodic", "telemetry", "tls", "version"];
 
 /// Folders that may use none of these: `config` contains the sections that they define.
 const BELOW_CONFIG: &[&str] = &["storage", "raft"];

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::version;
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -145,11 +146,12 @@ fn program() -> String {
 }
 
 fn version(program: &str) -> String {
-    let own = env!("CARGO_PKG_VERSION");
+    let own = version::VERSION;
     if program.starts_with("temporal") {
         format!("temporal version {TEMPORAL_CLI} (Server {TEMPORAL_SERVER}, Everstep {own})")
     } else {
-        format!("everstep version {own} (behaves as Temporal Server {TEMPORAL_SERVER})")
+        let (commit, formats) = (version::COMMIT, version::own_formats());
+        format!("everstep version {own} (commit {commit}, data formats {formats}, behaves as Temporal Server {TEMPORAL_SERVER})")
     }
 }
 

@@ -7,6 +7,7 @@ use clap::Subcommand;
 use super::stop::{self, Hangup};
 use super::{options, start_dev};
 use crate::config::Config;
+use crate::version;
 use crate::{node, telemetry};
 
 #[derive(clap::Args)]
@@ -53,7 +54,9 @@ fn log_start(file: &Path, config: &Config) {
     let full = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string();
     let listen = &config.listen;
     tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
+        version = version::VERSION,
+        commit = version::COMMIT,
+        formats = version::own_formats(),
         config = full(file),
         data = full(&config.data_dir),
         cluster = config.cluster_id,

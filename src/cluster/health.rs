@@ -125,6 +125,7 @@ pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
         router.troubles.send_modify(|troubles| changes = troubles.update(&wrong, Instant::now()));
         changes.into_iter().for_each(|change| log_change(&router, change));
         let troubles = router.troubles.borrow();
+        metrics::gauge!("everstep_data_format").set(router.directory.format().number());
         metrics::gauge!("everstep_peers_down").set(troubles.silent_nodes().len() as f64);
         metrics::gauge!("everstep_shards_without_leader").set(troubles.leaderless_shards().len() as f64);
     }

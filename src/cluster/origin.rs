@@ -11,7 +11,7 @@ use super::{Router, SYSTEM_SHARD};
 use crate::raft::Origin;
 use crate::storage::{blocking, note_cluster, noted_cluster, StoreError};
 
-/// Returns the cluster's UUID. Clusters created by version 417d7b9 stored none: theirs is derived from the token key,
+/// Returns the cluster's UUID. Clusters created by version 0.1.0 stored none: theirs is derived from the token key,
 /// random bytes known to the members only.
 pub(super) fn uuid_of(cluster: &state::Cluster) -> String {
     if !cluster.uuid.is_empty() {

@@ -14,6 +14,7 @@ use super::members::{self, Rows};
 use super::Router;
 use crate::raft::GroupStatus;
 use crate::storage::DiskState;
+use crate::version;
 
 /// Timeout after which a node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -25,7 +26,6 @@ pub struct NodeFacts {
     pub incarnation: Bytes,
     /// Allows tests to inject faults.
     pub chaos: bool,
-    pub version: String,
     /// Start time in nanoseconds since the epoch.
     pub started: i64,
     pub node: state::Node,
@@ -41,7 +41,8 @@ impl Router {
             api_address: facts.node.api_address.clone(),
             web_address: facts.node.web_address.clone(),
             up: true,
-            version: facts.version.clone(),
+            version: version::VERSION.into(),
+            commit: version::COMMIT.into(),
             started: facts.started,
             replicas: self.groups.groups().iter().map(|group| replica(group.status())).collect(),
             draining: self.draining.is_set(),
@@ -88,7 +89,9 @@ impl Router {
             Ok::<_, tonic::Status>(response.into_inner())
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
-            Ok(Ok(status)) => status,
+            Ok(Ok(status)) => {
+                admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
+            }
             Ok(Err(_)) | Err(_) => admin::NodeStatus {
                 node_id: node.node_id,
                 peer_address: node.peer_address,

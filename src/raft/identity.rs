@@ -26,12 +26,12 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Origin {
     /// Generated when the cluster is created; `None` until this node has learned it.
     pub uuid: Option<String>,
-    /// The nodes that were listed to create the cluster. Empty if version 417d7b9 created it, or if it was recovered from one node.
+    /// The nodes that were listed to create the cluster. Empty if version 0.1.0 created it, or if it was recovered from one node.
     pub founders: BTreeSet<u64>,
 }
 
 impl Origin {
-    /// Parses the text form. Nodes of version 417d7b9 send none, which gives an unknown origin.
+    /// Parses the text form. Nodes of version 0.1.0 send none, which gives an unknown origin.
     pub fn parse(text: &str) -> Self {
         let (uuid, founders) = text.split_once('/').unwrap_or((text, ""));
         Self {
@@ -79,7 +79,7 @@ struct Known {
     origin: Arc<Origin>,
     /// The origin as metadata; `None` while it is unknown.
     sent: Option<MetadataValue<Ascii>>,
-    /// True once the cluster's format is one that version 417d7b9 does not know. Until then, a caller without an origin may run that
+    /// True once the cluster's format is one that version 0.1.0 does not know. Until then, a caller without an origin may run that
     /// version.
     origin_required: bool,
 }
@@ -156,7 +156,7 @@ impl Identity {
         let is_taken = match (own.is_known(), other.is_known()) {
             (true, true) => own.agrees(other),
             (true, false) => !origin_required,
-            // This node has joined a cluster of version 417d7b9 and has not received its record yet.
+            // This node has joined a cluster of version 0.1.0 and has not received its record yet.
             (false, _) => true,
         };
         if is_taken {

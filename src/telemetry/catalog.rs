@@ -114,6 +114,8 @@ pub const ALL: &[Metric] = &[
     counter("schedule_to_close_timeout", "Activity attempts ended because the activity exceeded schedule-to-close."),
     counter("heartbeat_timeout", "Activity attempts whose worker sent no heartbeat in time."),
     // For alerts (docs/monitoring.md). A condition counts only after it has lasted for some seconds.
+    gauge("everstep_build_info", Unit::Count, "Always 1; the labels are this node's version, commit and data formats."),
+    gauge("everstep_data_format", Unit::Count, "Data format that the cluster uses."),
     gauge("everstep_peers_down", Unit::Count, "Cluster members that do not answer this node."),
     gauge(
         "everstep_shards_without_leader",

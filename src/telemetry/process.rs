@@ -3,11 +3,15 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::catalog;
+use crate::version;
 
 /// Name used by Prometheus' client libraries. The recorder's counters are whole numbers, so `measure` writes this one itself.
 const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
 pub(super) fn started() {
+    let build =
+        [("version", version::VERSION.into()), ("commit", version::COMMIT.into()), ("formats", version::own_formats())];
+    metrics::gauge!("everstep_build_info", &build).set(1);
     metrics::counter!("restarts").absolute(1);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     metrics::gauge!("process_start_time_seconds").set(now.as_secs_f64());

@@ -21,6 +21,7 @@ use opentelemetry_sdk::Resource;
 use tonic::Code;
 
 use crate::config::Traces;
+use crate::version;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Header of W3C Trace Context.
@@ -43,7 +44,7 @@ impl Exporter {
         let exporter = builder.build().context("traces.endpoint")?;
         let resource = Resource::builder().with_service_name("everstep").with_attributes([
             KeyValue::new("service.instance.id", node.to_string()),
-            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("service.version", version::VERSION),
         ]);
         let ratio = Sampler::TraceIdRatioBased(1.0 / f64::from(settings.one_in));
         let provider = SdkTracerProvider::builder()

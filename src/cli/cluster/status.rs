@@ -6,6 +6,7 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus}
 use serde_json::{json, Value};
 
 use crate::cluster::{problems, NodeState};
+use crate::version;
 
 pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
     json!({
@@ -29,6 +30,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
         "version": node.version,
+        "commit": node.commit,
         "format": node.format,
         "peer": node.peer_address,
         "api": node.api_address,
@@ -72,7 +74,8 @@ fn shard_json(shard: &ShardStatus) -> Value {
 }
 
 pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
-    let mut nodes = vec![["NODE", "STATE", "LEADS", "API", "PEER", "VERSION"].map(String::from).to_vec()];
+    let mut nodes =
+        vec![["NODE", "STATE", "LEADS", "API", "PEER", "VERSION", "COMMIT", "FORMATS"].map(String::from).to_vec()];
     for node in &status.nodes {
         let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
         nodes.push(vec![
@@ -82,6 +85,8 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
             node.api_address.clone(),
             node.peer_address.clone(),
             node.version.clone(),
+            node.commit.clone(),
+            if node.up { version::formats(node.format) } else { String::new() },
         ]);
     }
     let mut shards = vec![["SHARD", "LEADER", "TERM", "COMMITTED", "REPLICAS (lag)"].map(String::from).to_vec()];
@@ -108,14 +113,14 @@ fn problem_list(problems: &[String]) -> String {
     }
 }
 
-/// Mentions the data format only if the cluster can switch to a newer one.
+/// Names the data format, and a newer one that the cluster can switch to.
 fn format(status: &ClusterStatusResponse) -> String {
     let newest = status.nodes.iter().map(|node| node.format).max().unwrap_or_default();
     match newest > status.format {
         true => {
             format!("; data format {}, `everstep cluster upgrade` switches to format {newest}", status.format)
         }
-        false => String::new(),
+        false => format!("; data format {}", status.format),
     }
 }
 

@@ -10,6 +10,7 @@ use tonic::transport::Endpoint;
 
 use super::layout::{reachable, Layout, State};
 use crate::tls::Connector;
+use crate::version;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,8 +40,10 @@ pub(super) fn announce(layout: &Layout, state: &State, started: Instant) {
     let fate = if layout.is_temporary() { " (deleted at exit)" } else { "" };
     let plural = if state.nodes.len() == 1 { "" } else { "s" };
     println!(
-        "Everstep {}: {} node{plural}, data in {}{fate}",
-        env!("CARGO_PKG_VERSION"),
+        "Everstep {} (commit {}, data formats {}): {} node{plural}, data in {}{fate}",
+        version::VERSION,
+        version::COMMIT,
+        version::own_formats(),
         state.nodes.len(),
         layout.root.display()
     );

@@ -75,7 +75,7 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
                      nodes of only one of them"
                 ));
             }
-            // Nodes of version 417d7b9 know the cluster, but not its origin.
+            // Nodes of version 0.1.0 know the cluster, but not its origin.
             Some(known) if known.is_known() => {}
             _ if answer.known => membership = Some(origin),
             _ => {}

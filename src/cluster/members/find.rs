@@ -37,7 +37,7 @@ async fn find(router: &Router, node: u64, addresses: &[String]) {
 async fn first_answering<'p>(router: &Router, node: u64, addresses: &'p [String]) -> Option<&'p String> {
     for address in addresses {
         match greet_address(address, router).await {
-            // Nodes of version 417d7b9 do not send their id.
+            // Nodes of version 0.1.0 do not send their id.
             Answer::Greeting(answer) if [node, 0].contains(&answer.node_id) => return Some(address),
             Answer::Greeting(_) | Answer::Nobody => {}
             Answer::Silence => return None,

@@ -98,7 +98,7 @@ mod tests {
             not_before_sent(now, format, &Proposal { op: Some(op), ..Default::default() })
         };
         assert_eq!((applied_at(5, 8, Format::V2), applied_at(8, 5, Format::V2)), (8, 8));
-        assert_eq!(applied_at(5, 8, Format::V1), 5, "as version 417d7b9 applies it");
+        assert_eq!(applied_at(5, 8, Format::V1), 5, "as version 0.1.0 applies it");
         assert_eq!(applied_at(5, 6 + CLOCKS_DIFFER_MAX, Format::V2), 5, "the source's clock is wrong");
     }
 }

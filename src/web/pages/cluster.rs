@@ -10,6 +10,7 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::parts::{button, label, taken};
 use crate::cluster::{problems, NodeState};
+use crate::version;
 use crate::web::format::bytes;
 use crate::web::frame::{done, Page};
 use crate::web::input::Fields;
@@ -58,7 +59,7 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
             td.count { (leads) }
             td { (node.api_address) }
             td { (node.peer_address) }
-            td { (node.version) }
+            td title=[node.up.then(|| format!("data formats {}", version::formats(node.format)))] { (node.version) " " span.soft { (node.commit) } }
             td.time { @if node.up && node.started > 0 { (taken(Some(&started), None)) } }
             td.count { @if node.disk_free_bytes > 0 { (bytes(i64::try_from(node.disk_free_bytes).unwrap_or(i64::MAX))) } }
             td.count { @if node.log_sync_micros > 0 { (millis(node.log_sync_micros)) } }
