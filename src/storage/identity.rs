@@ -58,7 +58,7 @@ fn failed(error: std::io::Error) -> StoreError {
     StoreError::io("data directory", error)
 }
 
-fn note(directory: &Path, name: &str) -> Result<Option<String>, StoreError> {
+pub(super) fn note(directory: &Path, name: &str) -> Result<Option<String>, StoreError> {
     match fs_err::read_to_string(directory.join(name)) {
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -67,7 +67,7 @@ fn note(directory: &Path, name: &str) -> Result<Option<String>, StoreError> {
 }
 
 /// Writes a file atomically. It is on disk when this returns.
-fn write_note(directory: &Path, name: &str, text: &str) -> Result<(), StoreError> {
+pub(super) fn write_note(directory: &Path, name: &str, text: &str) -> Result<(), StoreError> {
     let temporary = directory.join(format!("{name}.tmp"));
     let mut file = fs_err::File::create(&temporary).map_err(failed)?;
     writeln!(file, "{text}").and_then(|()| file.sync_all()).map_err(failed)?;

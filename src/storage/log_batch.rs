@@ -46,17 +46,20 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     if cfg!(feature = "bug-ack-before-fsync") {
         return finish(db, jobs); // Planted bug: acknowledges writes before they are synced.
     }
-    // Planted bug: a vote alone is not synced.
-    let votes = kinds.votes && !cfg!(feature = "bug-vote-nosync");
-    let durable = kinds.entries > 0 || votes || kinds.purges;
-    if durable {
+    let is_awaited = kinds.entries > 0 || kinds.votes || kinds.purges;
+    if is_awaited {
         failpoint::hit("log.before_sync").map_err(io)?;
     }
+    // Even a write that nobody waits for is synced: only the journal's last write may be unfinished (`journal`).
+    // Planted bug: a vote alone is not synced.
+    let syncs = kinds.entries > 0 || kinds.purges || !cfg!(feature = "bug-vote-nosync");
     let started = Instant::now();
-    db.flush_wal(durable).map_err(|error| StoreError::io("syncing the log", error))?;
-    if durable {
-        #[cfg(test)]
+    db.flush_wal(syncs).map_err(|error| StoreError::io("syncing the log", error))?;
+    #[cfg(test)]
+    if syncs {
         super::test_disk::synced(db.path());
+    }
+    if is_awaited {
         failpoint::hit("log.after_sync").map_err(io)?;
         sync_time += started.elapsed();
         queue.note_sync(sync_time);
@@ -116,6 +119,9 @@ fn add(
                 batch.put_cf(entries_family, key, value);
             }
         }
+        Job::Replace { shard, entry, .. } => {
+            batch.put_cf(entries_family, log_rows::entry_key(*shard, entry.id.index), log_rows::encode_entry(entry));
+        }
         Job::Vote { shard, vote, .. } => {
             kinds.votes = true;
             batch.put_cf(meta_family, log_rows::meta_key(*shard, Field::Vote), log_rows::encode_vote(*vote));
@@ -152,7 +158,7 @@ fn finish(db: &DB, jobs: Vec<Job>) -> Result<(), StoreError> {
                 }
                 done();
             }
-            Job::Vote { done, .. } => done(),
+            Job::Replace { done, .. } | Job::Vote { done, .. } => done(),
             Job::Committed { .. } | Job::Truncate { .. } => {}
             Job::Purge { shard, from, id, done } => {
                 let (from, to) = (log_rows::entry_key(shard, from), log_rows::entry_key(shard, id.index));

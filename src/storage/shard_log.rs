@@ -10,6 +10,11 @@ use super::syncer::{Done, Job, Queue};
 use super::tail::Tail;
 use super::{failpoint, payload_files, LogEntry, LogId, StoreError, Vote};
 
+/// A sample of a log has up to so many runs of consecutive entries, each with up to so many entries and bytes.
+const SAMPLE_RUNS: u64 = 16;
+const SAMPLE_RUN: u64 = 32;
+const SAMPLE_RUN_BYTES: usize = 1 << 20;
+
 /// Handle of one shard's log.
 pub struct ShardLog {
     shard: u32,
@@ -106,6 +111,22 @@ impl ShardLog {
         self.lock().appended_bytes
     }
 
+    /// Estimates the size of the entries from index `from` on, by a sample of them.
+    pub fn estimate_bytes(&self, from: u64) -> Result<u64, StoreError> {
+        let range = {
+            let state = self.lock();
+            from.max(state.first_index())..state.next_index()
+        };
+        let count = range.end.saturating_sub(range.start);
+        let (runs, mut entries, mut bytes) = (count.div_ceil(SAMPLE_RUN).min(SAMPLE_RUNS), 0, 0);
+        for start in (0..runs).map(|run| range.start + count * run / runs) {
+            let sample = self.read(start, start + SAMPLE_RUN, SAMPLE_RUN_BYTES)?;
+            entries += sample.len() as u64;
+            bytes += sample.iter().map(LogEntry::size).sum::<usize>() as u64;
+        }
+        Ok(bytes.saturating_mul(count) / entries.max(1))
+    }
+
     /// Returns the mean size of the entries appended since the log was opened.
     pub fn mean_entry_bytes(&self) -> u64 {
         let state = self.lock();
@@ -151,6 +172,18 @@ impl ShardLog {
             state.tail.push(entry.clone());
         }
         self.queue.push(Job::Append { log: self.clone(), epoch: state.epoch, entries, done })
+    }
+
+    /// Overwrites a committed entry, unless it is purged. `done` runs once that is durable; until then, a read may return either.
+    pub fn replace(&self, entry: LogEntry, done: Done) -> Result<(), StoreError> {
+        let mut state = self.lock();
+        if !(state.first_index()..state.next_index()).contains(&entry.id.index) {
+            drop(state);
+            done();
+            return Ok(());
+        }
+        state.tail.replace(&entry);
+        self.queue.push(Job::Replace { shard: self.shard, entry, done })
     }
 
     /// Removes the entries after `last`.

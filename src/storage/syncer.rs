@@ -26,6 +26,12 @@ pub(super) enum Job {
         entries: Vec<LogEntry>,
         done: Done,
     },
+    /// Overwrites an entry that is already in the log.
+    Replace {
+        shard: u32,
+        entry: LogEntry,
+        done: Done,
+    },
     Vote {
         shard: u32,
         vote: Vote,
@@ -58,7 +64,11 @@ impl Job {
     pub(super) fn entries(&self) -> &[LogEntry] {
         match self {
             Job::Append { entries, .. } => entries,
-            Job::Vote { .. } | Job::Committed { .. } | Job::Truncate { .. } | Job::Purge { .. } => &[],
+            Job::Replace { .. }
+            | Job::Vote { .. }
+            | Job::Committed { .. }
+            | Job::Truncate { .. }
+            | Job::Purge { .. } => &[],
         }
     }
 

@@ -29,6 +29,14 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
+    /// Overwrites the entry with the same id, if it is in memory.
+    pub(super) fn replace(&mut self, entry: &LogEntry) {
+        if let Some(old) = self.entries.iter_mut().rev().find(|old| old.id == entry.id) {
+            self.bytes = self.bytes - old.size() + entry.size();
+            *old = entry.clone();
+        }
+    }
+
     /// Records that the entries up to `index` are in the database, and drops the oldest of them beyond `bytes_max`.
     pub(super) fn mark_written(&mut self, index: u64, bytes_max: usize) {
         self.written = self.written.max(index + 1);

@@ -15,6 +15,7 @@ static DISKS: Mutex<BTreeMap<u64, Arc<Disk>>> = Mutex::new(BTreeMap::new());
 #[derive(Debug, Clone)]
 pub enum Write {
     Append(Vec<LogEntry>),
+    Replace(LogEntry),
     Vote(Vote),
     Committed(Option<LogId>),
     /// Removes the entries from this index on.
@@ -36,6 +37,7 @@ impl LogRows {
     pub fn take(&mut self, write: &Write) {
         match write {
             Write::Append(entries) => self.entries.extend(entries.iter().map(|entry| (entry.id.index, entry.clone()))),
+            Write::Replace(entry) => drop(self.entries.entry(entry.id.index).and_modify(|old| *old = entry.clone())),
             Write::Vote(vote) => self.vote = Some(*vote),
             Write::Committed(id) => self.committed = *id,
             Write::Truncate(from) => drop(self.entries.split_off(from)),

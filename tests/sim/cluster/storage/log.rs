@@ -105,6 +105,10 @@ impl ShardLog {
         self.lock().appended_bytes
     }
 
+    pub fn estimate_bytes(&self, from: u64) -> Result<u64, StoreError> {
+        Ok(self.lock().rows.entries.range(from..).map(|(_, entry)| entry.size() as u64).sum())
+    }
+
     pub fn mean_entry_bytes(&self) -> u64 {
         let view = self.lock();
         view.appended_bytes.checked_div(view.appended_entries).unwrap_or(0)
@@ -139,6 +143,11 @@ impl ShardLog {
             view.appended_entries += 1;
         }
         self.change(&mut view, Write::Append(entries), Some(done));
+        Ok(())
+    }
+
+    pub fn replace(&self, entry: LogEntry, done: Done) -> Result<(), StoreError> {
+        self.change(&mut self.lock(), Write::Replace(entry), Some(done));
         Ok(())
     }
 

@@ -36,3 +36,8 @@ pub use options::{DiskWatch, Resources, StorageConfig};
 pub use rows::Snapshot;
 pub use state::{StateStore, UnfinishedCheckpoint};
 pub use syncer::Done;
+
+/// All simulated nodes always run the same program.
+pub fn inherited(_directory: &std::path::Path, _log: &ShardLog, _program: &str) -> Result<Option<LogId>, StoreError> {
+    Ok(None)
+}

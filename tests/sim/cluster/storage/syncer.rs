@@ -24,14 +24,10 @@ impl Job {
         !matches!(self.write, Write::Committed(_))
     }
 
-    /// Returns true if a caller waits for the sync.
+    /// Returns true if the write is synced.
     fn is_durable(&self) -> bool {
-        match self.write {
-            Write::Append(_) | Write::Purge(_) => true,
-            // Planted bug: a vote alone is not synced.
-            Write::Vote(_) => !cfg!(feature = "bug-vote-nosync"),
-            Write::Committed(_) | Write::Truncate(_) => false,
-        }
+        // Planted bug: a vote alone is not synced.
+        matches!(self.write, Write::Append(_) | Write::Purge(_)) || !cfg!(feature = "bug-vote-nosync")
     }
 }
 
