@@ -4,6 +4,8 @@
 
 use std::{env, error::Error, path::PathBuf, process::Command};
 
+mod build_shapes;
+
 const ROOTS: &[&str] = &[
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
@@ -26,6 +28,8 @@ const BOXED: &[&str] = &[
     ".temporal.api.history.v1.HistoryEvent.attributes.start_child_workflow_execution_initiated_event_attributes",
     ".temporal.api.workflow.v1.WorkflowExecutionInfo.versioning_info",
     ".everstep.state.v1.Run.versioning",
+    ".everstep.op.v1.Proposal.refusal",
+    ".everstep.op.v1.Proposal.promise",
     ".everstep.op.v1.Reservation.task",
     ".everstep.op.v1.ActivityTaskStarted.response",
     ".everstep.op.v1.StartWorkflowAnswer.eager_task",
@@ -41,6 +45,7 @@ const INTERNAL: &[&str] = &[
     "batch.proto",
     "standalone.proto",
     "key.proto",
+    "quarantine.proto",
     "peer.proto",
     "admin.proto",
     "backup.proto",
@@ -48,6 +53,7 @@ const INTERNAL: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rerun-if-changed=build_shapes.rs");
     println!("cargo:rerun-if-changed=internal");
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -70,6 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         config.boxed(path);
     }
     std::fs::write(out.join("all_descriptors.bin"), all.encode_file_descriptor_set())?;
+    std::fs::write(out.join("shapes.rs"), build_shapes::generate(&all.file_descriptor_set()))?;
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)

@@ -344,6 +344,7 @@ fn raft_options(config: &Config, files: Files, identity: Arc<Identity>) -> RaftO
             background_jobs: storage::background_jobs(std::thread::available_parallelism().map_or(1, usize::from)),
             ..config.storage.clone()
         },
+        program: crate::raft::Program::of_build(&format!("{} {}", crate::version::VERSION, crate::version::COMMIT)),
     }
 }
 
@@ -407,6 +408,7 @@ impl PeerServer {
             .initial_connection_window_size(16 << 20)
             .max_concurrent_streams(Some(PEER_STREAMS_MAX))
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
+            .layer(tower::util::MapFutureLayer::new(crate::panics::answer_internal))
             .add_routes(routes.clone())
             .add_service(AdminServer::new(AdminService::new(core.router.clone(), audit.clone())))
             .add_service(

@@ -13,6 +13,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("audit", &[]),
     ("client", &[]),
     ("listener", &[]),
+    ("panics", &[]),
     ("periodic", &[]),
     ("telemetry", &[]),
     ("version", &[]),
@@ -42,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// What every folder of the root package may use.
-const SHARED: &[&str] = &["audit", "client", "config", "listener", "periodic", "telemetry", "tls", "version"];
+const SHARED: &[&str] = &["audit", "client", "config", "listener", "panics", "periodic", "telemetry", "tls", "version"];
 
 /// Folders that may use none of these: `config` contains the sections that they define.
 const BELOW_CONFIG: &[&str] = &["storage", "raft"];
@@ -51,7 +52,7 @@ const BELOW_CONFIG: &[&str] = &["storage", "raft"];
 const FENCES: &[(&str, &[&str])] = &[
     ("openraft::", &["src/raft/"]),
     ("rocksdb::", &["src/storage/"]),
-    ("statemachine::apply(", &["src/raft/machine", "src/raft/applier.rs", "src/raft/scripts_test.rs"]),
+    ("statemachine::apply(", &["src/raft/machine", "src/raft/program.rs", "src/raft/scripts_test.rs"]),
 ];
 
 /// What the pure core may name of other crates: nothing but generated types, bytes and their encoding.

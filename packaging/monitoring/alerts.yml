@@ -20,11 +20,24 @@ groups:
         expr: everstep_raft_stopped_groups > 0
         labels: { severity: page }
         annotations: { summary: "A replica on {{ $labels.instance }} has stopped: read the node's log." }
+      - alert: EverstepShardAtFailedEntry
+        expr: max(everstep_raft_groups_at_failed_entry) > 0
+        for: 30s
+        labels: { severity: page }
+        annotations: { summary: "A shard waits at a log entry that cannot be applied: see everstep cluster status." }
+      - alert: EverstepQuarantine
+        expr: max(everstep_quarantined) > 0
+        labels: { severity: page }
+        annotations: { summary: "Workflows stand still because the server failed on them: see everstep quarantine list." }
       - alert: EverstepBackupLate
         expr: time() - max(everstep_backup_time) > 3600
         for: 5m
         labels: { severity: page }
         annotations: { summary: "Changes of the last hour are not in the backup." }
+      - alert: EverstepBug
+        expr: sum(increase(everstep_refused_entries_total[15m])) > 0 or sum(increase(everstep_panics_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "The server failed on a log entry or a call: report the errors in its log." }
       - alert: EverstepFollowerBehind
         expr: everstep_raft_follower_lag_entries > 100000
         for: 5m

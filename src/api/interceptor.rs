@@ -1,5 +1,5 @@
-//! Checks every call, unary or streaming, before it reaches a service. Rewrites errors produced by generated code, and has responses
-//! compressed.
+//! Checks every call, unary or streaming, before it reaches a service. Rewrites errors produced by generated code, answers a panic
+//! with Internal, and has responses compressed.
 
 use std::task::{Context, Poll};
 
@@ -16,6 +16,7 @@ use super::authorization::{address_of, log_refusal, unauthorized, Authorization}
 use super::errors::ApiError;
 use super::{compression, versions};
 use crate::auth::Refusal;
+use crate::panics;
 
 /// Packages whose clients must have a supported version.
 const CHECKED_PREFIX: &str = "/temporal.api.";
@@ -103,7 +104,7 @@ where
     let compresses = compression::is_wanted(request.headers());
     let called = inner.call(request);
     Box::pin(async move {
-        let response = rewritten(&path, called.await?);
+        let response = rewritten(&path, panics::answer_internal(called).await?);
         Ok(if compresses { compression::compress(response) } else { response })
     })
 }
@@ -169,6 +170,15 @@ mod tests {
     fn after(path: &str, status: Status) -> Status {
         let response = rewritten(path, status.into_http());
         Status::from_header_map(response.headers()).expect("still a refusal")
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_handler_answers_internal() {
+        let mut handler =
+            tower::service_fn(async |_: Request<Body>| -> Result<Response<Body>, ()> { panic!("a secret") });
+        let response = forward(&mut handler, Request::new(Body::empty())).await.expect("an answer");
+        let status = Status::from_header_map(response.headers()).expect("a status");
+        assert!(status.code() == Code::Internal && !status.message().contains("secret"), "{status}");
     }
 
     #[test]

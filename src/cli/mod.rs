@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::version;
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+
+use crate::version;
 
 mod backup;
 mod cluster;
@@ -20,9 +21,11 @@ mod inspect;
 mod key;
 mod namespace;
 mod options;
+mod quarantine;
 mod server;
 mod start_dev;
 mod stop;
+mod table;
 mod tls;
 
 /// Version of the Temporal server that Everstep behaves like.
@@ -65,6 +68,12 @@ enum Command {
     Key(key::Args),
     /// Set limits of a namespace.
     Namespace(namespace::Args),
+    /// List and release workflows, schedules, activities and batch operations that the server has failed on.
+    ///
+    /// When no replica can apply a log entry, which is a bug in Everstep or work beyond `limits.entry_steps`, only what the entry
+    /// was about is stopped. It can be described, listed, read, terminated and deleted as usual. Other calls to it are refused, and
+    /// its timers, tasks and the messages of other workflows wait until it is released.
+    Quarantine(quarantine::Args),
     /// Print a completion script for your shell.
     Completion {
         /// Shell to complete for.
@@ -110,6 +119,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Tls(args) => tls::run(args),
             Command::Key(args) => key::run(args).await,
             Command::Namespace(args) => namespace::run(args).await,
+            Command::Quarantine(args) => quarantine::run(args).await,
             Command::Completion { shell } => complete(shell),
             Command::Man { folder } => {
                 clap_mangen::generate_to(Cli::command(), &folder).with_context(|| folder.display().to_string())
@@ -194,6 +204,9 @@ mod tests {
             "everstep key create ci --permission default:write,orders:read --expires 90d",
             "everstep namespace limits orders --requests 100 --stored-bytes 20GiB",
             "everstep cluster audit --since 2h --max 50",
+            "everstep cluster refuse 2 1907",
+            "everstep quarantine release order-7 -n shop --discard-messages",
+            "everstep quarantine release --all",
             "everstep version",
             "everstep -V",
             "everstep completion bash",

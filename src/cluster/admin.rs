@@ -9,7 +9,7 @@ use prost::Message;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
 use statemachine::op::{
-    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, SwitchFormat,
+    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, Resync, SwitchFormat,
 };
 use statemachine::{state, tables, Rule};
 use tokio::time::{sleep, Instant};
@@ -50,10 +50,14 @@ impl AdminService {
 
     /// Commits an op of the system shard and waits until it is applied on this node.
     async fn commit(&self, kind: Kind) -> Result<answer::Kind, Status> {
+        self.commit_in(Target::System, kind).await
+    }
+
+    async fn commit_in(&self, shard: Target<'_>, kind: Kind) -> Result<answer::Kind, Status> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let unavailable = |error: super::RouteError| Status::unavailable(error.to_string());
         let op = Op { kind: Some(kind) };
-        let committed = self.router.propose(Target::System, op, deadline).await.map_err(unavailable)?;
+        let committed = self.router.propose(shard, op, deadline).await.map_err(unavailable)?;
         let answer = match committed.answer.kind {
             Some(answer::Kind::Reject(reject)) => return Err(Status::new(Code::from_i32(reject.code), reject.message)),
             answer => answer.ok_or_else(|| Status::internal("a committed op has no answer"))?,
@@ -145,6 +149,7 @@ serve! {
         cluster_status(ClusterStatusRequest) -> ClusterStatusResponse;
         greet(GreetRequest) -> GreetResponse;
         list_keys(ListKeysRequest) -> ListKeysResponse;
+        list_quarantined(ListQuarantinedRequest) -> ListQuarantinedResponse;
         read_audit(ReadAuditRequest) -> ReadAuditResponse;
         shard_digests(ShardDigestsRequest) -> ShardDigestsResponse;
     }
@@ -155,6 +160,9 @@ serve! {
         drain_node(DrainNodeRequest) -> ChangeResponse;
         transfer_leader(TransferLeaderRequest) -> ChangeResponse;
         switch_format(SwitchFormatRequest) -> ChangeResponse;
+        refuse_entry(RefuseEntryRequest) -> ChangeResponse;
+        release_quarantined(ReleaseQuarantinedRequest) -> ChangeResponse;
+        resync(ResyncRequest) -> ChangeResponse;
         create_key(CreateKeyRequest) -> ChangeResponse;
         revoke_key(RevokeKeyRequest) -> ChangeResponse;
         limit_namespace(LimitNamespaceRequest) -> LimitNamespaceResponse;
@@ -271,6 +279,41 @@ impl AdminService {
             return Ok(admin::ChangeResponse { note });
         }
         self.commit(Kind::SwitchFormat(SwitchFormat { format: format.number() })).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    async fn refuse_entry(&self, request: admin::RefuseEntryRequest) -> Result<admin::ChangeResponse, Status> {
+        let refusal = self.router.refuse_entry(request.shard, request.index).await;
+        refusal.map_err(|why| refused(format!("the entry is not refused: {why}")))?;
+        let applied = self.router.wait_applied(request.shard, request.index, Instant::now() + REQUEST_TIMEOUT).await;
+        applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    async fn list_quarantined(
+        &self,
+        request: admin::ListQuarantinedRequest,
+    ) -> Result<admin::ListQuarantinedResponse, Status> {
+        self.router.list_quarantined(request, Instant::now() + REQUEST_TIMEOUT).await
+    }
+
+    async fn release_quarantined(
+        &self,
+        request: admin::ReleaseQuarantinedRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        if !self.router.directory.data_shards().contains(&request.shard) {
+            return Err(Status::invalid_argument(format!("there is no data shard {}", request.shard)));
+        }
+        self.require("releases from quarantine", Rule::Quarantine)?;
+        self.commit_in(Target::Shard(request.shard), Kind::Release(request.release.unwrap_or_default())).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
+        self.require("resyncs", Rule::Resync)?;
+        for shard in self.router.directory.data_shards() {
+            self.commit_in(Target::Shard(shard), Kind::Resync(Resync {})).await?;
+        }
         Ok(admin::ChangeResponse::default())
     }
 

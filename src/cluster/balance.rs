@@ -97,7 +97,7 @@ fn read_shards(router: &Router) -> Vec<Shard> {
     let data = router.groups.groups().into_iter().filter(|group| group.shard() != SYSTEM_SHARD);
     data.map(|group| {
         let status = group.status();
-        let welcome = |node: u64| status.voters.contains(&node) && !avoided.contains(&node);
+        let welcome = |node: u64| status.voters.contains(&node) && !avoided.contains(&node) && !router.is_far(node);
         let followers = status.followers.iter().filter(|follower| welcome(follower.node));
         // A leadership stays on the node that an operator prefers.
         let is_preferred = rows

@@ -51,12 +51,12 @@ impl Directory {
         })
     }
 
-    /// Adds a group that was started on this node.
-    pub(super) fn add(&self, group: &Arc<Group>) {
+    /// Adds a group that was started on this node. Returns false if it was already there.
+    pub(super) fn add(&self, group: &Arc<Group>) -> bool {
         if group.shard() == SYSTEM_SHARD {
             self.system_reader.get_or_init(|| group.add_reader());
         }
-        self.groups.write().expect("no panic while held").insert(group.shard(), Arc::downgrade(group));
+        self.groups.write().expect("no panic while held").insert(group.shard(), Arc::downgrade(group)).is_none()
     }
 
     fn group(&self, shard: u32) -> Option<Arc<Group>> {

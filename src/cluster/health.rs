@@ -1,5 +1,5 @@
-//! Watches for troubles that last longer than a moment, as seen from this node: members that do not answer, and shards
-//! without a reachable leader. Each is logged when it has lasted for some seconds and again when it is over, and
+//! Watches for troubles that last longer than a moment, as seen from this node: members that do not answer or are too far, and
+//! shards without a reachable leader. Each is logged when it has lasted for some seconds and again when it is over, and
 //! counted in a metric. The health service of the API depends on them. If a Raft group has stopped because of a fault
 //! of this node, the whole node stops, as it would otherwise refuse calls to that shard for ever.
 
@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::problems::shard_name;
 use super::tasks::Tasks;
-use super::{RouteError, Router, SYSTEM_SHARD};
+use super::{round_trips, RouteError, Router, SYSTEM_SHARD};
 use crate::periodic;
-use crate::raft::{GroupStatus, Stopped};
+use crate::raft::GroupStatus;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time after which a trouble is reported. Elections and slow answers take less.
@@ -25,6 +25,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
     SilentNode(u64),
+    FarNode(u64),
     LeaderlessShard(u32),
 }
 
@@ -61,7 +62,7 @@ impl Troubles {
     pub fn silent_nodes(&self) -> BTreeSet<u64> {
         let node = |trouble: &Trouble| match trouble {
             Trouble::SilentNode(node) => Some(*node),
-            Trouble::LeaderlessShard(_) => None,
+            Trouble::FarNode(_) | Trouble::LeaderlessShard(_) => None,
         };
         self.lasting.iter().filter_map(node).collect()
     }
@@ -70,7 +71,7 @@ impl Troubles {
     pub fn leaderless_shards(&self) -> BTreeSet<u32> {
         let shard = |trouble: &Trouble| match trouble {
             Trouble::LeaderlessShard(shard) => Some(*shard),
-            Trouble::SilentNode(_) => None,
+            Trouble::SilentNode(_) | Trouble::FarNode(_) => None,
         };
         self.lasting.iter().filter_map(shard).collect()
     }
@@ -83,8 +84,13 @@ impl Router {
 
     /// Explains why calls to a shard wait.
     pub(super) fn no_leader(&self, shard: u32) -> String {
-        let missing = self.missing(shard);
-        let missing: Vec<String> = missing.iter().map(|node| format!("node {node} does not answer")).collect();
+        if let Some(why) = self.waits_at_entry(shard) {
+            return why;
+        }
+        let missing = self.missing(shard).into_iter().map(|node| format!("node {node} does not answer"));
+        let far = self.directory.peers.nodes().into_iter().filter(|node| self.is_far(node.node_id));
+        let far = far.map(|node| format!("the round trip to node {} is too long for raft.heartbeat", node.node_id));
+        let missing: Vec<String> = missing.chain(far).collect();
         let reasons = if missing.is_empty() { String::new() } else { format!(": {}", missing.join(", ")) };
         format!("{} has no leader{reasons}", shard_name(shard))
     }
@@ -96,6 +102,11 @@ impl Router {
             Some(group) if !group.has_leader() => self.no_leader(SYSTEM_SHARD),
             Some(_) | None => "this node is starting".into(),
         })
+    }
+
+    /// Returns whether a node's answers to this one's heartbeats come too late.
+    pub(super) fn is_far(&self, node: u64) -> bool {
+        self.round_trips.to(node).is_some_and(|time| round_trips::is_too_long(time, self.groups.config().heartbeat))
     }
 
     /// Returns the voters of a shard that do not answer.
@@ -113,19 +124,25 @@ pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
             router.directory.peers.nodes().into_iter().filter(|node| node.node_id != router.directory.this_node());
         let others: Vec<NodeStatus> = join_all(others.map(|node| router.status_of(node))).await;
         let groups: Vec<GroupStatus> = router.groups.groups().iter().map(|group| group.status()).collect();
-        let fault = |group: &GroupStatus| own_fault(group.shard, group.stopped.as_ref()?, &others);
-        if let Some(why) = groups.iter().find_map(fault) {
-            return tasks.fail(why);
+        if let Some((shard, why)) = groups.iter().find_map(|group| Some((group.shard, group.stopped.as_ref()?))) {
+            return tasks.fail(format!("the replica of shard {shard} ended: {why}"));
         }
+        let far = others
+            .iter()
+            .filter(|node| node.up && router.is_far(node.node_id))
+            .map(|node| Trouble::FarNode(node.node_id));
         let silent = others.iter().filter(|node| !node.up).map(|node| Trouble::SilentNode(node.node_id));
         // A replica without voters is not part of the shard yet.
         let leaderless = groups.iter().filter(|group| group.leader.is_none() && !group.voters.is_empty());
-        let wrong = silent.chain(leaderless.map(|group| Trouble::LeaderlessShard(group.shard))).collect();
+        let wrong = silent.chain(far).chain(leaderless.map(|group| Trouble::LeaderlessShard(group.shard))).collect();
         let mut changes = Vec::new();
         router.troubles.send_modify(|troubles| changes = troubles.update(&wrong, Instant::now()));
         changes.into_iter().for_each(|change| log_change(&router, change));
         let troubles = router.troubles.borrow();
         metrics::gauge!("everstep_data_format").set(router.directory.format().number());
+        metrics::gauge!("everstep_quarantined").set(router.directory.quarantined_here(0).0 as f64);
+        let longest = others.iter().filter_map(|node| router.round_trips.to(node.node_id)).max();
+        metrics::gauge!("everstep_peer_round_trip_seconds").set(longest.unwrap_or_default());
         metrics::gauge!("everstep_peers_down").set(troubles.silent_nodes().len() as f64);
         metrics::gauge!("everstep_shards_without_leader").set(troubles.leaderless_shards().len() as f64);
     }
@@ -136,6 +153,12 @@ fn log_change(router: &Router, change: Change) {
         Change::Began(Trouble::SilentNode(node)) => tracing::warn!(node, "a node does not answer"),
         Change::Ended(Trouble::SilentNode(node)) if router.directory.peers.node(node).is_none() => {}
         Change::Ended(Trouble::SilentNode(node)) => tracing::info!(node, "the node answers again"),
+        Change::Began(Trouble::FarNode(node)) => {
+            let round_trip = router.round_trips.to(node).unwrap_or_default();
+            let settings = round_trips::settings_for(round_trip);
+            tracing::warn!(node, ?round_trip, "the round trip to a node is too long; it needs {settings} on all nodes");
+        }
+        Change::Ended(Trouble::FarNode(_)) => {}
         Change::Began(Trouble::LeaderlessShard(shard)) => {
             let missing = router.missing(shard);
             tracing::error!(shard, ?missing, "the shard has no leader that a quorum follows, and its calls wait");
@@ -144,21 +167,8 @@ fn log_change(router: &Router, change: Change) {
     }
 }
 
-/// Returns the reason to stop this node if a Raft group stopped because of this node's own fault. An entry that cannot
-/// be applied is assumed to fail on all replicas until another node has applied it.
-fn own_fault(shard: u32, stopped: &Stopped, others: &[NodeStatus]) -> Option<String> {
-    let Stopped { why, at } = stopped;
-    let Some(at) = *at else { return Some(format!("the replica of shard {shard} ended: {why}")) };
-    let has_applied =
-        |node: &&NodeStatus| node.replicas.iter().any(|replica| replica.shard == shard && replica.applied >= at);
-    let other = others.iter().find(has_applied)?.node_id;
-    Some(format!("the replica of shard {shard} ended at entry {at}, which node {other} has applied: {why}"))
-}
-
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::ReplicaStatus;
-
     use super::*;
 
     const NODE: Trouble = Trouble::SilentNode(3);
@@ -180,20 +190,5 @@ mod tests {
         assert_eq!(update(12, &[NODE]), [Change::Ended(SHARD)]);
         assert_eq!(update(14, &[]), [Change::Ended(NODE)]);
         assert_eq!(update(16, &[]), []);
-    }
-
-    #[test]
-    fn a_node_ends_over_its_own_fault_and_not_over_one_that_all_replicas_share() {
-        let other = |applied| NodeStatus {
-            node_id: 2,
-            replicas: vec![ReplicaStatus { shard: 1, applied, ..Default::default() }],
-            ..Default::default()
-        };
-        let fault = |at, others: &[NodeStatus]| own_fault(1, &Stopped { why: "EIO".into(), at }, others);
-        assert_eq!(fault(None, &[]).as_deref(), Some("the replica of shard 1 ended: EIO"));
-        assert_eq!(fault(Some(9), &[]), None);
-        assert_eq!(fault(Some(9), &[other(8)]), None);
-        let ended = fault(Some(9), &[other(8), other(9)]).expect("the other one could apply it");
-        assert!(ended.contains("entry 9, which node 2 has applied: EIO"), "{ended}");
     }
 }

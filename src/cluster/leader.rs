@@ -211,7 +211,7 @@ async fn propose_reserved(
         let proposed = proposing.await;
         match &proposed {
             Err(ProposeError::Unknown { .. }) => reserved.outcome_unknown(ids),
-            _ => reserved.release(&ids, proposed.is_ok()),
+            _ => reserved.release(&ids, proposed.as_ref().is_ok_and(|applied| !applied.answer.entry_refused)),
         }
         proposed
     });
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn an_encoded_proposal_reads_as_a_proposal() {
-        let op = op::Op { kind: Some(op::op::Kind::Tick(op::Tick { max: 7 })) };
+        let op = op::Op { kind: Some(op::op::Kind::Tick(op::Tick { max: 7, ..Default::default() })) };
         let call = EncodedOp::new(1, &op, QueryResults::new(), Format::V2);
         let stamp = op::Stamp { now: 5, seed: Bytes::from_static(b"seed") };
         let limits = Limits { signals: 3, ..Limits::default() }.to_proposal();
@@ -244,6 +244,7 @@ mod tests {
             limits: Some(limits),
             reservations: vec![op::Reservation { id: 4, ..Default::default() }],
             format: 2,
+            ..Default::default()
         };
         assert_eq!(read, expected);
     }

@@ -11,6 +11,7 @@
 //!   balance   ─► spreads leaderships over the nodes       drain ─► hands them over before this node stops
 //!   members   ─► adds, removes and replaces nodes         admin ─► serves operators' requests
 //!   health    ─► reports nodes and shards that have been unavailable for some seconds
+//!   failed_entries ─► lets the replicas agree on an entry that none of them can apply
 //! ```
 //!
 //! This folder never decides the outcome of an op, and never reads one that another folder created: the core's
@@ -27,6 +28,7 @@ mod digests;
 mod directory;
 mod drain;
 mod error;
+mod failed_entries;
 mod health;
 mod leader;
 mod members;
@@ -39,8 +41,10 @@ mod proposal_client;
 mod proposal_server;
 #[cfg(test)]
 mod proposal_stream_test;
+mod quarantined;
 mod read_barrier;
 mod recover;
+mod round_trips;
 mod router;
 mod row_versions;
 mod service;
@@ -50,6 +54,7 @@ mod status;
 mod target;
 pub mod tasks;
 mod test_partition;
+mod verdict;
 
 pub use admin::AdminService;
 pub use balance::balance;

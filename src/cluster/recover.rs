@@ -1,5 +1,6 @@
 //! Recovers a cluster from its only surviving node. This changes the data of the stopped node: its Raft groups get the
-//! node as their only voter, and the first entry they apply removes the lost nodes from the cluster's rows. The cluster
+//! node as their only voter, and the first entry they apply removes the lost nodes from the cluster's rows. Each data shard
+//! may have lost its last entries, so their workflows ask again for what they wait for (`statemachine::resync`). The cluster
 //! gets a new UUID, so that lost nodes that come back cannot talk to it.
 
 use std::path::{Path, PathBuf};
@@ -68,21 +69,21 @@ impl Recovery {
         // First, so that lost nodes are ignored from now on.
         note_cluster(&self.data_dir, &origin.to_string())?;
         for replica in &self.replicas[1..] {
-            replica.make_only_voter(None)?;
+            replica.make_only_voter(Some(command(op::op::Kind::Resync(op::Resync {}))))?;
         }
-        Ok(self.replicas[0].make_only_voter(Some(self.farewell(origin)))?)
-    }
-
-    /// Returns the op that removes the lost nodes. It uses the newest format, as no older node is left.
-    fn farewell(&self, origin: Origin) -> Command {
         let recover = op::RecoverCluster { node_id: self.node_id, uuid: origin.uuid.unwrap_or_default() };
-        let proposal = op::Proposal {
-            stamp: Some(op::Stamp { now: super::now(), seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
-            op: Some(op::Op { kind: Some(op::op::Kind::RecoverCluster(recover)) }),
-            op_id: Bytes::copy_from_slice(&rand::random::<[u8; 8]>()),
-            format: Format::NEWEST.number(),
-            ..Default::default()
-        };
-        Command::new(proposal.encode_to_vec().into(), Format::NEWEST)
+        Ok(self.replicas[0].make_only_voter(Some(command(op::op::Kind::RecoverCluster(recover))))?)
     }
+}
+
+/// Returns the entry of an op. It uses the newest format, as no older node is left.
+fn command(kind: op::op::Kind) -> Command {
+    let proposal = op::Proposal {
+        stamp: Some(op::Stamp { now: super::now(), seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
+        op: Some(op::Op { kind: Some(kind) }),
+        op_id: Bytes::copy_from_slice(&rand::random::<[u8; 8]>()),
+        format: Format::NEWEST.number(),
+        ..Default::default()
+    };
+    Command::new(proposal.encode_to_vec().into(), Format::NEWEST)
 }

@@ -8,14 +8,16 @@ use opentelemetry::KeyValue;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use rand::Rng;
-use statemachine::op;
+use statemachine::{budget, op};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at, Instant};
 
+use super::failed_entries::{decide_failed_entries, Undecided};
 use super::health::Troubles;
 use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
+use super::round_trips::RoundTrips;
 use super::status::NodeFacts;
 use super::tasks::Tasks;
 use super::{
@@ -50,6 +52,10 @@ pub struct Router {
     proposal_client: ProposalClient,
     barriers: Barriers,
     pub(super) troubles: watch::Sender<Troubles>,
+    pub(super) undecided: Undecided,
+    pub(super) round_trips: RoundTrips,
+    pub(super) tasks: Tasks,
+    limits: statemachine::limits::Limits,
 }
 
 /// Outcome of one try.
@@ -68,19 +74,26 @@ impl Router {
         Arc::new(Self {
             proposer: Proposer::new(&options.limits, options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),
-            barriers: Barriers::new(options.tasks),
+            barriers: Barriers::new(options.tasks.clone()),
             directory: options.directory,
             groups: options.groups,
             draining: Draining::default(),
             facts: options.facts,
             troubles: watch::Sender::default(),
+            undecided: Undecided::default(),
+            round_trips: RoundTrips::default(),
+            tasks: options.tasks,
+            limits: options.limits,
         })
     }
 
     /// Starts the group of a shard on this node.
-    pub(super) async fn start_shard(&self, shard: u32) -> Result<Arc<Group>, OpenError> {
+    pub(super) async fn start_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<Group>, OpenError> {
         let group = self.groups.start_shard(shard).await?;
-        self.directory.add(&group);
+        if self.directory.add(&group) {
+            self.tasks
+                .spawn("failed entries", decide_failed_entries(self.clone(), shard, group.failed_entries().watch()));
+        }
         Ok(group)
     }
 
@@ -117,10 +130,27 @@ impl Router {
         let call = self
             .check_ready(target)
             .map(|()| EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format()));
+        if let Ok(call) = &call {
+            if let Err(reject) = budget::check_weight(op, &call.op, &self.limits) {
+                let answer = op::Answer { kind: Some(reject.into()), ..Default::default() };
+                return Box::pin(std::future::ready(Ok(Committed {
+                    shard: call.shard,
+                    index: 0,
+                    answer,
+                    queries: Default::default(),
+                })));
+            }
+        }
         Box::pin(async move {
             let call = call.as_ref().map_err(RouteError::clone)?;
             let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
-            traces::step("propose", shard, self.commit_at_leader(call, deadline)).await
+            loop {
+                let committed = traces::step("propose", shard, self.commit_at_leader(call, deadline)).await?;
+                // An op that needs several entries is proposed until it is finished.
+                if !committed.answer.repeat || Instant::now() >= deadline {
+                    return Ok(committed);
+                }
+            }
         })
     }
 
@@ -150,7 +180,7 @@ impl Router {
             .await;
         match (outcome, unknown) {
             (Some(Ok(committed)), _) => Ok(committed),
-            (_, Some(why)) => Err(RouteError::Unknown { why }),
+            (_, Some(why)) => Err(RouteError::Unknown { why: self.waits_at_entry(call.shard).unwrap_or(why) }),
             (Some(Err(error)), None) => Err(error),
             (None, None) => Err(RouteError::unavailable(self.no_leader(call.shard))),
         }
@@ -260,7 +290,10 @@ impl Router {
         match timeout_at(deadline, group.wait_applied(index)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(RouteError::unavailable(error.to_string())),
-            Err(_) => Err(RouteError::unavailable(format!("this node's replica of shard {shard} is behind"))),
+            Err(_) => {
+                let behind = || format!("this node's replica of shard {shard} is behind");
+                Err(RouteError::unavailable(self.waits_at_entry(shard).unwrap_or_else(behind)))
+            }
         }
     }
 

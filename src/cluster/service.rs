@@ -113,6 +113,13 @@ impl Cluster for ClusterService {
         Ok(Response::new(peer::BufferQueryResponse { outcome: Some(outcome) }))
     }
 
+    async fn examine_entry(
+        &self,
+        request: Request<peer::ExamineEntryRequest>,
+    ) -> Result<Response<peer::EntryState>, Status> {
+        Ok(Response::new(peer::EntryState { state: Some(self.router.examine_entry(request.into_inner()).await?) }))
+    }
+
     async fn node_status(
         &self,
         _request: Request<peer::NodeStatusRequest>,

@@ -10,14 +10,17 @@ use proto::everstep::admin::v1 as admin;
 use proto::everstep::peer::v1::NodeStatusRequest;
 use statemachine::{state, Format};
 
+use super::failed_entries::Undecided;
 use super::members::{self, Rows};
 use super::Router;
 use crate::raft::GroupStatus;
 use crate::storage::DiskState;
 use crate::version;
 
-/// Timeout after which a node counts as down.
+/// Time beyond its usual round trip after which a node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of quarantines that a status names.
+const QUARANTINED_MAX: usize = 20;
 
 /// Facts about this node that do not change while it runs.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +38,9 @@ impl Router {
     /// Returns the status of this node and its replicas.
     pub fn node_status(&self) -> admin::NodeStatus {
         let facts = &self.facts;
+        let round_trip = |state::Node { node_id, .. }| {
+            Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
+        };
         admin::NodeStatus {
             node_id: facts.node.node_id,
             peer_address: facts.node.peer_address.clone(),
@@ -44,7 +50,7 @@ impl Router {
             version: version::VERSION.into(),
             commit: version::COMMIT.into(),
             started: facts.started,
-            replicas: self.groups.groups().iter().map(|group| replica(group.status())).collect(),
+            replicas: self.groups.groups().iter().map(|group| replica(group.status(), &self.undecided)).collect(),
             draining: self.draining.is_set(),
             disk_full: self.groups.disk() != DiskState::Room,
             member: String::new(),
@@ -53,7 +59,9 @@ impl Router {
             chaos: facts.chaos,
             format: Format::NEWEST.number(),
             disk_free_bytes: self.groups.disk_free_bytes(),
-            log_sync_micros: u64::try_from(self.groups.log_sync_time().as_micros()).unwrap_or(u64::MAX),
+            log_sync_micros: micros(self.groups.log_sync_time()),
+            round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
+            heartbeat_micros: micros(self.groups.config().heartbeat),
         }
     }
 
@@ -71,13 +79,21 @@ impl Router {
             let entry = slots.entry(range.shard).or_insert((range.first_slot, 0));
             entry.1 += range.last_slot - range.first_slot + 1;
         }
+        let (quarantined_count, quarantined) = self.directory.quarantined_here(QUARANTINED_MAX);
         admin::ClusterStatusResponse {
+            quarantined,
+            quarantined_count,
             cluster_id: self.directory.cluster().map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             shards: shards(&nodes, &slots, &rows),
             nodes,
             answered_by: self.directory.this_node(),
             format: self.directory.format().number(),
         }
+    }
+
+    /// Returns the time after which a node that has not answered a small call counts as down.
+    pub(super) fn answer_timeout(&self, node: u64) -> Duration {
+        ANSWER_TIMEOUT + self.round_trips.to(node).unwrap_or_default().min(ANSWER_TIMEOUT)
     }
 
     pub(super) async fn status_of(&self, node: state::Node) -> admin::NodeStatus {
@@ -88,8 +104,10 @@ impl Router {
             let response = self.directory.peers.client(node.node_id)?.node_status(NodeStatusRequest {}).await?;
             Ok::<_, tonic::Status>(response.into_inner())
         };
-        match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
+        let asked = tokio::time::Instant::now();
+        match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
+                self.round_trips.note(node.node_id, asked.elapsed());
                 admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
             }
             Ok(Err(_)) | Err(_) => admin::NodeStatus {
@@ -103,8 +121,14 @@ impl Router {
     }
 }
 
-fn replica(status: GroupStatus) -> admin::ReplicaStatus {
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn replica(status: GroupStatus, undecided: &Undecided) -> admin::ReplicaStatus {
     admin::ReplicaStatus {
+        waits_for: status.failed_entry.as_ref().map(|_| undecided.reason(status.shard)).unwrap_or_default(),
+        failed: status.failed_entry.map(|failed| failed.failure),
         shard: status.shard,
         term: status.term,
         leader: status.leader.unwrap_or_default(),
@@ -117,7 +141,7 @@ fn replica(status: GroupStatus) -> admin::ReplicaStatus {
         voters: status.voters.into_iter().collect(),
         learners: status.learners.into_iter().collect(),
         followers: status.followers.into_iter().map(follower).collect(),
-        stopped: status.stopped.map(|stopped| stopped.why).unwrap_or_default(),
+        stopped: status.stopped.unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Background tasks of a node. They have names, are stopped together, and a panic in one of them stops the node.
+//! Background tasks of a node. They have names, are stopped together, and a panic in one of them stops the node, unless the task can be
+//! started again.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -9,6 +10,8 @@ use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Owns the tasks spawned through it. Clones own the same tasks.
 #[derive(Clone)]
@@ -70,6 +73,25 @@ impl Tasks {
         self.inner.tracker.spawn_on(watched, &self.inner.runtime);
     }
 
+    /// Like [`Tasks::spawn_until`], but starts the task again after a panic. For tasks that work on what users have stored: the
+    /// next leader would panic on it as well.
+    pub fn restart_until<F>(&self, name: &'static str, stop: &CancellationToken, task: impl Fn() -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.spawn_until(name, stop, async move {
+            loop {
+                let caught = AssertUnwindSafe(task()).catch_unwind();
+                if caught.await.is_ok() {
+                    return;
+                }
+                tracing::error!(task = name, "a background task panicked; it starts again");
+                metrics::counter!("everstep_panics_total", "in" => "task").increment(1);
+                tokio::time::sleep(RESTART_DELAY).await;
+            }
+        });
+    }
+
     /// Reports a fatal error: the node has to stop.
     pub fn fail(&self, why: String) {
         self.inner.fail(why);
@@ -114,6 +136,17 @@ mod tests {
         let tasks = Tasks::new();
         tasks.spawn("doomed", async { panic!("on purpose") });
         assert!(tasks.failed().await.contains("doomed"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_can_start_again_does_not_stop_the_node() {
+        let (tasks, (starts, mut started)) = (Tasks::new(), tokio::sync::watch::channel(0));
+        tasks.restart_until("stubborn", &tasks.stopping(), move || {
+            starts.send_modify(|count| *count += 1);
+            async { panic!("on purpose") }
+        });
+        started.wait_for(|count| *count == 3).await.expect("the task has the sender");
+        assert!(!tasks.inner.failed.is_cancelled());
     }
 
     #[tokio::test]

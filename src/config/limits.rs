@@ -7,6 +7,9 @@ use statemachine::limits::Limits as CoreLimits;
 
 use super::Features;
 
+/// Growth of the budget of an entry if a limit is lifted, and its largest growth.
+const UNLIMITED_GROWTH: u64 = 32;
+
 setting::section! {
     /// Sizes and counts above which requests are refused. The core has the defaults of its own limits.
     pub struct Limits: "limits." {
@@ -51,6 +54,10 @@ setting::section! {
         /// Time for which a worker may keep a workflow task alive by heartbeats.
         workflow_task_heartbeat: Duration as "setting::duration"
             = Duration::from_nanos(core().workflow_task_heartbeat.unsigned_abs()), min Duration::from_millis(1);
+        /// Work of one log entry, in steps of about 100 ns. An entry that needs more continues in later ones or is refused.
+        entry_steps: u64 as "setting::amount" = core().entry_steps, min core().entry_steps / 4;
+        /// Memory of one log entry. Both grow with `blob_bytes`, `buffered_bytes` and the `pending_` limits if those are raised.
+        entry_bytes: u64 as "setting::amount" = core().entry_bytes, min core().entry_bytes / 4;
         /// Shortest retention a namespace may have.
         retention_min: Duration as "setting::duration" = Duration::from_secs(3600);
     }
@@ -78,7 +85,27 @@ impl Limits {
             updates_total: self.updates_total,
             cross_namespace_commands: features.cross_namespace_commands,
             workflow_task_heartbeat: nanos(self.workflow_task_heartbeat),
+            entry_steps: self.entry_steps.saturating_mul(self.growth()),
+            entry_bytes: self.entry_bytes.saturating_mul(self.growth()),
         }
+    }
+
+    /// Returns the largest factor by which a limit is raised that makes entries costlier. The budget must not refuse what they allow.
+    fn growth(&self) -> u64 {
+        let factor = |value: u64, default: u64| match value {
+            0 => UNLIMITED_GROWTH,
+            _ => value.div_ceil(default).min(UNLIMITED_GROWTH),
+        };
+        let count = |value: i32, default: i32| factor(value.unsigned_abs().into(), default.unsigned_abs().into());
+        let factors = [
+            factor(self.blob_bytes as u64, core().blob_bytes as u64),
+            factor(self.buffered_bytes.unsigned_abs(), core().buffered_bytes.unsigned_abs()),
+            count(self.pending_activities, core().pending_activities),
+            count(self.pending_children, core().pending_children),
+            count(self.pending_signals, core().pending_signals),
+            count(self.pending_cancels, core().pending_cancels),
+        ];
+        factors.into_iter().max().unwrap_or(1)
     }
 }
 
@@ -97,5 +124,13 @@ mod tests {
     #[test]
     fn defaults_equal_those_of_the_core() {
         assert_eq!(Limits::default().for_core(&Features::default()), CoreLimits::default());
+    }
+
+    #[test]
+    fn the_budget_grows_with_raised_limits() {
+        let steps = |limits: Limits| limits.for_core(&Features::default()).entry_steps / core().entry_steps;
+        assert_eq!(steps(Limits { pending_children: 10, ..Limits::default() }), 1);
+        assert_eq!(steps(Limits { pending_children: 5000, ..Limits::default() }), 3);
+        assert_eq!(steps(Limits { blob_bytes: 0, ..Limits::default() }), UNLIMITED_GROWTH);
     }
 }

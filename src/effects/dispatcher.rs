@@ -16,6 +16,7 @@ use crate::cluster::{Directory, SYSTEM_SHARD};
 use crate::matching::{Matching, Started};
 use crate::raft::EffectSink;
 use crate::telemetry::tasks as telemetry;
+use statemachine::quarantine::{describe, Quarantine, Refusal};
 
 /// Maximum number of new leaderships that wait for [`lead_shards`](super::lead_shards), which takes them at once.
 pub const LEADERSHIPS_MAX: usize = 1024;
@@ -72,6 +73,12 @@ impl EffectDispatcher {
         }
     }
 
+    fn report_quarantine(&self, shard: u32, Quarantine { subject, op, reason, .. }: Quarantine) {
+        let subject = subject.unwrap_or_default();
+        let (namespace, what) = (self.parts.directory.namespace_of(&subject), describe(&subject));
+        tracing::error!(shard, namespace, %what, op, reason, "quarantined until it is released, terminated or deleted");
+    }
+
     fn dispatch(&self, shard: u32, effect: Effect, leader: Option<&ShardLeader>) {
         match effect {
             Effect::TaskStarted(answer) => self.started(shard, *answer),
@@ -114,6 +121,8 @@ impl EffectDispatcher {
                     telemetry::schedule_event(&namespace, what);
                 }
             }
+            Effect::EntryRefused(refusal) => report_refusal(shard, *refusal),
+            Effect::Quarantined(row) => self.report_quarantine(shard, *row),
             Effect::BatchReady => {
                 if let Some(leader) = leader {
                     leader.batches();
@@ -131,6 +140,11 @@ impl EffectDispatcher {
             }
         }
     }
+}
+
+fn report_refusal(shard: u32, Refusal { index, op, reason, .. }: Refusal) {
+    tracing::error!(shard, index, op, reason, "the replicas have refused a log entry that none of them could apply");
+    metrics::counter!("everstep_refused_entries_total").increment(1);
 }
 
 fn queue_and_config(row: state::QueueConfig) -> Option<(QueueKey, TaskQueueConfig)> {

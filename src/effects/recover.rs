@@ -126,17 +126,21 @@ impl LedShard {
     /// shards process batch operations and complete the index of lists.
     fn start(self, tasks: &Tasks, context: &LeaderContext) {
         let Self { shard, alarm, ready, outbox, callbacks, batches, namespaces, stop } = self;
-        let router = || context.router.clone();
-        tasks.spawn_until("deadlines", &stop, keep_deadlines(shard, router(), alarm));
         tasks.spawn_until("ready tasks", &stop, offer_ready_tasks(shard, context.clone(), ready));
-        tasks.spawn_until("outbox", &stop, deliver(shard, router(), outbox));
-        tasks.spawn_until("callbacks", &stop, call_back(shard, router(), context.caller.clone(), callbacks));
-        match shard {
-            SYSTEM_SHARD => tasks.spawn_until("sweeps of namespaces", &stop, sweep(router(), namespaces)),
-            _ => {
-                tasks.spawn_until("batch operations", &stop, (context.batches)(shard, batches));
-                tasks.spawn_until("index of lists", &stop, make_postings(shard, router()));
-            }
+        let router = context.router.clone();
+        tasks.restart_until("deadlines", &stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
+        let router = context.router.clone();
+        tasks.restart_until("outbox", &stop, move || deliver(shard, router.clone(), outbox.clone()));
+        let (router, caller) = (context.router.clone(), context.caller.clone());
+        tasks.restart_until("callbacks", &stop, move || {
+            call_back(shard, router.clone(), caller.clone(), callbacks.clone())
+        });
+        let (router, process) = (context.router.clone(), context.batches.clone());
+        if shard == SYSTEM_SHARD {
+            tasks.restart_until("sweeps of namespaces", &stop, move || sweep(router.clone(), namespaces.clone()));
+        } else {
+            tasks.restart_until("batch operations", &stop, move || process(shard, batches.clone()));
+            tasks.restart_until("index of lists", &stop, move || make_postings(shard, router.clone()));
         }
     }
 }

@@ -1,22 +1,27 @@
 //! Applies a shard's committed entries on a thread of its own: runs each through `statemachine::apply` in one `Txn` per batch, writes the
 //! batch, and then publishes its effects and answers.
 //!
-//! A fault stops the group on this node, because going on could make its replica differ from the others. The exception is an entry that
-//! cannot be decoded: every replica rejects it alike, since each of them would stop at it again after every restart.
+//! No entry is skipped, because that could make this replica differ from the others. A fault of this node stops the group here. After a
+//! panic, or a fault that the entry may have caused, the batch ends before that entry, and the replica waits (`failed_entry`). An entry
+//! that cannot be decoded needs no agreement: every replica rejects it alike.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::storage::{ApplyResponder, EntryResponder};
 use openraft::EntryPayload;
 use prost::Message;
-use statemachine::{op, tables, Effect, Fault, Txn};
+use statemachine::budget::Cost;
+use statemachine::quarantine::{About, Refusal, REASON_BYTES_MAX};
+use statemachine::{op, tables, text, Effect, Fault, Outcome, Txn};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::failed_entry::Stage;
+use super::program::{op_name, Program};
 use super::recent_rows::{CurrentRows, RecentRows};
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftStoredMembership, Response, TypeConfig};
@@ -26,6 +31,10 @@ use crate::storage::{blocking, fatal, LogId, StateStore, StoreError};
 /// Maximum entries and bytes that are written to the state store in one batch.
 const BATCH_ENTRIES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// A batch ends with the entry that exceeds this, so that costly entries add up neither in memory nor in the wait for an answer.
+const BATCH_COST_MAX: Cost = Cost { steps: 1_000_000, bytes: 32 << 20 };
+/// Entries that take longer are reported.
+const SLOW_ENTRY: Duration = Duration::from_millis(100);
 
 /// Entries that are applied together and written in one batch.
 #[derive(Default)]
@@ -48,11 +57,33 @@ impl Batch {
     pub fn is_full(&self) -> bool {
         self.entries.len() >= BATCH_ENTRIES_MAX || self.bytes >= BATCH_BYTES_MAX
     }
+
+    /// Returns the entries after the first `count`.
+    fn split_off(&mut self, count: usize) -> Self {
+        let mut rest = Self::default();
+        for entry in self.entries.drain(count..) {
+            rest.push(entry);
+        }
+        self.bytes = self.bytes.saturating_sub(rest.bytes);
+        rest
+    }
+}
+
+/// The entries of a batch that were not applied.
+pub struct Rest {
+    pub batch: Batch,
+    /// Present if the first of them cannot be applied.
+    pub failure: Option<Failure>,
+}
+
+pub struct Failure {
+    pub refusal: Refusal,
+    pub stage: Stage,
 }
 
 struct Job {
     batch: Batch,
-    done: oneshot::Sender<io::Result<()>>,
+    done: oneshot::Sender<io::Result<Rest>>,
 }
 
 /// Sends batches to the shard's apply thread. The thread ends when the `Applier` is dropped.
@@ -66,14 +97,14 @@ pub struct Applier {
 }
 
 /// State of the apply thread.
+#[derive(Clone)]
 pub struct Context {
     pub shard: u32,
     pub store: Arc<StateStore>,
     pub sink: Arc<dyn EffectSink>,
     pub is_leader: Arc<AtomicBool>,
     pub time: Arc<ShardTime>,
-    /// Index of the entry that could not be applied; set at most once.
-    pub failed_entry: Arc<OnceLock<u64>>,
+    pub program: Program,
 }
 
 impl Applier {
@@ -95,7 +126,7 @@ impl Applier {
         Ok((Self { shard, sink, jobs, applied, time, recent }, watcher))
     }
 
-    pub async fn apply(&self, batch: Batch) -> io::Result<()> {
+    pub async fn apply(&self, batch: Batch) -> io::Result<Rest> {
         let (done, finished) = oneshot::channel();
         let gone = || io::Error::other("the apply thread has ended");
         self.jobs.send(Job { batch, done }).await.map_err(|_| gone())?;
@@ -114,36 +145,54 @@ impl Applier {
 /// Answers and effects of a batch, held back until its rows are written.
 #[derive(Default)]
 struct Results {
-    answers: Vec<(ApplyResponder<TypeConfig>, Response)>,
+    /// One for each applied entry.
+    answers: Vec<Response>,
     effects: Vec<Effect>,
     membership: Option<Bytes>,
-    last: Option<LogId>,
+    spent: Cost,
+}
+
+/// Reason why an entry was not applied.
+enum Halt {
+    /// A fault of this node.
+    Fault(Fault),
+    /// The entry may be the cause. Has what it was working on.
+    Failure(Box<Failure>, Option<About>),
 }
 
 impl Context {
-    /// Applies the entries in order and writes their rows. Then publishes the last entry, effects and answers.
+    /// Applies entries in order and writes their rows. Then publishes the last entry, effects and answers.
     pub fn apply(
         &self,
-        batch: Batch,
+        mut batch: Batch,
         recent: &mut RecentRows,
         publish: &watch::Sender<Option<LogId>>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Rest> {
         let started = Instant::now();
-        let (bytes, count) = (batch.bytes, batch.entries.len());
         let stored = self.store.snapshot();
         let rows = CurrentRows { recent, stored: &stored };
-        let mut txn = Txn::new(&rows);
-        let mut results = Results::default();
-        for (entry, responder) in batch.entries {
-            results.last = Some(codec::log_id_to_store(&entry.log_id));
-            let response = self.apply_entry(&mut txn, &entry, &mut results)?;
-            if let Some(responder) = responder {
-                results.answers.push((responder, response));
+        let (mut entries, mut failure) = (batch.entries.as_slice(), None);
+        let (txn, results) = loop {
+            let (mut txn, mut results) = (Txn::new(&rows), Results::default());
+            match self.apply_entries(&mut txn, entries, &mut results) {
+                Ok(()) => break (txn, results),
+                Err(Halt::Fault(fault)) => return Err(io::Error::other(fault)),
+                // The transaction has half of the failed entry in it, so the entries before it are applied again.
+                Err(Halt::Failure(failed, about)) => {
+                    (entries, failure) = (&entries[..results.answers.len()], Some((failed, about)));
+                }
             }
-        }
-        let Some(last) = results.last else { return Ok(()) };
+        };
+        let failure = failure.map(|(mut failed, about)| {
+            failed.refusal.subject = about.map(|about| about.subject(&txn)).transpose()?.or(failed.refusal.subject);
+            Ok::<_, Fault>(*failed)
+        });
+        let failure = failure.transpose().map_err(io::Error::other)?;
+        let rest = Rest { batch: batch.split_off(results.answers.len()), failure };
+        let Some((last, _)) = batch.entries.last() else { return Ok(rest) };
+        let (last, count) = (codec::log_id_to_store(&last.log_id), batch.entries.len());
         let time = tables::shard_time(&txn).map_err(io::Error::other)?;
-        let log_bytes = (bytes + 64 * count) as u64;
+        let log_bytes = (batch.bytes + 64 * count) as u64;
         let writes = txn.into_writes();
         let written = writes.iter().map(|(key, value)| (key, value.as_ref()));
         if let Err(error) = self.store.write(written, last, results.membership, log_bytes) {
@@ -156,15 +205,39 @@ impl Context {
             self.sink.applied(self.shard, self.is_leader.load(Ordering::Relaxed), results.effects);
         }
         publish.send_replace(Some(last));
-        for (responder, response) in results.answers {
-            responder.send(response);
+        for ((_, responder), response) in batch.entries.into_iter().zip(results.answers) {
+            if let Some(responder) = responder {
+                responder.send(response);
+            }
         }
         metrics::histogram!(metric::APPLY_SECONDS).record(started.elapsed().as_secs_f64());
         metrics::histogram!(metric::APPLY_BATCH_ENTRIES).record(count as f64);
+        Ok(rest)
+    }
+
+    /// Applies entries until they have spent as much as a batch may.
+    fn apply_entries<'a>(
+        &'a self,
+        txn: &mut Txn<'a>,
+        entries: &[EntryResponder<TypeConfig>],
+        results: &mut Results,
+    ) -> Result<(), Halt> {
+        for (entry, _) in entries {
+            let response = self.apply_entry(txn, entry, results)?;
+            results.answers.push(response);
+            if results.spent.exceeds(BATCH_COST_MAX) {
+                break;
+            }
+        }
         Ok(())
     }
 
-    fn apply_entry(&self, txn: &mut Txn<'_>, entry: &RaftEntry, results: &mut Results) -> io::Result<Response> {
+    fn apply_entry<'a>(
+        &'a self,
+        txn: &mut Txn<'a>,
+        entry: &RaftEntry,
+        results: &mut Results,
+    ) -> Result<Response, Halt> {
         match &entry.payload {
             EntryPayload::Blank => Ok(Response::default()),
             EntryPayload::Membership(membership) => {
@@ -174,6 +247,7 @@ impl Context {
             }
             EntryPayload::Normal(command) => {
                 let mut outcome = self.apply_proposal(txn, entry.log_id.index, command)?;
+                results.spent = results.spent.plus(outcome.spent);
                 results.effects.extend(outcome.effects);
                 // Tasks that this entry started for expected polls go to the node with those polls, not to the proposer.
                 let reserved = std::mem::take(&mut outcome.answer.reserved).into_iter();
@@ -183,33 +257,48 @@ impl Context {
         }
     }
 
-    fn apply_proposal(&self, txn: &mut Txn<'_>, index: u64, command: &Command) -> io::Result<statemachine::Outcome> {
+    fn apply_proposal<'a>(&'a self, txn: &mut Txn<'a>, index: u64, command: &Command) -> Result<Outcome, Halt> {
+        let (shard, started) = (self.shard, Instant::now());
         let proposal = match op::Proposal::decode(command.proposal.clone()) {
             Ok(proposal) => proposal,
             Err(error) => {
-                tracing::error!(shard = self.shard, index, %error, "cannot decode a log entry; every replica rejects it");
-                return Ok(statemachine::Outcome::unreadable(&error));
+                tracing::error!(shard, index, %error, "cannot decode a log entry; every replica rejects it");
+                return Ok(Outcome::unreadable(&error));
             }
         };
-        let applied = std::panic::catch_unwind(AssertUnwindSafe(|| statemachine::apply(txn, &proposal)))
-            .unwrap_or_else(|panic| Err(Fault::corrupt("apply", panic_text(panic.as_ref()))));
-        applied.map_err(|fault| {
-            let op = op_name(&proposal);
-            tracing::error!(shard = self.shard, index, op, %fault, "cannot apply a log entry; the shard stops on this node");
-            self.failed_entry.get_or_init(|| index);
-            io::Error::other(fault)
-        })
+        if let Some(promise) = proposal.promise {
+            return Err(Halt::Failure(Box::new(Failure { refusal: *promise, stage: Stage::Promised }), None));
+        }
+        let reason = match std::panic::catch_unwind(AssertUnwindSafe(|| self.program.apply(txn, &proposal))) {
+            Ok(Ok(outcome)) => {
+                self.report_if_slow(index, &proposal, started.elapsed(), outcome.spent);
+                return Ok(outcome);
+            }
+            Ok(Err(fault)) if !fault.may_be_shared() => {
+                let op = op_name(&proposal);
+                tracing::error!(shard, index, op, %fault, "cannot apply a log entry; the shard stops on this node");
+                return Err(Halt::Fault(fault));
+            }
+            Ok(Err(fault)) => fault.to_string(),
+            Err(panic) => format!("panic: {}", panic_text(panic.as_ref())),
+        };
+        let (op, reason) = (op_name(&proposal), text::truncate(&reason, REASON_BYTES_MAX).to_owned());
+        tracing::error!(shard, index, op, reason, "cannot apply a log entry; asking the other replicas");
+        let stage = if proposal.refusal.is_some() { Stage::RefusalFailed } else { Stage::Failed };
+        let failure = Failure { refusal: Refusal { index, op, reason, subject: None }, stage };
+        Err(Halt::Failure(Box::new(failure), txn.suspect.about().cloned()))
+    }
+
+    fn report_if_slow(&self, index: u64, proposal: &op::Proposal, took: Duration, Cost { steps, bytes }: Cost) {
+        if took > SLOW_ENTRY {
+            let op = op_name(proposal);
+            tracing::warn!(shard = self.shard, index, op, ?took, steps, bytes, "a log entry was slow to apply");
+            metrics::counter!(metric::SLOW_ENTRIES).increment(1);
+        }
     }
 }
 
-/// Returns the name of a proposal's op, as in op.proto.
-fn op_name(proposal: &op::Proposal) -> String {
-    let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else { return "none".to_owned() };
-    let text = format!("{kind:?}");
-    text.split(['(', ' ', '{']).next().unwrap_or_default().to_owned()
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(ToString::to_string);
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "it panicked".to_owned())
+fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

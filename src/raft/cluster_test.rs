@@ -160,33 +160,6 @@ async fn a_node_that_was_away_catches_up_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fault_stops_its_shard_and_no_other() {
-    let cluster = Cluster::start(1, RaftConfig::default()).await;
-    cluster.propose("one").await;
-    let groups = &cluster.nodes[&1].groups;
-    let other = groups.start_shard(1).await.expect("the group starts");
-    groups.initialize(1, BTreeSet::from([1])).await.expect("the group is initialized");
-    let group = &cluster.nodes[&1].group;
-    let poisoned = group.propose(poison()).await;
-    assert!(matches!(poisoned, Err(ProposeError::Unknown { .. })), "{poisoned:?}");
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while group.status().stopped.is_none() || group.is_leader() || !other.is_leader() {
-        assert!(Instant::now() < deadline, "{:?}", group.status());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let at = group.status().stopped.expect("it has stopped").at;
-    assert_eq!(at, group.status().last_log, "the entry that stopped it");
-    assert!(group.propose(proposal("two")).await.is_err());
-    other.propose(proposal("two")).await.expect("the other shard goes on");
-}
-
-/// Returns an op that is a fault for the core: a reset without a namespace, which the server never proposes.
-fn poison() -> Bytes {
-    let kind = op::op::Kind::ResetWorkflow(op::ResetWorkflow::default());
-    op::Proposal { op: Some(op::Op { kind: Some(kind) }), ..Default::default() }.encode_to_vec().into()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_replica_refuses_an_entry_that_cannot_be_read() {
     let mut cluster = Cluster::start(3, RaftConfig::default()).await;
     let first = cluster.propose("one").await;

@@ -46,6 +46,7 @@ pub async fn open(directory: &Path) -> Arc<Groups> {
         data_dir: directory.to_path_buf(),
         raft,
         storage: StorageConfig { disk_reserve_bytes: 0, ..StorageConfig::default() },
+        program: Default::default(),
     };
     let groups = Groups::open(options, Arc::new(Alone), Arc::new(Alone)).await.expect("the stores open");
     for shard in SHARDS {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,11 +18,15 @@ use tokio::task::JoinHandle;
 
 use super::captures::Captures;
 use super::deferred_commit::{DeferredCommit, Reader};
+use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::shard_time::ShardTime;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
 use super::{codec, metric, ChangeError, GroupStatus, ProposeError, RaftConfig, ReadError, Snapshot};
 use crate::storage::{DiskWatch, LogId, LogMark, ShardLog, StateStore, Work};
+
+/// Time for which a proposal waits while this replica waits at an entry that it cannot apply.
+const FAILED_ENTRY_WAIT: Duration = Duration::from_secs(1);
 
 /// Result of a proposal that was committed and applied.
 #[derive(Debug, Clone)]
@@ -55,14 +59,15 @@ pub struct Group {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) is_leader: Arc<AtomicBool>,
     pub(super) time: Arc<ShardTime>,
-    /// Index of the entry that could not be applied on this node and stopped the group.
-    pub(super) failed_entry: Arc<OnceLock<u64>>,
+    pub(super) failed_entries: Arc<FailedEntries>,
     pub(super) captures: Arc<Captures>,
     pub(super) deferred_commit: DeferredCommit,
     pub(super) disk: DiskWatch,
     pub(super) peers: Arc<Peers>,
-    /// `ShardLog::appended_bytes` when the last snapshot was requested.
-    pub(super) bytes_at_snapshot: AtomicU64,
+    /// `ShardLog::appended_bytes` at which the next snapshot is due.
+    pub(super) snapshot_due_at: AtomicU64,
+    /// True while this leader sends no heartbeats, because no quorum has answered them.
+    pub(super) is_stepping_down: AtomicBool,
     pub(super) leadership_task: JoinHandle<()>,
     pub(super) opened_at: Instant,
     /// Time of the last message from a leader, in microseconds after `opened_at`.
@@ -72,6 +77,7 @@ pub struct Group {
 impl Drop for Group {
     fn drop(&mut self) {
         self.leadership_task.abort();
+        self.failed_entries.close();
     }
 }
 
@@ -121,6 +127,10 @@ impl Group {
 
     async fn propose_inner(&self, term: Option<u64>, command: Command) -> Result<Applied, ProposeError> {
         let _in_flight = InFlight::new();
+        // Entries behind a failed one would only pile up, and their outcome would be unknown to their callers.
+        if self.failed_entries.is_waiting() && !Box::pin(self.failed_entries.is_over_within(FAILED_ENTRY_WAIT)).await {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let written = match tokio::time::timeout(self.config.propose_timeout, self.write(term, command)).await {
             Ok(written) => written?,
             Err(_) => return Err(unknown("no answer in time")),
@@ -174,6 +184,10 @@ impl Group {
         if cfg!(feature = "bug-lease-read-no-guard") && self.is_leader() {
             // Planted bug: a node that believes it leads answers without a quorum.
             return Ok(self.applied.borrow().map_or(0, |applied| applied.index));
+        }
+        // A read would send heartbeats.
+        if self.is_stepping_down.load(Ordering::Relaxed) && self.is_leader() {
+            return Err(ReadError::NotLeader { leader: None });
         }
         let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.config.propose_timeout, read).await {
@@ -269,6 +283,11 @@ impl Group {
         self.silence() < answer_timeout || (leader == self.node && super::status::has_quorum(self, answer_timeout))
     }
 
+    /// Returns the handle for entries that this replica cannot apply.
+    pub fn failed_entries(&self) -> &FailedEntries {
+        &self.failed_entries
+    }
+
     pub fn status(&self) -> GroupStatus {
         super::status::of(self)
     }
@@ -311,6 +330,10 @@ impl Group {
         &self,
         change: impl Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
     ) -> Result<(), ChangeError> {
+        // The replicas must agree on who has a say about a failed entry.
+        if self.failed_entries.is_waiting() {
+            return Err(ChangeError::Refused { why: "the shard waits at an entry that cannot be applied".to_owned() });
+        }
         match tokio::time::timeout(self.config.propose_timeout, change).await {
             Err(_) => Err(ChangeError::Unknown { why: "no answer in time".to_owned() }),
             Ok(Ok(_)) => Ok(()),
@@ -326,8 +349,7 @@ impl Group {
 
     /// Returns true if the log has grown by `snapshot_log_bytes` since the last snapshot.
     pub(super) fn snapshot_is_due(&self) -> bool {
-        let since = self.log.appended_bytes().saturating_sub(self.bytes_at_snapshot.load(Ordering::Relaxed));
-        since >= self.config.snapshot_log_bytes
+        self.log.appended_bytes() >= self.snapshot_due_at.load(Ordering::Relaxed)
     }
 
     /// Returns true if the log has grown beyond the position noted on disk.
@@ -345,7 +367,8 @@ impl Group {
 
     /// Makes a snapshot. openraft then purges old log entries.
     pub(super) async fn make_snapshot(&self) {
-        self.bytes_at_snapshot.store(self.log.appended_bytes(), Ordering::Relaxed);
+        let next = self.log.appended_bytes().saturating_add(self.config.snapshot_log_bytes);
+        self.snapshot_due_at.store(next, Ordering::Relaxed);
         if let Err(fatal) = self.raft.trigger().snapshot().await {
             tracing::debug!(shard = self.shard, %fatal, "cannot make a snapshot: the group has stopped");
         }

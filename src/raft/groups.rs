@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use openraft::errors::{InitializeError, RaftError};
@@ -16,23 +16,27 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::applier::{self, Applier};
 use super::captures::Captures;
 use super::deferred_commit::DeferredCommit;
+use super::failed_entry::FailedEntries;
 use super::leadership::LeadershipWatcher;
 use super::log::Log;
 use super::log_repair::repair;
 use super::machine::Machine;
-use super::network::{Factory, Peers, MESSAGE_BYTES_MAX};
+use super::network::{Factory, Peers, Recipients, MESSAGE_BYTES_MAX};
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
-    group, heartbeats, maintenance, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory,
+    group, heartbeats, maintenance, server, EffectSink, Group, Identity, Leadership, OpenError, PeerDirectory, Program,
     RaftConfig, RaftOptions, Snapshot,
 };
-use crate::storage::{blocking, DiskState, DiskWatch, LogMark, LogStore, Resources, ShardLog, StateStore, StoreError};
+use crate::storage::{
+    blocking, inherited, DiskState, DiskWatch, LogId, LogMark, LogStore, Resources, ShardLog, StateStore, StoreError,
+};
 
 /// This node's groups, and the resources that they share: the log store, connections to peers, caches and the disk's free space.
 pub struct Groups {
     identity: Arc<Identity>,
     config: RaftConfig,
+    program: Program,
     state_dir: PathBuf,
     resources: Resources,
     log: Arc<LogStore>,
@@ -47,6 +51,16 @@ pub struct Groups {
     /// Heartbeats of all groups count from this time, so that the node wakes up once for them.
     opened_at: tokio::time::Instant,
     _maintenance: DropGuard,
+}
+
+/// The stores of one shard, as they are when it starts.
+struct Stores {
+    log: Arc<ShardLog>,
+    store: Arc<StateStore>,
+    log_mark: LogMark,
+    /// The last entry that another program may have applied.
+    inherited: Option<LogId>,
+    bytes_since_snapshot: u64,
 }
 
 impl Groups {
@@ -65,6 +79,7 @@ impl Groups {
             peers: Peers::new(identity.clone(), peers, group::answer_timeout(&options.raft)),
             identity,
             config: options.raft,
+            program: options.program,
             state_dir: options.data_dir.join("state"),
             disk: DiskWatch::start(&options.data_dir, resources.config.disk_reserve_bytes),
             resources,
@@ -117,31 +132,22 @@ impl Groups {
         if let Some(group) = self.group(shard) {
             return Ok(group);
         }
-        let (log, store, log_mark) = self.open_stores(shard).await?;
+        let Stores { log, store, log_mark, inherited, bytes_since_snapshot } = self.open_stores(shard).await?;
         let is_leader = Arc::new(AtomicBool::new(false));
         let time = tables::shard_time(&store.snapshot()).map_err(|fault| OpenError::Raft(fault.to_string()))?;
         let time = Arc::new(ShardTime::new(time));
-        let failed_entry = Arc::new(OnceLock::new());
         let context = applier::Context {
             shard,
             store: store.clone(),
             sink: self.sink.clone(),
             is_leader: is_leader.clone(),
             time: time.clone(),
-            failed_entry: failed_entry.clone(),
+            program: self.program.clone(),
         };
-        let (applier, applied) = Applier::start(context)?;
         let captures = Arc::new(Captures::default());
-        let raft_log = Log::new(log.clone(), self.config.append_bytes_max);
-        let raft = RaftHandle::new(
-            self.identity.node,
-            Arc::new(openraft_config(&self.config)?),
-            Factory { shard, peers: self.peers.clone(), log: self.log.clone(), appended: raft_log.appended() },
-            raft_log,
-            Machine::new(store.clone(), applier, captures.clone()),
-        )
-        .await
-        .map_err(|fatal| OpenError::Raft(fatal.to_string()))?;
+        let recipients = Arc::new(Recipients::new(self.identity.node, log.vote()));
+        let failed_entries = Arc::new(FailedEntries::new(log.clone(), recipients.clone(), inherited));
+        let (raft, applied) = self.start_raft(&context, &log, &captures, &recipients, &failed_entries).await?;
         let (publish, leadership) = watch::channel(Leadership::default());
         let watcher = LeadershipWatcher {
             shard,
@@ -164,12 +170,13 @@ impl Groups {
             leadership,
             is_leader,
             time,
-            failed_entry,
+            failed_entries,
             captures,
             deferred_commit: DeferredCommit::default(),
             disk: self.disk.clone(),
             peers: self.peers.clone(),
-            bytes_at_snapshot: AtomicU64::new(0),
+            snapshot_due_at: AtomicU64::new(self.config.snapshot_log_bytes.saturating_sub(bytes_since_snapshot)),
+            is_stepping_down: AtomicBool::new(false),
             leadership_task: tokio::spawn(watcher.run()),
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),
@@ -180,18 +187,55 @@ impl Groups {
         Ok(group)
     }
 
+    /// Starts the apply thread and openraft. Also returns the receiver of the last applied entry.
+    async fn start_raft(
+        &self,
+        context: &applier::Context,
+        log: &Arc<ShardLog>,
+        captures: &Arc<Captures>,
+        recipients: &Arc<Recipients>,
+        failed_entries: &Arc<FailedEntries>,
+    ) -> Result<(RaftHandle, watch::Receiver<Option<LogId>>), OpenError> {
+        let open = async |raft_log: Log| {
+            let (applier, applied) = Applier::start(context.clone())?;
+            let (peers, appended, recipients) = (self.peers.clone(), raft_log.appended(), recipients.clone());
+            let raft = RaftHandle::new(
+                self.identity.node,
+                Arc::new(openraft_config(&self.config)?),
+                Factory { shard: context.shard, peers, log: self.log.clone(), appended, recipients },
+                raft_log,
+                Machine::new(context.store.clone(), applier, captures.clone(), failed_entries.clone()),
+            );
+            Ok::<_, OpenError>((raft.await.map_err(|fatal| OpenError::Raft(fatal.to_string()))?, applied))
+        };
+        let raft_log = Log::new(log.clone(), self.config.append_bytes_max);
+        // openraft applies the committed entries before it returns. If one fails, the group must run for the replicas to agree on it.
+        let started = match open(raft_log.clone()).await {
+            Err(_) if failed_entries.failed_while_opening() => {
+                failed_entries.allow_waiting();
+                open(raft_log.without_committed()).await?
+            }
+            opened => opened?,
+        };
+        failed_entries.allow_waiting();
+        Ok(started)
+    }
+
     /// Opens the shard's log and state store and makes them agree, before openraft sees them.
-    async fn open_stores(&self, shard: u32) -> Result<(Arc<ShardLog>, Arc<StateStore>, LogMark), OpenError> {
+    async fn open_stores(&self, shard: u32) -> Result<Stores, OpenError> {
         let (log, directory, resources) =
             (self.log.clone(), self.state_dir.join(shard.to_string()), self.resources.clone());
-        let opened = self.lock_opened().remove(&shard);
+        let (opened, program) = (self.lock_opened().remove(&shard), self.program.clone());
         let stores = run_blocking(move || {
             let store = opened.map_or_else(|| StateStore::open(&directory, &resources).map(Arc::new), Ok)?;
             let log = log.shard(shard)?;
             // Must come before `repair`, which may change the end of the log.
             let log_mark = LogMark::open(&directory, &log)?;
             repair(&log, &store)?;
-            Ok((log, store, log_mark))
+            let inherited = inherited(&directory, &log, program.name())?;
+            let snapshot = store.checkpoint().and_then(|checkpoint| checkpoint.last());
+            let bytes_since_snapshot = log.estimate_bytes(snapshot.map_or(0, |last| last.index + 1))?;
+            Ok(Stores { log, store, log_mark, inherited, bytes_since_snapshot })
         })
         .await?;
         Ok(stores)
@@ -243,6 +287,10 @@ impl Groups {
         self.log.forbid_reopening(why)
     }
 
+    pub fn config(&self) -> &RaftConfig {
+        &self.config
+    }
+
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
@@ -266,6 +314,7 @@ impl Groups {
             if let Err(error) = group.raft().shutdown().await {
                 tracing::warn!(shard = group.shard(), %error, "the Raft group did not stop cleanly");
             }
+            group.failed_entries.close();
         }
         let log = self.log.clone();
         let closed = run_blocking(move || {

@@ -1,18 +1,29 @@
 //! Sends a leader's heartbeats, and lets openraft's timer run only while an election may be needed.
 //!
 //! That timer wakes each group five times per heartbeat, even on an idle node (docs/adr/0002-idle-cost.md).
+//!
+//! A leader that no quorum answers steps down (Raft's CheckQuorum): it stops its heartbeats, which may still arrive and would keep the
+//! others from electing a leader. openraft can do this too, but from the moment its lease ends, so that one late answer causes an election.
 
+use std::sync::atomic::Ordering;
 use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::time::{interval_at, Instant, MissedTickBehavior};
 
-use super::Group;
+use super::{status, Group};
+
+/// A leader steps down once its lease has been over for so many times `raft.election_max`.
+const PATIENCE: u32 = 1;
+/// If nobody has been elected after so many more, it tries again. That is time for several elections.
+const PAUSE: u32 = 6;
 
 /// Runs until the group ends. Groups with the same `start` send their heartbeats at the same moments.
 pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) {
     let mut rounds = interval_at(start, interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    // Counted in rounds, so that a pause of this process does not count.
+    let mut unanswered = 0;
     loop {
         rounds.tick().await;
         let Some(group) = group.upgrade() else { return };
@@ -20,8 +31,20 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         let follows = group.leader().is_some() && group.silence() < group.config.election_min;
         let leads = group.is_leader();
         group.raft.runtime_config().tick(!leads && !follows);
-        if leads && group.raft.trigger().heartbeat().await.is_err() {
+        unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
+        let steps_down = is_silent(interval.saturating_mul(unanswered), group.config.election_max);
+        if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
+            tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");
+        }
+        group.is_stepping_down.store(steps_down, Ordering::Relaxed);
+        if leads && !steps_down && group.raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
+}
+
+/// Returns whether a leader sends no heartbeats this long after the end of its lease.
+fn is_silent(without_lease: Duration, election_max: Duration) -> bool {
+    let timeouts = without_lease.as_nanos() / election_max.as_nanos().max(1);
+    timeouts % u128::from(PATIENCE + PAUSE) >= u128::from(PATIENCE)
 }

@@ -23,11 +23,17 @@ pub struct Log {
     /// Maximum bytes of entries in one message to a follower.
     append_bytes_max: usize,
     appended: watch::Sender<u64>,
+    tells_committed: bool,
 }
 
 impl Log {
     pub fn new(log: Arc<ShardLog>, append_bytes_max: usize) -> Self {
-        Self { log, append_bytes_max, appended: watch::Sender::new(0) }
+        Self { log, append_bytes_max, appended: watch::Sender::new(0), tells_committed: true }
+    }
+
+    /// Keeps the stored commit index from openraft, which then applies nothing until a leader has told it the index.
+    pub fn without_committed(self) -> Self {
+        Self { tells_committed: false, ..self }
     }
 
     /// Returns a receiver of the last appended entry's index.
@@ -133,7 +139,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<RaftLogId>> {
-        Ok(self.log.committed().map(codec::log_id_from_store))
+        Ok(self.log.committed().filter(|_| self.tells_committed).map(codec::log_id_from_store))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -162,7 +168,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 }
 
-fn signal() -> (Done, oneshot::Receiver<()>) {
+pub(super) fn signal() -> (Done, oneshot::Receiver<()>) {
     let (sender, receiver) = oneshot::channel();
     let done: Done = Box::new(move || {
         // Fails only while the group is being stopped.
@@ -171,6 +177,6 @@ fn signal() -> (Done, oneshot::Receiver<()>) {
     (done, receiver)
 }
 
-async fn wait(durable: oneshot::Receiver<()>) -> io::Result<()> {
+pub(super) async fn wait(durable: oneshot::Receiver<()>) -> io::Result<()> {
     Ok(durable.await.map_err(|_| StoreError::Stopped)?)
 }

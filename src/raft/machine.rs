@@ -9,9 +9,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use statemachine::tables;
 
-use super::applier::{Applier, Batch};
+use super::applier::{Applier, Batch, Failure, Rest};
 use super::captures::Captures;
 use super::codec;
+use super::failed_entry::FailedEntries;
 use super::types::{RaftLogId, RaftStoredMembership, TypeConfig};
 use crate::storage::{blocking, fatal, Checkpoint, StateStore, StoreError};
 
@@ -22,11 +23,24 @@ pub struct Machine {
     store: Arc<StateStore>,
     applier: Applier,
     captures: Arc<Captures>,
+    failed: Arc<FailedEntries>,
 }
 
 impl Machine {
-    pub fn new(store: Arc<StateStore>, applier: Applier, captures: Arc<Captures>) -> Self {
-        Self { store, applier, captures }
+    pub fn new(store: Arc<StateStore>, applier: Applier, captures: Arc<Captures>, failed: Arc<FailedEntries>) -> Self {
+        Self { store, applier, captures, failed }
+    }
+
+    /// Applies all entries of a batch. Waits at each one that fails.
+    async fn apply_batch(&self, mut entries: Batch) -> io::Result<()> {
+        while !entries.entries.is_empty() {
+            let Rest { mut batch, failure } = self.applier.apply(entries).await?;
+            if let (Some(Failure { refusal, stage }), Some((entry, _))) = (failure, batch.entries.first_mut()) {
+                *entry = self.failed.wait(entry.clone(), refusal, stage).await?;
+            }
+            entries = batch;
+        }
+        Ok(())
     }
 }
 
@@ -57,7 +71,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     Some(None) | None => break,
                 }
             }
-            self.applier.apply(batch).await?;
+            self.apply_batch(batch).await?;
             self.captures.applied(last, || self.store.snapshot());
         }
         Ok(())

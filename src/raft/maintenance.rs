@@ -70,6 +70,7 @@ fn update_gauges(groups: &[Arc<Group>]) {
     let stopped = all.iter().filter(|status| status.stopped.is_some());
     metrics::gauge!(metric::LEADERS).set(led.count() as f64);
     metrics::gauge!(metric::FOLLOWER_LAG).set(lag.unwrap_or_default() as f64);
+    metrics::gauge!(metric::WAITING).set(all.iter().filter(|status| status.failed_entry.is_some()).count() as f64);
     metrics::gauge!(metric::STOPPED).set(stopped.count() as f64);
 }
 

@@ -19,3 +19,7 @@ pub const SNAPSHOTS_RECEIVED: &str = "everstep_raft_snapshots_received_total";
 pub const FOLLOWER_LAG: &str = "everstep_raft_follower_lag_entries";
 /// Groups that have stopped on this node after a fault.
 pub const STOPPED: &str = "everstep_raft_stopped_groups";
+/// Groups that wait on this node at an entry that cannot be applied.
+pub const WAITING: &str = "everstep_raft_groups_at_failed_entry";
+/// Entries that took more than 100 ms to apply.
+pub const SLOW_ENTRIES: &str = "everstep_raft_slow_entries_total";

@@ -25,11 +25,12 @@
 //! * **No read relies on a lease.** A leader that was replaced without noticing finds no quorum, and so returns no index.
 //! * **Only the apply thread calls `statemachine::apply`, in log order.**
 //! * **Rows and the id of the last applied entry are written in the same batch**, so that replay starts exactly where the rows end.
-//! * **A fault while applying stops the group on this node**: going on could make this replica differ from the others.
+//! * **No replica passes an entry on its own.** A fault of this node stops the group here. At an entry that may fail everywhere, the
+//!   replica waits until the others have agreed (`failed_entry`).
 //! * **openraft determines no stored or sent byte.** Entries, votes and memberships have our own encoding (`codec`), and no type of
 //!   openraft leaves this folder.
 //!
-//! Proposals are opaque here; of the shard's rows, this folder reads only the shard's time (`shard_time`).
+//! Ops are opaque here; of the shard's rows, this folder reads only the shard's time (`shard_time`).
 
 mod applier;
 mod captures;
@@ -38,6 +39,7 @@ mod copy;
 mod deferred_commit;
 mod early_election;
 mod error;
+mod failed_entry;
 mod flow_control;
 mod group;
 mod groups;
@@ -51,6 +53,7 @@ mod maintenance;
 pub mod metric;
 mod network;
 mod options;
+mod program;
 mod rebuild;
 mod recent_rows;
 mod recover;
@@ -65,13 +68,15 @@ use crate::frames;
 pub use crate::storage::{DiskState, Snapshot, Work};
 pub use deferred_commit::Reader;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
+pub use failed_entry::{FailedEntry, Stage};
 pub use group::{Applied, Group, Leadership};
 pub use groups::Groups;
 pub use identity::{Identity, Origin};
 pub use options::{RaftConfig, RaftOptions};
+pub use program::Program;
 pub use rebuild::Rebuild;
 pub use recover::{Replica, StoppedNode};
-pub use status::{FollowerStatus, GroupStatus, Stopped};
+pub use status::{FollowerStatus, GroupStatus};
 pub use types::Command;
 
 /// Receives the effects of applied entries. Called on the shard's apply thread, so implementations must return at once and do the
@@ -111,6 +116,8 @@ mod crash_test;
 mod damaged_snapshot_test;
 #[cfg(test)]
 mod deferred_commit_test;
+#[cfg(test)]
+mod failed_entry_test;
 #[cfg(test)]
 mod heartbeats_test;
 #[cfg(test)]

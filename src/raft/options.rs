@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Identity;
+use super::{Identity, Program};
 use crate::storage::StorageConfig;
 
 pub struct RaftOptions {
@@ -14,12 +14,13 @@ pub struct RaftOptions {
     pub data_dir: PathBuf,
     pub raft: RaftConfig,
     pub storage: StorageConfig,
+    pub program: Program,
 }
 
 setting::section! {
     /// Timing and sizes of every group; docs/adr/0002-idle-cost.md explains the defaults.
     pub struct RaftConfig: "raft." {
-        /// Interval between a leader's heartbeats.
+        /// Interval between a leader's heartbeats. It must be longer than a round trip between nodes.
         heartbeat: Duration as "setting::duration" = Duration::from_millis(180), min Duration::from_millis(5);
         /// Shortest election timeout, counted from the end of the leader's lease.
         election_min: Duration as "setting::duration" = Duration::from_millis(260);

@@ -1,7 +1,7 @@
 //! Rebuilds a node's replicas from a backup: installs a snapshot of each shard and applies the log entries after it, as a follower does.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use openraft::EntryPayload;
 use prost::Message;
@@ -10,12 +10,12 @@ use statemachine::tables::{self, ShardRow};
 use statemachine::{op, shard_row_for, Effect};
 use tokio::sync::watch;
 
-use super::applier::{Batch, Context};
+use super::applier::{Batch, Context, Failure};
 use super::log_repair::repair;
 use super::recent_rows::RecentRows;
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry};
-use super::{codec, EffectSink, Replica, Snapshot, StoppedNode};
+use super::{codec, EffectSink, Program, Replica, Snapshot, StoppedNode};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
 /// A replica that is being rebuilt.
@@ -48,7 +48,7 @@ impl StoppedNode {
             sink: Arc::new(NoEffects),
             is_leader: Arc::new(AtomicBool::new(false)),
             time: Arc::new(ShardTime::new(0)),
-            failed_entry: Arc::new(OnceLock::new()),
+            program: Program::default(),
         };
         let (applied, reached) = (watch::Sender::new(None), ShardRow::default());
         Ok(Rebuild { node: self.node, log, context, recent: RecentRows::default(), applied, reached })
@@ -130,8 +130,18 @@ impl Rebuild {
         &self.context.store
     }
 
-    fn apply_batch(&mut self, batch: Batch) -> Result<(), StoreError> {
-        let applied = self.context.apply(batch, &mut self.recent, &self.applied);
-        applied.map_err(|error| StoreError::io("applying a log entry", error))
+    fn apply_batch(&mut self, mut batch: Batch) -> Result<(), StoreError> {
+        while !batch.entries.is_empty() {
+            let rest = self.context.apply(batch, &mut self.recent, &self.applied);
+            let rest = rest.map_err(|error| StoreError::io("applying a log entry", error))?;
+            if let Some(Failure { refusal, .. }) = rest.failure {
+                return Err(StoreError::io(
+                    "applying a log entry",
+                    format!("entry {} ({}): {}", refusal.index, refusal.op, refusal.reason),
+                ));
+            }
+            batch = rest.batch;
+        }
+        Ok(())
     }
 }

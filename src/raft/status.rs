@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::Instant;
 
-use super::Group;
+use super::{FailedEntry, Group};
 
 #[derive(Debug, Clone, Default)]
 pub struct GroupStatus {
@@ -29,15 +29,9 @@ pub struct GroupStatus {
     /// The other members; empty except on the leader.
     pub followers: Vec<FollowerStatus>,
     /// Reason why the group has stopped on this node; `None` while it runs.
-    pub stopped: Option<Stopped>,
-}
-
-/// Reason why a group has stopped on this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stopped {
-    pub why: String,
-    /// Index of the entry that could not be applied, which stops the group on every replica. `None` for a failure of this node alone.
-    pub at: Option<u64>,
+    pub stopped: Option<String>,
+    /// The entry at which this replica waits, because it cannot apply it.
+    pub failed_entry: Option<FailedEntry>,
 }
 
 #[derive(Debug, Clone)]
@@ -58,11 +52,10 @@ pub(super) fn has_quorum(group: &Group, within: Duration) -> bool {
     is_alone || metrics.last_quorum_acked.as_ref().is_some_and(|answered| answered.elapsed() < within)
 }
 
-fn stopped(group: &Group, error: Option<String>) -> Option<Stopped> {
+fn stopped(group: &Group, error: Option<String>) -> Option<String> {
     // A panic leaves no error behind, only closed channels.
     let panicked = || group.leadership.has_changed().is_err().then(|| "its task panicked".to_owned());
-    let why = error.or_else(panicked)?;
-    Some(Stopped { why, at: group.failed_entry.get().copied() })
+    error.or_else(panicked)
 }
 
 pub(super) fn of(group: &Group) -> GroupStatus {
@@ -100,5 +93,6 @@ pub(super) fn of(group: &Group) -> GroupStatus {
         joint: membership.get_joint_config().len() > 1,
         followers: followers.map(follower).collect(),
         stopped: stopped(group, metrics.running_state.as_ref().err().map(ToString::to_string)),
+        failed_entry: group.failed_entries.current(),
     }
 }

@@ -8,6 +8,7 @@ use openraft::StorageError;
 use statemachine::Effect;
 
 use super::applier::{Applier, Context};
+use super::failed_entry::FailedEntries;
 use super::log::Log;
 use super::machine::Machine;
 use super::shard_time::ShardTime;
@@ -40,10 +41,12 @@ impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
         let is_leader = Arc::new(AtomicBool::new(false));
         let time = Arc::new(ShardTime::new(0));
         let sink = Arc::new(Nobody);
-        let context = Context { shard: 1, store: store.clone(), sink, is_leader, time, failed_entry: Arc::default() };
+        let context = Context { shard: 1, store: store.clone(), sink, is_leader, time, program: Default::default() };
         let (applier, _) = Applier::start(context).expect("a thread starts");
-        let log = Log::new(logs.shard(1).expect("a log"), 1 << 20);
-        Ok((Guard { _log: logs, _directory: directory }, log, Machine::new(store, applier, Arc::default())))
+        let log = logs.shard(1).expect("a log");
+        let failed = Arc::new(FailedEntries::new(log.clone(), Arc::default(), None));
+        let log = Log::new(log, 1 << 20);
+        Ok((Guard { _log: logs, _directory: directory }, log, Machine::new(store, applier, Arc::default(), failed)))
     }
 }
 

@@ -252,6 +252,7 @@ impl Node {
             data_dir: data.join(id.to_string()),
             raft,
             storage: StorageConfig { disk_reserve_bytes, ..StorageConfig::default() },
+            program: Default::default(),
         };
         fs_err::create_dir_all(&options.data_dir).expect("a directory");
         let groups = Groups::open(options, sink.clone(), peers).await?;

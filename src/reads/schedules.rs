@@ -10,7 +10,8 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListScheduleMatchingTimesResponse,
 };
-use statemachine::reject::Decided;
+use statemachine::reject::{code, Decided};
+use statemachine::schedule::spec::Next;
 use statemachine::schedule::{is_open, is_starting, upcoming, Schedule, PAUSED, RECENT_MAX};
 use statemachine::tables::RunKey;
 use statemachine::time::{nanos_of_timestamp, timestamp, timestamp_if_set};
@@ -24,6 +25,10 @@ const LISTED_MAX: usize = 5;
 const LISTED_SPECS_MAX: usize = 10;
 /// Maximum number of times that ListScheduleMatchingTimes returns.
 const MATCHING_TIMES_MAX: usize = 1000;
+/// Steps of an entry's budget that the search for the future times of a description may take, and that of a list's entry. Times
+/// that are harder to find are left out.
+const DESCRIBED_STEPS: u64 = 2_000_000;
+const LISTED_STEPS: u64 = 100_000;
 
 /// Describes a schedule. `now` is the current time in nanoseconds.
 pub fn describe(rows: &dyn Kv, namespace_id: &str, schedule_id: &str, now: i64) -> Decided<DescribeScheduleResponse> {
@@ -49,7 +54,7 @@ fn info(schedule: &Schedule, now: i64) -> ScheduleInfo {
         buffer_size: (row.waiting.len() + schedule.starting()) as i64,
         running_workflows: running.map(execution).collect(),
         recent_actions: recent_actions(schedule, RECENT_MAX),
-        future_action_times: upcoming(schedule, now, FUTURE_MAX).into_iter().map(timestamp).collect(),
+        future_action_times: upcoming(schedule, now, FUTURE_MAX, DESCRIBED_STEPS).into_iter().map(timestamp).collect(),
         create_time: timestamp_if_set(row.create_time),
         update_time: timestamp_if_set(row.update_time),
         state_size_bytes: row.encoded_len() as i64,
@@ -74,24 +79,34 @@ fn execution(action: &Action) -> WorkflowExecution {
     WorkflowExecution { workflow_id: action.workflow_id.clone(), run_id: action.run_id.clone() }
 }
 
-/// Returns the times of a schedule after the start and until the end of a range.
+/// Returns the times of a schedule after the start and until the end of a range. Fails once `may_continue` returns false.
 pub fn matching_times(
     rows: &dyn Kv,
     namespace_id: &str,
     request: &ListScheduleMatchingTimesRequest,
+    may_continue: &dyn Fn() -> bool,
 ) -> Decided<ListScheduleMatchingTimesResponse> {
     let (Some(start), Some(end)) = (&request.start_time, &request.end_time) else {
         return Err(Reject::invalid_argument("missing or invalid query").into());
     };
     let schedule = Schedule::load(rows, namespace_id, &request.schedule_id)?;
     let (mut after, end) = (nanos_of_timestamp(start), nanos_of_timestamp(end));
-    let times = schedule.times();
-    let next = || {
-        let time = times.as_ref()?.next(after).filter(|time| time.due <= end)?;
-        after = time.nominal;
-        Some(timestamp(time.due))
-    };
-    Ok(ListScheduleMatchingTimesResponse { start_time: std::iter::from_fn(next).take(MATCHING_TIMES_MAX).collect() })
+    let (times, mut found) = (schedule.times(), Vec::new());
+    while let Some(times) = times.as_ref().filter(|_| found.len() < MATCHING_TIMES_MAX) {
+        match times.search(after, &mut |none_until| none_until < end && may_continue()) {
+            Next::Time(time) if time.due <= end => {
+                after = time.nominal;
+                found.push(timestamp(time.due));
+            }
+            Next::NoneUntil(time) if time < end => {
+                return Err(
+                    Reject::new(code::DEADLINE_EXCEEDED, "the search takes too long: ask for a shorter range").into()
+                );
+            }
+            Next::Time(_) | Next::NoneUntil(_) | Next::Never => break,
+        }
+    }
+    Ok(ListScheduleMatchingTimesResponse { start_time: found })
 }
 
 /// Returns the entry of a schedule in a list: its visibility record with what changes too often to be stored there. `None`
@@ -119,7 +134,7 @@ pub fn list_entry(
         notes: state.notes,
         paused: state.paused,
         recent_actions: recent_actions(&schedule, LISTED_MAX),
-        future_action_times: upcoming(&schedule, now, LISTED_MAX).into_iter().map(timestamp).collect(),
+        future_action_times: upcoming(&schedule, now, LISTED_MAX, LISTED_STEPS).into_iter().map(timestamp).collect(),
         state_size_bytes: schedule.row.encoded_len() as i64,
     };
     Ok(Some(ScheduleListEntry {

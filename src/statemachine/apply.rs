@@ -1,11 +1,12 @@
 //! Entry point of the core: applies a proposal completely or not at all.
 
+use crate::budget::{Budget, Cost};
 use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask};
 use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{activity, batch, callback, deadline, namespace, outbox, schedule, standalone, system, tables, update};
-use crate::{visibility, workflow};
+use crate::{quarantine, resync, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
@@ -13,6 +14,7 @@ use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 pub struct Outcome {
     pub answer: Answer,
     pub effects: Vec<Effect>,
+    pub spent: Cost,
 }
 
 impl Outcome {
@@ -22,36 +24,76 @@ impl Outcome {
     }
 
     fn refused(reject: Reject) -> Self {
-        let answer = Answer { kind: Some(answer::Kind::Reject(*reject.0)), reserved: Vec::new() };
-        Self { answer, effects: Vec::new() }
+        let answer = Answer { kind: Some(reject.into()), ..Default::default() };
+        Self { answer, effects: Vec::new(), spent: Cost::default() }
     }
 }
 
 /// Applies one proposal to `txn`. Depends on nothing but the stored rows and the proposal. A Reject leaves no writes.
 pub fn apply(txn: &mut Txn<'_>, proposal: &Proposal) -> Result<Outcome, Fault> {
     txn.set_savepoint();
+    txn.suspect.clear();
     let tables::ShardRow { time: now, format } = shard_row_for(proposal, tables::shard_row(txn)?)?;
     #[cfg(feature = "bug-local-clock-in-apply")]
     let now = now + local_clock_error();
-    let mut context = Context::new(txn, now, format, proposal);
-    let decided = proposal
-        .op
-        .as_ref()
-        .and_then(|op| op.kind.as_ref())
-        .map_or_else(|| Err(unknown().into()), |kind| decide(&mut context, kind));
-    let mut outcome = keep_or_roll_back(&mut context, decided)?;
-    if format.has(Rule::WaitingTasksStartWithOps) {
-        start_waiting_tasks(&mut context, &proposal.reservations, &mut outcome)?;
+    let mut ctx = Context::new(txn, now, format, proposal);
+    if ctx.has(Rule::EntryBudget) {
+        ctx.txn.budget = Budget::new(Cost::of_entry(&ctx.limits));
+    }
+    let outcome = apply_in(&mut ctx, proposal);
+    let spent = std::mem::take(&mut txn.budget).spent();
+    outcome.map(|outcome| Outcome { spent, ..outcome })
+}
+
+fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal) -> Result<Outcome, Fault> {
+    let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else {
+        return Ok(Outcome::refused(unknown()));
+    };
+    if let Some(refusal) = &proposal.refusal {
+        ctx.txn.budget = Budget::default();
+        let decided = quarantine::refuse_entry(ctx, kind, refusal);
+        let mut outcome = keep_or_roll_back(ctx, decided)?;
+        outcome.answer.entry_refused = true;
+        return Ok(outcome);
+    }
+    let mut outcome = match decide_within_budget(ctx, kind) {
+        Err(Stop::Fault(Fault::OverBudget)) => {
+            let decided = over_budget(ctx, kind);
+            return keep_or_roll_back(ctx, decided);
+        }
+        decided => keep_or_roll_back(ctx, decided)?,
+    };
+    if ctx.has(Rule::WaitingTasksStartWithOps) {
+        start_waiting_tasks(ctx, &proposal.reservations, &mut outcome)?;
     }
     Ok(outcome)
 }
 
+/// Decides an op, unless its subject is quarantined.
+fn decide_within_budget(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
+    let answer = quarantine::guard(ctx, kind, |ctx| decide(ctx, kind))?;
+    ctx.txn.budget.check()?;
+    Ok(answer)
+}
+
+/// Rolls back an op that has exceeded the budget, and refuses it.
+fn over_budget(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
+    let why = format!("one log entry would take {}", ctx.txn.budget.excess());
+    let spent = std::mem::take(&mut ctx.txn.budget).spent();
+    ctx.txn.budget.spend(spent);
+    ctx.txn.roll_back();
+    ctx.reserved.clear();
+    ctx.repeat = false;
+    quarantine::refuse_costly(ctx, kind, why)
+}
+
 fn keep_or_roll_back(ctx: &mut Context<'_, '_>, decided: Decided<answer::Kind>) -> Result<Outcome, Fault> {
-    let reserved = std::mem::take(&mut ctx.reserved);
+    let (reserved, repeat) = (std::mem::take(&mut ctx.reserved), std::mem::take(&mut ctx.repeat));
     match decided {
         Ok(kind) => {
             tables::put_shard_row(ctx.txn, tables::ShardRow { time: ctx.now, format: ctx.format });
-            Ok(Outcome { answer: Answer { kind: Some(kind), reserved }, effects: ctx.txn.set_savepoint() })
+            let answer = Answer { kind: Some(kind), reserved, repeat, entry_refused: false };
+            Ok(Outcome { answer, effects: ctx.txn.set_savepoint(), spent: Cost::default() })
         }
         Err(Stop::Reject(reject)) => {
             ctx.txn.roll_back();
@@ -62,7 +104,7 @@ fn keep_or_roll_back(ctx: &mut Context<'_, '_>, decided: Decided<answer::Kind>) 
 }
 
 /// Starts the waiting tasks that the proposal takes along for pollers, whatever became of its op. A task that is gone is
-/// left out of the answer.
+/// left out of the answer. So is one that does not fit into the budget; it stays ready.
 fn start_waiting_tasks(
     ctx: &mut Context<'_, '_>,
     reservations: &[Reservation],
@@ -71,8 +113,13 @@ fn start_waiting_tasks(
     for reservation in reservations.iter().filter(|reservation| reservation.task.is_some()) {
         ctx.refuses_over_limit = false;
         let start = StartTask { task: reservation.task.as_deref().cloned(), poller: reservation.poller.clone() };
-        let decided = decide(ctx, &Kind::StartTask(start));
-        let started = keep_or_roll_back(ctx, decided)?;
+        let started = match decide_within_budget(ctx, &Kind::StartTask(start)) {
+            Err(Stop::Fault(Fault::OverBudget)) => {
+                ctx.txn.roll_back();
+                return Ok(());
+            }
+            decided => keep_or_roll_back(ctx, decided)?,
+        };
         outcome.effects.extend(started.effects);
         let (workflow_task, activity_task) = match started.answer.kind {
             Some(answer::Kind::WorkflowTaskStarted(task)) => (Some(task), None),
@@ -88,6 +135,8 @@ fn start_waiting_tasks(
 pub fn shard_row_for(proposal: &Proposal, shard: tables::ShardRow) -> Result<tables::ShardRow, Fault> {
     let stamped = proposal.stamp.as_ref().map(|stamp| stamp.now).unwrap_or_default();
     let format = Format::from_number(proposal.format)?.max(shard.format);
+    // The replicas refuse an entry of an older format only if all of them know this rule.
+    let format = if proposal.refusal.is_some() { format.max(Rule::Quarantine.since()) } else { format };
     Ok(tables::ShardRow { time: outbox::not_before_sent(stamped.max(shard.time), format, proposal), format })
 }
 
@@ -104,10 +153,13 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Standalone(_) => Some(Rule::StandaloneActivities),
         Kind::Key(_) => Some(Rule::ApiKeys),
         Kind::SetNamespaceLimits(_) => Some(Rule::NamespaceLimits),
+        Kind::Release(_) => Some(Rule::Quarantine),
+        Kind::Resync(_) => Some(Rule::Resync),
         _ => None,
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each op")]
 fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
     match kind {
         _ if rule_of(kind).is_some_and(|rule| !ctx.has(rule)) => Err(unknown().into()),
@@ -159,6 +211,8 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::SettleCallback(op) => callback::settle(ctx, op),
         Kind::Deliver(op) => outbox::deliver(ctx, op),
         Kind::AckOutbox(op) => Ok(outbox::ack(ctx, op)),
+        Kind::Release(op) => quarantine::release::decide(ctx, op),
+        Kind::Resync(_) => Ok(resync::begin(ctx)),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

@@ -2,7 +2,7 @@
 
 use crate::limits::Limits;
 use crate::time::MILLISECOND;
-use crate::{op, Format, QueueKey, Reject, Rule, Txn};
+use crate::{op, txn, Format, QueueKey, Reject, Rule, Txn};
 
 /// A proposal that is being applied.
 pub struct Context<'a, 'b> {
@@ -21,7 +21,18 @@ pub struct Context<'a, 'b> {
     pub refuses_over_limit: bool,
     /// The refusal of a call that made a history too long.
     pub over_limit: Option<Reject>,
+    /// Set if the op is unfinished, and must be proposed again.
+    pub repeat: bool,
+    /// Whether anything in the shard is quarantined; `None` until that is known.
+    pub(crate) any_quarantined: Option<bool>,
     ids: Ids,
+}
+
+/// A point within an entry to roll back to.
+#[derive(Debug, Clone, Copy)]
+pub struct Mark {
+    txn: txn::Mark,
+    reserved: usize,
 }
 
 impl<'a, 'b> Context<'a, 'b> {
@@ -37,6 +48,8 @@ impl<'a, 'b> Context<'a, 'b> {
             reserved: Vec::new(),
             refuses_over_limit: false,
             over_limit: None,
+            repeat: false,
+            any_quarantined: None,
             ids: Ids::new(seed),
         }
     }
@@ -44,6 +57,22 @@ impl<'a, 'b> Context<'a, 'b> {
     /// Returns whether a rule holds in the format of this op.
     pub fn has(&self, rule: Rule) -> bool {
         self.format.has(rule)
+    }
+
+    /// Returns how many of the wanted items an op should list, so that listing them takes a small part of the budget.
+    pub fn items_max(&self, wanted: usize) -> usize {
+        const STEPS_PER_ITEM: u64 = 256;
+        wanted.min((self.txn.budget.size().steps / STEPS_PER_ITEM).max(1).try_into().unwrap_or(usize::MAX))
+    }
+
+    pub fn mark(&self) -> Mark {
+        Mark { txn: self.txn.mark(), reserved: self.reserved.len() }
+    }
+
+    /// Undoes the writes and effects since the mark, and the starts of tasks for parked pollers.
+    pub fn roll_back_to(&mut self, mark: Mark) {
+        self.txn.roll_back_to(mark.txn);
+        self.reserved.truncate(mark.reserved);
     }
 
     /// Removes and returns a parked poller of this queue, if the proposal has one.
@@ -89,8 +118,7 @@ struct Ids {
 impl Ids {
     fn new(seed: &[u8]) -> Self {
         let mut bytes = [0u8; 16];
-        let n = seed.len().min(16);
-        bytes[..n].copy_from_slice(&seed[..n]);
+        bytes.iter_mut().zip(seed).for_each(|(byte, given)| *byte = *given);
         let (a, b) = bytes.split_at(8);
         let word = |half: &[u8]| half.iter().fold(0u64, |word, byte| (word << 8) | u64::from(*byte));
         Self { a: word(a), b: word(b) }

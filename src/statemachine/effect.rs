@@ -1,5 +1,6 @@
 //! Hints to the leader after a commit. Any of them may be lost: recovery finds the same facts in the tables.
 
+use proto::everstep::quarantine::v1::{Quarantine, Refusal};
 use proto::temporal::api::common::v1::Priority;
 use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus};
 
@@ -45,29 +46,61 @@ pub struct QueueKey {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// A task is in the ready table. `sticky` tasks have a normal queue to fall back to.
-    TaskReady { queue: QueueKey, task: Box<TaskRef>, sticky: bool, priority: Option<Priority> },
+    TaskReady {
+        queue: QueueKey,
+        task: Box<TaskRef>,
+        sticky: bool,
+        priority: Option<Priority>,
+    },
     /// A task was started for a parked poller that the proposal carried.
     TaskStarted(Box<ReservationAnswer>),
     /// A deadline was stored; the leader should propose a Tick when it is due.
-    DeadlineSet { due: i64 },
+    DeadlineSet {
+        due: i64,
+    },
     /// A run got events or was closed: wake the callers that wait for its history.
-    RunChanged { namespace_id: String, workflow_id: String, run_id: String, next_event_id: i64, closed: bool },
+    RunChanged {
+        namespace_id: String,
+        workflow_id: String,
+        run_id: String,
+        next_event_id: i64,
+        closed: bool,
+    },
     /// A run closed. Only for counters, like `ActivityTimedOut`.
-    RunEnded { namespace: String, status: WorkflowExecutionStatus },
+    RunEnded {
+        namespace: String,
+        status: WorkflowExecutionStatus,
+    },
     /// Something to count happened in a schedule.
-    ScheduleCounted { namespace: String, what: ScheduleEvent },
+    ScheduleCounted {
+        namespace: String,
+        what: ScheduleEvent,
+    },
     /// An activity attempt timed out.
-    ActivityTimedOut { namespace: String, kind: TimeoutType },
+    ActivityTimedOut {
+        namespace: String,
+        kind: TimeoutType,
+    },
     /// The settings of a task queue changed.
-    QueueConfigChanged { queue: QueueKey },
+    QueueConfigChanged {
+        queue: QueueKey,
+    },
     /// A namespace was registered or changed.
-    NamespaceChanged { id: String, name: String },
+    NamespaceChanged {
+        id: String,
+        name: String,
+    },
     /// The node list, the slot map or the cluster record changed.
     ClusterChanged,
     /// A message to another shard was put in the outbox.
-    OutboxReady { id: u64 },
+    OutboxReady {
+        id: u64,
+    },
     /// A completion callback is ready to be delivered.
     CallbackReady,
     /// A batch operation has targets to process.
     BatchReady,
+    /// An entry was refused because no replica could apply it. Only for the log and counters, like `Quarantined`.
+    EntryRefused(Box<Refusal>),
+    Quarantined(Box<Quarantine>),
 }

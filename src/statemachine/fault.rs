@@ -1,7 +1,6 @@
 //! Failures of this node, as opposed to refusals that all replicas share.
 
-/// I/O error or corruption found while applying an entry. The node stops, because going on would let its replica
-/// diverge.
+/// I/O error or corruption found while applying an entry. The replica does not go on, because it could diverge.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("storage: {0}")]
@@ -14,10 +13,24 @@ pub enum Fault {
         "the data has format {found} and this version of everstep knows formats up to {known}: start a newer version"
     )]
     NewerFormat { found: u32, known: u32 },
+    /// This replica has applied an entry that the others agreed to refuse while it could not be asked.
+    #[error("this replica has applied an entry that the others have refused; replace this node")]
+    Diverged,
+    /// The entry has spent its budget. `apply` turns this into a Reject and never returns it.
+    #[error("the entry exceeds its budget")]
+    OverBudget,
 }
 
 impl Fault {
     pub fn corrupt(what: &'static str, why: impl ToString) -> Self {
         Self::Corrupt { what, why: why.to_string() }
+    }
+
+    /// Returns whether the entry may be the cause, so that every replica fails alike.
+    pub fn may_be_shared(&self) -> bool {
+        match self {
+            Self::Corrupt { .. } | Self::OverBudget => true,
+            Self::Storage(_) | Self::NewerFormat { .. } | Self::Diverged => false,
+        }
     }
 }

@@ -111,6 +111,24 @@ rules! {
     HeartbeatSetsIdentity since V2;
     /// A request to restore an activity's options may have an empty update mask.
     RestoreAllowsEmptyMask since V2;
+
+    // Bounded work
+    /// An entry has a budget of steps and bytes. What does not fit continues in a later entry, or is refused.
+    EntryBudget since V3;
+    /// An entry that no replica can apply is refused, and what it is about is quarantined.
+    Quarantine since V3;
+    /// Commands cannot name a task queue or a cron schedule of more than 1000 bytes.
+    CommandNamesLimited since V3;
+    /// A reset is refused if the new run's history would exceed a limit.
+    OversizedResetRefused since V3;
+    /// A workflow task that a worker fails with the cause RESET_WORKFLOW does not count as a reset.
+    WorkerCannotClaimReset since V3;
+
+    // Lost entries
+    /// The id of a message between shards is at least its time, so a shard that lost entries never uses an id again.
+    MessageIdsFromTime since V3;
+    /// Workflows and schedules can ask again for what they wait for, and ignore reports about something else.
+    Resync since V3;
 }
 
 /// A format. New rules belong to the newest one, until a release freezes it.
@@ -154,7 +172,7 @@ mod tests {
 
     fn after_tick(harness: &mut Harness, format: Format) -> ShardRow {
         harness.format = format;
-        harness.propose(Kind::Tick(Tick { max: 1 }));
+        harness.propose(Kind::Tick(Tick { max: 1, ..Default::default() }));
         tables::shard_row(&harness.kv).expect("it is readable")
     }
 
@@ -177,7 +195,7 @@ mod tests {
     #[test]
     fn an_entry_of_an_unknown_format_stops_the_shard() {
         let mut harness = Harness::default();
-        let mut proposal = harness.proposal(Kind::Tick(Tick { max: 1 }));
+        let mut proposal = harness.proposal(Kind::Tick(Tick { max: 1, ..Default::default() }));
         proposal.format = Format::NEWEST.number() + 1;
         let fault = apply_to(&mut harness.kv, &proposal).expect_err("its rules are not known here").to_string();
         assert!(fault.contains("start a newer version"), "{fault}");

@@ -11,13 +11,18 @@
 //! The time comes from the stamp and never goes backwards within a shard; ids derive from the stamp's seed. A
 //! [`Reject`] is a refusal that is the same on every replica; whatever the op has written is rolled back. (A refused
 //! call may change a run on purpose, such as one that fails its workflow task: it returns `answer::Kind::Reject` as its
-//! answer, and the writes stay.) A [`Fault`] is a failure of this node and stops it, so that its replica does not
-//! diverge. An [`Effect`] is a hint to the leader. No work is lost if effects are lost, because all state in memory can
+//! answer, and the writes stay.) A [`Fault`] or a panic stops the replica, so that it does not diverge; if all replicas
+//! stop at the same entry, they refuse it and go on ([`quarantine`]). The work of an entry has a [`budget`].
+//!
+//! An [`Effect`] is a hint to the leader. No work is lost if effects are lost, because all state in memory can
 //! be rebuilt from the tables.
+
+#![cfg_attr(not(test), deny(clippy::string_slice, clippy::indexing_slicing))]
 
 pub mod activity;
 pub mod apply;
 pub mod batch;
+pub mod budget;
 pub mod callback;
 pub mod child;
 pub mod context;
@@ -33,7 +38,10 @@ pub mod limits;
 pub mod namespace;
 pub mod op_facts;
 pub mod outbox;
+mod paging;
+pub mod quarantine;
 pub mod reject;
+pub mod resync;
 pub mod retry_policy;
 pub mod rfc3339;
 pub mod schedule;
@@ -51,6 +59,7 @@ pub mod visibility;
 pub mod workflow;
 
 #[cfg(any(test, feature = "testing"))]
+#[allow(clippy::string_slice, clippy::indexing_slicing, reason = "a wrong script should panic")]
 pub mod testing;
 
 pub use apply::{apply, shard_row_for, Outcome};

@@ -53,4 +53,7 @@ limits! {
     cross_namespace_commands: bool = true;
     /// Maximum time that heartbeats can keep a workflow task alive, in ns.
     workflow_task_heartbeat: i64 = 30 * MINUTE;
+    /// The budget of one entry: see [`crate::budget`].
+    entry_steps: u64 = 600_000;
+    entry_bytes: u64 = 56 << 20;
 }

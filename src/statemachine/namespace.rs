@@ -1,11 +1,12 @@
 //! Deletes what a deleted namespace has on a data shard.
 
 use crate::op::{answer, DropNamespace, SweepAnswer};
+use crate::quarantine::Swept;
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{List, VisibleKey};
 use crate::workflow::{delete, Run};
-use crate::{batch, schedule, standalone, tables, visibility, Context};
+use crate::{batch, paging, quarantine, schedule, standalone, tables, visibility, Context};
 
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;
@@ -17,26 +18,27 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
     if !here.dropped {
         tables::put_namespace_here(ctx.txn, &op.namespace_id, &NamespaceHere { dropped: true, ..here });
     }
-    let max = op.max.clamp(1, PAGE_MAX) as usize;
-    let mut keys = Vec::new();
+    let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
+    let (mut keys, mut is_cut) = (Vec::new(), false);
     // Schedules and batch operations come first, as they create work for workflows.
     for list in [List::Schedules, List::Batches, List::Activities, List::Workflows] {
-        if keys.len() < max {
-            VisibleKey::scan(ctx.txn, &list.id(&op.namespace_id), None, &mut |key, _| {
-                keys.push((list, key.to_vec()));
-                keys.len() < max
-            })?;
+        if !is_cut {
+            is_cut = paging::list_keys(ctx, &list.id(&op.namespace_id), None, max, &mut keys)?;
         }
     }
-    let next = keys.last().filter(|_| keys.len() == max).map(|(_, key)| key.clone()).unwrap_or_default();
-    for (list, key) in &keys {
-        remove(ctx, *list, VisibleKey::decode(key)?)?;
-    }
-    Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: keys.len() as u32 }))
+    let removed = paging::each_item(ctx, &keys, |ctx, key| {
+        if quarantine::remove_with_namespace(ctx, key, |ctx| remove(ctx, *key))? == Swept::LeftOut {
+            // Its other rows stay in quarantine.
+            key.delete(ctx.txn);
+        }
+        Ok(())
+    })?;
+    let next = paging::next_page(&keys, removed, is_cut);
+    Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: removed as u32 }))
 }
 
-fn remove(ctx: &mut Context<'_, '_>, list: List, key: VisibleKey) -> Decided<()> {
-    match list {
+fn remove(ctx: &mut Context<'_, '_>, key: VisibleKey) -> Decided<()> {
+    match List::of(&key.list) {
         List::Schedules => schedule::remove(ctx, key.run),
         List::Batches => batch::remove(ctx, key.run),
         List::Activities => standalone::remove(ctx, key.run),

@@ -81,6 +81,8 @@ pub fn purpose(op: &op::Op) -> Purpose {
             | Kind::DeleteNamespace(_)
             | Kind::Key(_)
             | Kind::SetNamespaceLimits(_)
+            | Kind::Release(_)
+            | Kind::Resync(_)
             | Kind::EndSweep(_)
             | Kind::JoinNode(_)
             | Kind::RemoveNode(_)
@@ -202,4 +204,19 @@ pub fn run_of_task(task: &op::TaskRef) -> RunRef {
         workflow_id: task.workflow_id.clone(),
         run_id: task.run_id.clone(),
     }
+}
+
+/// Returns the name of an op, as in op.proto.
+pub fn name(kind: &op::op::Kind) -> String {
+    /// Keeps the first word that is written to it, and then ends the formatting.
+    struct FirstWord(String);
+    impl std::fmt::Write for FirstWord {
+        fn write_str(&mut self, text: &str) -> std::fmt::Result {
+            text.clone_into(&mut self.0);
+            Err(std::fmt::Error)
+        }
+    }
+    let mut name = FirstWord(String::new());
+    std::fmt::write(&mut name, format_args!("{kind:?}")).ok();
+    name.0
 }

@@ -100,6 +100,13 @@ impl Reject {
     }
 }
 
+/// A Reject as the answer of an op whose writes stay.
+impl From<Reject> for op::answer::Kind {
+    fn from(reject: Reject) -> Self {
+        Self::Reject(*reject.0)
+    }
+}
+
 /// Reason why deciding an op stopped: the caller's fault (Reject) or this node's (Fault).
 #[derive(Debug)]
 pub enum Stop {

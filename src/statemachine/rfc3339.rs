@@ -10,17 +10,17 @@ pub fn nanos(text: &str) -> Option<i64> {
         return None;
     }
     let separators = [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')];
-    if separators.iter().any(|&(at, separator)| bytes[at] != separator) {
+    if separators.iter().any(|&(at, separator)| bytes.get(at) != Some(&separator)) {
         return None;
     }
-    let year = digits(&text[0..4])?;
-    let month = digits(&text[5..7])?;
-    let day = digits(&text[8..10])?;
-    let (hour, minute, second) = (digits(&text[11..13])?, digits(&text[14..16])?, digits(&text[17..19])?);
+    let year = digits(text.get(0..4)?)?;
+    let month = digits(text.get(5..7)?)?;
+    let day = digits(text.get(8..10)?)?;
+    let (hour, minute, second) = (digits(text.get(11..13)?)?, digits(text.get(14..16)?)?, digits(text.get(17..19)?)?);
     if !(1..=12).contains(&month) || day < 1 || day > days_in(year, month) || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
-    let (fraction, zone) = fraction(&text[19..])?;
+    let (fraction, zone) = fraction(text.get(19..)?)?;
     let seconds = days_from_epoch(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - zone_seconds(zone)?;
     let nanos = i128::from(seconds) * i128::from(SECOND) + i128::from(fraction);
     Some(nanos.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
@@ -38,9 +38,9 @@ fn fraction(text: &str) -> Option<(i64, &str)> {
     if length == 0 {
         return None;
     }
-    let kept = &rest[..length.min(9)];
+    let kept = rest.get(..length.min(9))?;
     let scale = 10_i64.pow(9 - kept.len() as u32);
-    Some((digits(kept)? * scale, &rest[length..]))
+    Some((digits(kept)? * scale, rest.get(length..)?))
 }
 
 fn zone_seconds(zone: &str) -> Option<i64> {
@@ -52,10 +52,10 @@ fn zone_seconds(zone: &str) -> Option<i64> {
         [b'-', ..] => -1,
         _ => return None,
     };
-    if zone.len() != 6 || &zone[3..4] != ":" {
+    if zone.len() != 6 || zone.get(3..4)? != ":" {
         return None;
     }
-    let (hours, minutes) = (digits(&zone[1..3])?, digits(&zone[4..6])?);
+    let (hours, minutes) = (digits(zone.get(1..3)?)?, digits(zone.get(4..6)?)?);
     (hours <= 24 && minutes <= 60).then_some(sign * (hours * 3600 + minutes * 60))
 }
 

@@ -3,7 +3,7 @@
 /// Returns the beginning of a text, at most `bytes_max` bytes long and without a part of a character.
 pub fn truncate(text: &str, bytes_max: usize) -> &str {
     let end = (0..=bytes_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or_default()]
+    text.get(..end.unwrap_or_default()).unwrap_or_default()
 }
 
 /// Converts the name of an enum's value: `EVENT_TYPE_TIMER_FIRED` without its prefix is `TimerFired`.

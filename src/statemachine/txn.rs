@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::budget::Budget;
 use crate::kv::{Kv, Visit};
+use crate::quarantine::Suspect;
+use crate::tables::shape_of;
 use crate::{Effect, Fault};
 
 /// New value of a key; `None` deletes the key.
@@ -15,6 +18,10 @@ pub struct Txn<'a> {
     /// The previous entry in `writes` of each key that was changed since the last savepoint.
     undo: Vec<(Vec<u8>, Option<Change>)>,
     effects: Vec<Effect>,
+    /// The budget of the entry that is being applied. Reads fail once it is spent.
+    pub budget: Budget,
+    /// What that entry is working on. It outlives a panic.
+    pub suspect: Suspect<'a>,
 }
 
 /// A point within a transaction to roll back to; see [`Txn::mark`].
@@ -26,7 +33,14 @@ pub struct Mark {
 
 impl<'a> Txn<'a> {
     pub fn new(base: &'a dyn Kv) -> Self {
-        Self { base, writes: BTreeMap::new(), undo: Vec::new(), effects: Vec::new() }
+        Self {
+            base,
+            writes: BTreeMap::new(),
+            undo: Vec::new(),
+            effects: Vec::new(),
+            budget: Budget::default(),
+            suspect: Suspect::default(),
+        }
     }
 
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -38,6 +52,7 @@ impl<'a> Txn<'a> {
     }
 
     fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.budget.write(&key, value.as_deref().unwrap_or_default(), shape_of(&key));
         let before = self.writes.insert(key.clone(), value);
         self.undo.push((key, before));
     }
@@ -78,14 +93,31 @@ impl<'a> Txn<'a> {
     pub fn into_writes(self) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
         self.writes
     }
+
+    /// Runs a scan whose rows draw on the budget. It ends before the row that exceeds the budget.
+    fn counted(
+        &self,
+        visit: &mut Visit<'_>,
+        scan: impl FnOnce(&mut Visit<'_>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        self.budget.seek();
+        scan(&mut |key, value| {
+            self.budget.read(value, shape_of(key));
+            self.budget.check().is_ok() && visit(key, value)
+        })?;
+        self.budget.check()
+    }
 }
 
 impl Kv for Txn<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        match self.writes.get(key) {
-            Some(value) => Ok(value.clone()),
-            None => self.base.get(key),
-        }
+        let value = match self.writes.get(key) {
+            Some(value) => value.clone(),
+            None => self.base.get(key)?,
+        };
+        self.budget.seek();
+        self.budget.read(value.as_deref().unwrap_or_default(), shape_of(key));
+        self.budget.check().map(|()| value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
@@ -93,7 +125,9 @@ impl Kv for Txn<'_> {
             return Ok(());
         }
         let overlay = self.writes.range(from.to_vec()..to.to_vec());
-        merge(overlay, |written, key| written < key, visit, |visit| self.base.scan(from, to, visit))
+        self.counted(visit, |visit| {
+            merge(overlay, |written, key| written < key, visit, |visit| self.base.scan(from, to, visit))
+        })
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
@@ -101,7 +135,9 @@ impl Kv for Txn<'_> {
             return Ok(());
         }
         let overlay = self.writes.range(from.to_vec()..to.to_vec()).rev();
-        merge(overlay, |written, key| written > key, visit, |visit| self.base.scan_back(from, to, visit))
+        self.counted(visit, |visit| {
+            merge(overlay, |written, key| written > key, visit, |visit| self.base.scan_back(from, to, visit))
+        })
     }
 }
 

@@ -128,6 +128,23 @@ pub const ALL: &[Metric] = &[
         "Log entries missing on the slowest follower, over the shards this node leads.",
     ),
     gauge("everstep_raft_stopped_groups", Unit::Count, "Shards that stopped on this node because of a fault."),
+    gauge(
+        "everstep_raft_groups_at_failed_entry",
+        Unit::Count,
+        "Shards that wait on this node at a log entry that it cannot apply.",
+    ),
+    total(
+        "everstep_refused_entries_total",
+        "Log entries that no replica could apply, and that were therefore refused.",
+    ),
+    gauge("everstep_quarantined", Unit::Count, "Workflows, schedules, activities and batch operations in quarantine."),
+    totals(
+        "everstep_panics_total",
+        "Panics that the node has survived, outside of log entries.",
+        "in",
+        &["handler", "task"],
+    ),
+    gauge("everstep_peer_round_trip_seconds", Unit::Seconds, "Longest round trip from this node to another."),
     gauge("everstep_raft_disk_full", Unit::Count, "1 while writes are refused for lack of disk space."),
     total("everstep_audit_lost", "Entries of the audit log that could not be written."),
     gauge(
@@ -140,6 +157,7 @@ pub const ALL: &[Metric] = &[
     total("everstep_raft_elections_total", "Raft terms begun, over all shards, as seen by this node."),
     seconds("everstep_raft_commit_seconds", "Time from a proposal to its answer, on the leader."),
     seconds("everstep_raft_apply_seconds", "Time to apply one batch of entries."),
+    total("everstep_raft_slow_entries_total", "Log entries that took more than 100 ms to apply."),
     sizes("everstep_raft_apply_batch_entries", Unit::Count, "Entries applied in one batch."),
     gauge("everstep_raft_proposals_in_flight", Unit::Count, "Proposals waiting for their answer."),
     totals(

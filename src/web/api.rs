@@ -134,6 +134,16 @@ impl Api {
         let request = self.request(&format!("/{WORKFLOWS}/GetClusterInfo"), admin::ClusterStatusRequest {})?;
         Ok(self.services.admin.cluster_status(request).await?.into_inner())
     }
+
+    /// Returns what is quarantined under an id, for every user who may read the namespace.
+    pub(super) async fn quarantined(&self, namespace: &str, id: &str) -> Result<Vec<admin::Quarantined>, Status> {
+        if !self.may("DescribeWorkflowExecution", namespace) {
+            return Ok(Vec::new());
+        }
+        let request =
+            admin::ListQuarantinedRequest { namespace: namespace.into(), id: id.into(), ..Default::default() };
+        Ok(self.services.admin.list_quarantined(Request::new(request)).await?.into_inner().quarantined)
+    }
 }
 
 /// Defines a method for each call.

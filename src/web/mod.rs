@@ -90,7 +90,7 @@ fn router(login: Login, settings: Arc<Web>, stop: CancellationToken) -> Router {
         .route("/login/provider", get(login::at_provider::begin))
         .route("/login/callback", get(login::at_provider::finish))
         .route("/logout", post(login::log_out))
-        .layer(middleware::from_fn(limit_time))
+        .layer(middleware::from_fn(guard_handler))
         .layer(middleware::from_fn_with_state(settings, frame::add))
         .layer(middleware::from_fn_with_state(stop, live::serve))
         .route("/assets/{hash}/{name}", get(assets::serve))
@@ -98,9 +98,11 @@ fn router(login: Login, settings: Arc<Web>, stop: CancellationToken) -> Router {
         .with_state(login)
 }
 
-async fn limit_time(request: Request, next: Next) -> Response {
-    match tokio::time::timeout(PAGE_TIMEOUT, next.run(request)).await {
-        Ok(response) => response,
+/// Answers with an error page if the handler takes too long or panics.
+async fn guard_handler(request: Request, next: Next) -> Response {
+    match tokio::time::timeout(PAGE_TIMEOUT, crate::panics::catch(next.run(request))).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(status)) => pages::error::page(&status).into_response(),
         Err(_) => pages::error::page(&Status::deadline_exceeded("The cluster did not answer in time.")).into_response(),
     }
 }

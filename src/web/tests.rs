@@ -31,6 +31,7 @@ use tower::ServiceExt;
 
 use super::*;
 use crate::auth::{ApiKey, Authenticator, KeyStore};
+use statemachine::quarantine::{Quarantine, Subject};
 
 const HOSTILE: &str = "<script>alert('x')</script>\"\u{202e}";
 
@@ -182,8 +183,23 @@ impl admin::admin_server::Admin for Hostile {
             shards: vec![ShardStatus { shard: 1, replicas: vec![replica], ..ShardStatus::default() }],
             answered_by: 1,
             format: 1,
+            quarantined: vec![quarantined()],
+            quarantined_count: 1,
         }))
     }
+
+    async fn list_quarantined(
+        &self,
+        _: Call<admin::ListQuarantinedRequest>,
+    ) -> Result<Answer<admin::ListQuarantinedResponse>, Status> {
+        Ok(Answer::new(admin::ListQuarantinedResponse { quarantined: vec![quarantined()], ..Default::default() }))
+    }
+}
+
+fn quarantined() -> admin::Quarantined {
+    let subject = Some(Subject { id: HOSTILE.into(), ..Default::default() });
+    let quarantine = Some(Quarantine { subject, op: HOSTILE.into(), reason: HOSTILE.into(), ..Default::default() });
+    admin::Quarantined { shard: 1, namespace: HOSTILE.into(), quarantine }
 }
 
 /// The only valid key.

@@ -198,3 +198,18 @@ async fn an_operator_changes_the_limits_of_a_namespace_while_it_works() {
     assert!(refused.message().starts_with("grpc: received message larger than max"), "{refused}");
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_with_too_many_parts_never_reaches_the_log() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let start_with = async |parts: usize| {
+        let mut request = start_request("default", &format!("w{parts}"));
+        request.input = Some(Payloads { payloads: vec![Payload::default(); parts] });
+        Client::new(channel.clone()).start_workflow_execution(request).await
+    };
+    start_with(1000).await.expect("many parts are allowed");
+    let refused = start_with(200_000).await.expect_err("too many are not");
+    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("too many parts"), "{refused}");
+    node.shutdown().await;
+}

@@ -20,6 +20,7 @@ mod in_process;
 mod late;
 mod members;
 mod process;
+mod quarantine;
 mod replace;
 mod scrub;
 mod sweeps;

@@ -37,9 +37,13 @@ impl Process {
     }
 
     fn start(mut config: Config, directory: &Path, environment: &[(&str, &str)]) -> Self {
-        let loopback = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        config.listen.api = loopback(dev::free_port());
-        config.listen.peer = loopback(dev::free_port());
+        config.listen.peer = SocketAddr::from(([127, 0, 0, 1], dev::free_port()));
+        Self::with_peer_port(config, directory, environment)
+    }
+
+    /// Starts a node at the peer address of its configuration.
+    pub fn with_peer_port(mut config: Config, directory: &Path, environment: &[(&str, &str)]) -> Self {
+        config.listen.api = SocketAddr::from(([127, 0, 0, 1], dev::free_port()));
         let path = directory.join(format!("node-{}.toml", config.node_id));
         fs_err::write(&path, config.to_toml().expect("it can be written")).expect("written");
         let child = spawn(&path, environment);
@@ -49,6 +53,12 @@ impl Process {
     pub fn kill(&mut self) {
         dev::kill(self.child.id());
         self.child.wait().expect("it was ours");
+    }
+
+    /// Sends a signal by its name, such as `STOP`.
+    pub fn signal(&self, name: &str) {
+        let sent = Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status();
+        assert!(sent.expect("there is a kill command").success());
     }
 
     pub fn restart(&mut self, environment: &[(&str, &str)]) {

@@ -139,6 +139,7 @@ impl World {
             op_id: call.op_id.clone(),
             limits: Some(self.settings.limits.to_proposal()),
             reservations: self.reservations(random, call.shard),
+            ..Default::default()
         }
     }
 

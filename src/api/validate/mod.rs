@@ -121,6 +121,7 @@ pub fn cron_schedule(schedule: &str, format: Format) -> Checked {
     if schedule.is_empty() {
         return Ok(());
     }
+    length("CronSchedule", schedule)?;
     cron::check(schedule, format).map_err(refuse)
 }
 

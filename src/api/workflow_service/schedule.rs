@@ -83,9 +83,11 @@ pub async fn describe(
     call: Call<service::DescribeScheduleRequest>,
 ) -> Result<service::DescribeScheduleResponse, ApiError> {
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
-    let schedule_id = &call.message.schedule_id;
-    let rows = up_to_date_rows(frontend, &namespace, schedule_id, call.until(CALL_TIMEOUT)).await?;
-    Ok(schedules::describe(&rows, &namespace.id, schedule_id, now())?)
+    let deadline = call.until(CALL_TIMEOUT);
+    let rows = up_to_date_rows(frontend, &namespace, &call.message.schedule_id, deadline).await?;
+    let search =
+        move |_: &dyn Fn() -> bool| schedules::describe(&rows, &namespace.id, &call.message.schedule_id, now());
+    Ok(frontend.searches.run(deadline, search).await??)
 }
 
 /// Returns the current time in nanoseconds.
@@ -143,7 +145,8 @@ pub async fn matching_times(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let rows = frontend.read(&namespace.id, &call.message.schedule_id, deadline).await?;
-    let search = move |_: &dyn Fn() -> bool| schedules::matching_times(&rows, &namespace.id, &call.message);
+    let search =
+        move |goes_on: &dyn Fn() -> bool| schedules::matching_times(&rows, &namespace.id, &call.message, goes_on);
     Ok(frontend.searches.run(deadline, search).await??)
 }
 

@@ -83,6 +83,22 @@ pub(super) struct Upgrade {
     nodes: Nodes,
 }
 
+#[derive(clap::Args)]
+pub(super) struct Resync {
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+#[derive(clap::Args)]
+pub(super) struct Refuse {
+    /// Shard; 0 is the system shard.
+    shard: u32,
+    /// Index of the entry, as `everstep cluster status` names it.
+    entry: u64,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
 fn node_or_any(text: &str) -> Result<u64, String> {
     match text {
         "any" => Ok(0),
@@ -147,6 +163,21 @@ impl Upgrade {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let answer = self.nodes.any().await?.switch_format(admin::SwitchFormatRequest {}).await;
         report(answer, "the cluster uses the newest format")
+    }
+}
+
+impl Resync {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let answer = self.nodes.any().await?.resync(admin::ResyncRequest {}).await;
+        report(answer, "open workflows and schedules have begun to ask again for what they wait for")
+    }
+}
+
+impl Refuse {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let (shard, index) = (self.shard, self.entry);
+        let answer = self.nodes.any().await?.refuse_entry(admin::RefuseEntryRequest { shard, index }).await;
+        report(answer, &format!("entry {index} of shard {shard} is refused; see `everstep quarantine list`"))
     }
 }
 

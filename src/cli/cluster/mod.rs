@@ -37,8 +37,8 @@ pub(super) struct Args {
 enum Command {
     /// Show nodes, shards, leaders and lag, as a table or as JSON.
     ///
-    /// Exit codes: 0 if the cluster is whole, 2 if it is not (a node is down, stopping or out of disk, a replica has stopped, or
-    /// a shard has no leader), 1 if no node answers.
+    /// Exit codes: 0 if the cluster is whole, 2 if it is not (a node is down, stopping or out of disk, a replica has stopped or waits at
+    /// an entry, a round trip is too long, or a shard has no leader), 1 if no node answers. A quarantine is shown, but is no problem.
     Status {
         #[command(flatten)]
         nodes: Nodes,
@@ -66,6 +66,16 @@ enum Command {
     Scrub(scrub::Scrub),
     /// Turn the last remaining node of a cluster into a cluster of its own. Data that only the other nodes had is lost.
     Recover(recover::Recover),
+    /// Let open workflows and schedules ask again for what they wait for from other shards.
+    ///
+    /// Run it after shards have lost acknowledged entries. `recover` does this by itself. It is harmless at any other time.
+    Resync(change::Resync),
+    /// Refuse a log entry that a majority of its shard's voters cannot apply, although the others cannot be asked.
+    ///
+    /// The shard goes on, and what the entry was about is quarantined. The replicas do this by themselves once all that may have
+    /// the entry answer, so first try to start the missing nodes. If one of them has applied the entry, its caller may have been
+    /// told so: that change is then lost, and the node must be replaced.
+    Refuse(change::Refuse),
     /// Move all leaderships away from a node and keep them away until --undo.
     Drain(change::Drain),
 }
@@ -107,6 +117,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Replace(replace) => replace.run().await,
         Command::Transfer(transfer) => transfer.run().await,
         Command::Upgrade(upgrade) => upgrade.run().await,
+        Command::Resync(resync) => resync.run().await,
+        Command::Refuse(refuse) => refuse.run().await,
         Command::Drain(drain) => drain.run().await,
         Command::Audit(audit) => audit.run().await,
         Command::Recover(recover) => recover.run(),

@@ -1,10 +1,10 @@
 //! `everstep cluster status`: prints nodes, shards, leaders and lag, as a table or as JSON.
 
-use std::fmt::Write;
-
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus};
 use serde_json::{json, Value};
 
+use crate::cli::quarantine;
+use crate::cli::table::table;
 use crate::cluster::{problems, NodeState};
 use crate::version;
 
@@ -16,6 +16,8 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
         "shards": status.shards.iter().map(shard_json).collect::<Vec<_>>(),
         "problems": problems(status),
+        "quarantined_count": status.quarantined_count,
+        "quarantined": status.quarantined.iter().map(quarantine::to_json).collect::<Vec<_>>(),
     })
 }
 
@@ -29,6 +31,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "disk_full": node.disk_full,
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
+        "round_trips": node.round_trips.iter().map(|to| json!({"node": to.node_id, "micros": to.micros})).collect::<Vec<_>>(),
         "version": node.version,
         "commit": node.commit,
         "format": node.format,
@@ -47,6 +50,12 @@ fn node_json(node: &NodeStatus) -> Value {
             "snapshot": replica.snapshot,
             "purged": replica.purged,
             "stopped": replica.stopped,
+            "failed_entry": replica.failed.as_ref().map(|failed| json!({
+                "index": failed.index,
+                "op": failed.op,
+                "reason": failed.reason,
+                "waits_for": replica.waits_for,
+            })),
         })).collect::<Vec<_>>(),
     })
 }
@@ -74,8 +83,9 @@ fn shard_json(shard: &ShardStatus) -> Value {
 }
 
 pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
-    let mut nodes =
-        vec![["NODE", "STATE", "LEADS", "API", "PEER", "VERSION", "COMMIT", "FORMATS"].map(String::from).to_vec()];
+    let mut nodes = vec![["NODE", "STATE", "LEADS", "API", "PEER", "VERSION", "COMMIT", "FORMATS", "ROUND TRIPS (ms)"]
+        .map(String::from)
+        .to_vec()];
     for node in &status.nodes {
         let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
         nodes.push(vec![
@@ -87,6 +97,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
             node.version.clone(),
             node.commit.clone(),
             if node.up { version::formats(node.format) } else { String::new() },
+            round_trips(status, node),
         ]);
     }
     let mut shards = vec![["SHARD", "LEADER", "TERM", "COMMITTED", "REPLICAS (lag)"].map(String::from).to_vec()];
@@ -96,14 +107,32 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         shards.push(vec![name, leader, shard.term.to_string(), shard.committed.to_string(), replicas(shard)]);
     }
     format!(
-        "Cluster {}, as node {} sees it{}\n\n{}\n{}{}",
+        "Cluster {}, as node {} sees it{}\n\n{}\n{}{}{}",
         status.cluster_id,
         status.answered_by,
         format(status),
         table(&nodes),
         table(&shards),
+        quarantined(status),
         problem_list(&problems(status))
     )
+}
+
+/// Lists the round trips from a node to the others that are up.
+fn round_trips(status: &ClusterStatusResponse, from: &NodeStatus) -> String {
+    let to_up =
+        from.round_trips.iter().filter(|to| status.nodes.iter().any(|node| node.node_id == to.node_id && node.up));
+    to_up.map(|to| format!("{}: {:.1}", to.node_id, to.micros as f64 / 1000.0)).collect::<Vec<_>>().join(", ")
+}
+
+fn quarantined(status: &ClusterStatusResponse) -> String {
+    match status.quarantined_count {
+        0 => String::new(),
+        count => format!(
+            "\n{count} quarantined (see `everstep quarantine --help`):\n{}",
+            quarantine::to_table(&status.quarantined)
+        ),
+    }
 }
 
 fn problem_list(problems: &[String]) -> String {
@@ -143,20 +172,6 @@ fn replicas(shard: &ShardStatus) -> String {
     shard.replicas.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// Formats rows with aligned columns.
-fn table(rows: &[Vec<String>]) -> String {
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            let width = rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-            let _ = write!(line, "{cell:width$}  ");
-        }
-        let _ = writeln!(text, "{}", line.trim_end());
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use proto::everstep::admin::v1::ShardReplica;
@@ -186,6 +201,7 @@ mod tests {
                 target: vec![1, 3],
                 ..ShardStatus::default()
             }],
+            ..ClusterStatusResponse::default()
         }
     }
 

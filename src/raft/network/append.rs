@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::connection::Connection;
+use super::recipients::{BeforeRead, Recipients};
 use super::unanswered::{Sent, Unanswered};
 use crate::periodic;
 use crate::raft::codec;
@@ -27,7 +28,33 @@ const QUEUE_MAX: usize = 2;
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-type Pump = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Pump = Pin<Box<dyn Future<Output = Result<(), RPCError<TypeConfig>>> + Send>>;
+
+/// The log that a stream sends.
+#[derive(Clone)]
+pub struct Source {
+    pub shard: u32,
+    /// Index of the last entry in the leader's log.
+    pub appended: watch::Receiver<u64>,
+    pub recipients: Arc<Recipients>,
+}
+
+impl Source {
+    /// Turns a request into the message that `target` gets.
+    fn message(
+        &self,
+        target: u64,
+        request: &AppendEntriesRequest<TypeConfig>,
+        read: BeforeRead,
+    ) -> Result<peer::AppendRequest, RPCError<TypeConfig>> {
+        if let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) {
+            if !self.recipients.admit(target, first.log_id.index..=last.log_id.index, read) {
+                return Err(RPCError::Network(NetworkError::from_string("an entry has been rewritten")));
+            }
+        }
+        Ok(request_to_peer(self.shard, request))
+    }
+}
 
 pub fn request_to_peer(shard: u32, request: &AppendEntriesRequest<TypeConfig>) -> peer::AppendRequest {
     peer::AppendRequest {
@@ -67,27 +94,36 @@ struct Session {
 }
 
 /// Opens the stream once there is something to send: after a failure, openraft delays its first request, and until then a peer that is down
-/// must not be contacted. The stream ends when `input` has ended and everything is answered, or with the first error. `appended` holds
-/// the index of the last entry in the leader's log.
+/// must not be contacted. The stream ends when `input` has ended and everything is answered, or with the first error.
 pub async fn open<S>(
     connection: Arc<Connection>,
-    shard: u32,
+    mut source: Source,
     mut input: S,
-    mut appended: watch::Receiver<u64>,
     answer_timeout: Duration,
 ) -> Result<impl Stream<Item = Item> + Send, RPCError<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let unreachable = |why: String| RPCError::Unreachable(Unreachable::from_string(why));
+    let read = source.recipients.before_read();
     let Some(first) = input.next().await else { return Ok(futures::stream::empty().left_stream()) };
     if connection.is_cut() {
         return Err(unreachable("cut off".to_owned()));
     }
     let mut connected = connection.connect().map_err(unreachable)?;
     let (requests, queue) = mpsc::channel(QUEUE_MAX);
-    let head = futures::stream::iter([request_to_peer(shard, &first)]);
-    let call = connection.request(head.chain(ReceiverStream::new(queue)));
+    let call = connection.request(ReceiverStream::new(queue));
+    let replies = match tokio::time::timeout(answer_timeout, connected.client.append(call)).await {
+        Ok(Ok(replies)) => replies.into_inner(),
+        Ok(Err(status)) => return Err(unreachable(status.to_string())),
+        Err(_) => {
+            connection.discard(connected.epoch);
+            return Err(unreachable("timed out while opening a stream".to_owned()));
+        }
+    };
+    // Only now, so that a node that is down does not count as a recipient.
+    let target = connection.target();
+    requests.try_send(source.message(target, &first, read)?).map_err(|error| unreachable(error.to_string()))?;
     let (unanswered, mut answers) = watch::channel(Unanswered::default());
     unanswered.send_modify(|unanswered| unanswered.add(Sent::of(&first)));
     let mut last_sent = last_index(&first);
@@ -98,9 +134,10 @@ where
             // openraft builds a request when it is asked for one, with the newest commit index.
             tokio::select! {
                 biased;
-                _ = appended.wait_for(|last| Some(*last) > last_sent) => {}
+                _ = source.appended.wait_for(|last| Some(*last) > last_sent) => {}
                 () = commit_is_due(&mut answers) => {}
             }
+            let read = source.recipients.before_read();
             let Some(request) = input.next().await else { break };
             last_sent = last_index(&request);
             sent.send_modify(|unanswered| unanswered.add(Sent::of(&request)));
@@ -108,23 +145,13 @@ where
                 // Simulates a network partition: the request is lost, and no answer arrives.
                 std::future::pending::<()>().await;
             }
-            if requests.send(request_to_peer(shard, &request)).await.is_err() {
+            if requests.send(source.message(target, &request, read)?).await.is_err() {
                 break;
             }
         }
         sent.send_modify(|unanswered| unanswered.add(Sent::End));
+        Ok(())
     });
-    let opened = tokio::time::timeout(answer_timeout, connected.client.append(call)).await;
-    let replies = match opened {
-        Ok(Ok(replies)) => replies.into_inner(),
-        Ok(Err(status)) => return Err(unreachable(status.to_string())),
-        Err(_) => {
-            connection.discard(connected.epoch);
-            return Err(unreachable("timed out while opening a stream".to_owned()));
-        }
-    };
-    // The peer has answered the call, but not yet the first request.
-    unanswered.send_modify(|unanswered| unanswered.silence.answer_received(true));
     let session = Session {
         connection,
         epoch: connected.epoch,
@@ -191,7 +218,12 @@ impl Session {
                         Err(status) => Some(Err(RPCError::Unreachable(Unreachable::from_string(status)))),
                     };
                 }
-                () = run(&mut self.pump) => self.pump = None,
+                pumped = run(&mut self.pump) => {
+                    self.pump = None;
+                    if let Err(error) = pumped {
+                        return Some(Err(error));
+                    }
+                }
                 () = check => {
                     if self.silence() < self.answer_timeout {
                         continue;
@@ -211,7 +243,7 @@ impl Session {
 }
 
 /// Runs the pump to its end, and waits forever if it has already ended.
-async fn run(pump: &mut Option<Pump>) {
+async fn run(pump: &mut Option<Pump>) -> Result<(), RPCError<TypeConfig>> {
     match pump {
         Some(pump) => pump.await,
         None => std::future::pending().await,

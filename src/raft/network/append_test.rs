@@ -90,6 +90,10 @@ fn request(index: u64) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
+fn source(appended: watch::Receiver<u64>) -> append::Source {
+    append::Source { shard: SHARD, appended, recipients: Arc::default() }
+}
+
 /// Runs a stream with so many requests against a server that answers the first `answers`. Returns whether each result was a success, and
 /// whether the connection was replaced.
 async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
@@ -97,7 +101,7 @@ async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
     let epoch = connection.connect().expect("an address").epoch;
     let input = futures::stream::iter((1..=requests).map(request));
     let (_log, appended) = watch::channel(0);
-    let results = append::open(connection.clone(), SHARD, input, appended, ANSWER_TIMEOUT).await.expect("it opens");
+    let results = append::open(connection.clone(), source(appended), input, ANSWER_TIMEOUT).await.expect("it opens");
     let items = tokio::time::timeout(TEST_TIMEOUT, results.map(|item| matches!(item, Ok(Ok(_)))).collect::<Vec<_>>());
     (items.await.expect("it ends"), connection.connect().expect("an address").epoch > epoch)
 }
@@ -120,7 +124,7 @@ async fn pause_between_requests(pause: Duration, delay: Duration) {
     requests.send(request(1)).await.expect("it is open");
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
     let (_log, appended) = watch::channel(0);
-    let results = append::open(connection.clone(), SHARD, input, appended, ANSWER_TIMEOUT).await.expect("it opens");
+    let results = append::open(connection.clone(), source(appended), input, ANSWER_TIMEOUT).await.expect("it opens");
     let mut results = Box::pin(results);
     assert!(matches!(results.next().await, Some(Ok(Ok(_)))));
     let silent = tokio::time::timeout(pause, results.next()).await;
@@ -148,7 +152,7 @@ async fn first_result(appended: u64) -> (usize, Option<u64>) {
     let (count, taken) = watch::channel(0);
     let input = futures::stream::iter([1, 2].map(request)).inspect(move |_| count.send_modify(|count| *count += 1));
     let (_log, appended) = watch::channel(appended);
-    let results = append::open(connection, SHARD, input, appended, TEST_TIMEOUT).await.expect("it opens");
+    let results = append::open(connection, source(appended), input, TEST_TIMEOUT).await.expect("it opens");
     let Some(Ok(Ok(last))) = Box::pin(results).next().await else { panic!("nothing was acknowledged") };
     let taken = *taken.borrow();
     (taken, last.map(|id| id.index))

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::append::{self, request_to_peer, result_from_peer};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
-use super::{snapshot, Peer, Peers};
+use super::{snapshot, Peer, Peers, Recipients};
 use crate::raft::codec;
 use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
 use crate::storage::{Checkpoint, LogStore};
@@ -37,6 +37,7 @@ pub struct Factory {
     pub log: Arc<LogStore>,
     /// Index of the last entry that was appended to the shard's log.
     pub appended: watch::Receiver<u64>,
+    pub recipients: Arc<Recipients>,
 }
 
 impl Factory {
@@ -48,7 +49,11 @@ impl Factory {
             answer_timeout: self.peers.answer_timeout,
             peer: self.peers.peer(target),
             log: self.log.clone(),
-            appended: self.appended.clone(),
+            source: append::Source {
+                shard: self.shard,
+                appended: self.appended.clone(),
+                recipients: self.recipients.clone(),
+            },
             is_heartbeat,
             acknowledged: None,
         }
@@ -74,7 +79,7 @@ pub struct Client {
     answer_timeout: Duration,
     peer: Arc<Peer>,
     log: Arc<LogStore>,
-    appended: watch::Receiver<u64>,
+    source: append::Source,
     /// Heartbeats are appends without entries; they use the control connection.
     is_heartbeat: bool,
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
@@ -88,7 +93,9 @@ impl Client {
         kind: control_request::Kind,
         option: &RPCOption,
     ) -> Result<control_reply::Kind, RPCError<C>> {
-        self.peer.control.call(self.shard, kind, option.soft_ttl()).await.map_err(|failure| match failure {
+        // A heartbeat gets its whole interval, which is thus the longest round trip that works.
+        let ttl = if action == RPCTypes::AppendEntries { option.hard_ttl() } else { option.soft_ttl() };
+        self.peer.control.call(self.shard, kind, ttl).await.map_err(|failure| match failure {
             Failure::Unreachable(why) => RPCError::Unreachable(Unreachable::from_string(why)),
             Failure::Timeout(timeout) => {
                 RPCError::Timeout(Timeout { action, id: self.node, target: self.target, timeout })
@@ -207,8 +214,7 @@ impl RaftNetworkV2<C> for Client {
             }
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
-            let results =
-                append::open(self.peer.bulk.clone(), self.shard, input, self.appended.clone(), answer_timeout).await?;
+            let results = append::open(self.peer.bulk.clone(), self.source.clone(), input, answer_timeout).await?;
             let acknowledged = &mut self.acknowledged;
             Ok(Box::pin(results.map(move |answer| check_acknowledged(acknowledged, answer))) as Results<'s>)
         })

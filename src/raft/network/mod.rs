@@ -16,6 +16,7 @@ mod client;
 mod connection;
 mod control;
 mod lost_entries;
+mod recipients;
 mod silence;
 mod snapshot;
 mod unanswered;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use client::Factory;
+pub use recipients::Recipients;
 
 use self::connection::Connection;
 use self::control::Control;

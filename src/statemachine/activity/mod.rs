@@ -38,6 +38,7 @@ mod update_options;
 mod tests;
 
 use crate::reject::Decided;
+use crate::state::Activity;
 use crate::workflow::Run;
 use crate::{tables, task_queue, Context};
 
@@ -85,14 +86,8 @@ pub fn make_all_ready(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Removes the deadlines and ready rows of all activities of a closing run. The activities' own rows stay for Describe.
-pub fn close_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
-    if run.row.pending_activities == 0 {
-        return Ok(());
-    }
-    for mut activity in tables::activities(ctx.txn, run.key)? {
-        transitions::release(ctx, run, &mut activity);
-        tables::put_activity(ctx.txn, run.key, &activity);
-    }
-    Ok(())
+/// Removes the deadline and the ready row of an activity whose run has closed.
+pub fn close(ctx: &mut Context<'_, '_>, run: &Run, mut activity: Activity) {
+    transitions::release(ctx, run, &mut activity);
+    tables::put_activity(ctx.txn, run.key, &activity);
 }

@@ -95,6 +95,20 @@ pub fn queue(given: Option<&TaskQueue>) -> Result<TaskQueue, String> {
     Ok(queue)
 }
 
+/// Refuses a task queue or a cron schedule of a new run that is too long. The API does the same for the start of a workflow.
+pub fn check_names_of_run(ctx: &Context<'_, '_>, queue: Option<&TaskQueue>, cron_schedule: &str) -> Result<(), String> {
+    let queue = queue.map_or("", |queue| queue.name.as_str());
+    let too_long = [("TaskQueue", queue), ("CronSchedule", cron_schedule)]
+        .into_iter()
+        .find(|(_, text)| text.len() > ID_LENGTH_MAX);
+    match too_long.filter(|_| ctx.has(Rule::CommandNamesLimited)) {
+        Some((field, text)) => {
+            Err(format!("{field} exceeds length limit. Length={} Limit={ID_LENGTH_MAX}", text.len()))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Refuses the task queue of Temporal's own workflows, which commands must not name.
 pub fn refuse_internal_queue(ctx: &Context<'_, '_>, run: &Run, queue: Option<&TaskQueue>) -> Result<(), String> {
     if !ctx.has(Rule::InternalQueueRefused) || queue.is_none_or(|queue| queue.name != INTERNAL_QUEUE) {

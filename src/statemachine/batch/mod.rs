@@ -27,6 +27,8 @@ use crate::reject::{code, Decided};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, RunningBatch, VisibleKey};
 use crate::time::{timestamp, timestamp_if_set};
 use crate::{visibility, Context, Reject};
+use crate::{Fault, Kv};
+use proto::everstep::batch::v1::Advance;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
@@ -99,6 +101,12 @@ fn close(ctx: &mut Context<'_, '_>, key: RunKey, job: &mut Job, state: State) ->
 
 fn running(key: RunKey, job: &Job) -> RunningBatch {
     RunningBatch { start_time: job.start_time, key }
+}
+
+/// Returns the encoded key of the row that makes the leader advance a job.
+pub fn running_key_of(kv: &dyn Kv, op: &Advance) -> Result<Option<Vec<u8>>, Fault> {
+    let Some(key) = RunKey::new(&op.namespace_id, &op.job_id, &op.run_id) else { return Ok(None) };
+    Ok(tables::batch(kv, key)?.map(|job| running(key, &job).encode()))
 }
 
 /// Returns the deadline that deletes an ended job, or `None` if its namespace keeps jobs for ever.

@@ -21,6 +21,7 @@ use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind};
 use crate::time::{HOUR, SECOND};
 use crate::workflow::{run, Run};
 use crate::{state, text, Context, Reject, Txn};
+use crate::{Fault, Kv};
 
 /// Maximum number of callbacks of a run (Temporal: `system.maxCallbacksPerWorkflow`).
 pub const PER_RUN_MAX: usize = 32;
@@ -96,12 +97,18 @@ fn ready_key(run: &Run, row: &state::Callback) -> CallbackKey {
     CallbackKey { destination, ready_time: row.ready_time, run: run.key, number: row.number }
 }
 
+/// Returns the encoded key that the ready row of a settled callback has, or had.
+pub fn ready_key_of(kv: &dyn Kv, op: &SettleCallback) -> Result<Option<Vec<u8>>, Fault> {
+    let Some(run) = run::find(kv, &op.namespace_id, &op.workflow_id, &op.run_id)? else { return Ok(None) };
+    Ok(tables::callback(kv, run.key, op.number)?.map(|row| ready_key(&run, &row).encode()))
+}
+
 /// Returns the scheme, host and port of an address. Callbacks to the same destination are delivered together, since it
 /// may be unavailable as a whole.
 pub fn destination(url: &str) -> &str {
     let host = url.find("://").map_or(0, |at| at + 3);
-    let end = url[host..].find(['/', '?', '#']).map_or(url.len(), |at| host + at);
-    text::truncate(&url[..end], DESTINATION_MAX)
+    let end = url.get(host..).and_then(|rest| rest.find(['/', '?', '#'])).map_or(url.len(), |at| host + at);
+    text::truncate(url, end.min(DESTINATION_MAX))
 }
 
 /// Records the result of a delivery attempt.

@@ -2,7 +2,7 @@
 //! asks whether it has closed, since that may have been reported while no run of the parent was open.
 
 use super::end;
-use crate::op::{AskChild, ChildRef};
+use crate::op::{AskChild, ChildRef, Sender};
 use crate::reject::Decided;
 use crate::workflow::{run, Run};
 use crate::{tables, Context};
@@ -14,15 +14,21 @@ const RUNS_MAX: usize = 100;
 pub fn decide(ctx: &mut Context<'_, '_>, message: &AskChild) -> Decided<()> {
     let child = message.child.clone().unwrap_or_default();
     let Some(last) = last_of_chain(ctx, &child)? else { return Ok(()) };
+    report_if_closed(ctx, &last, message.parent.clone().unwrap_or_default())
+}
+
+/// Reports the end of a chain again, given its last run.
+pub(super) fn report_if_closed(ctx: &mut Context<'_, '_>, last: &Run, parent: Sender) -> Decided<()> {
     let has_successor = !last.row.successor_run_id.is_empty() || !last.row.reset_run_id.is_empty();
     if last.is_open() || has_successor {
         return Ok(());
     }
     let closing = tables::event(ctx.txn, last.key, last.row.next_event_id - 1)?.attributes;
-    end::report(ctx, &last, message.parent.clone().unwrap_or_default(), closing.as_ref())
+    end::report(ctx, last, parent, closing.as_ref())
 }
 
-fn last_of_chain(ctx: &Context<'_, '_>, child: &ChildRef) -> Decided<Option<Run>> {
+/// Returns the last run of a child's chain.
+pub(super) fn last_of_chain(ctx: &Context<'_, '_>, child: &ChildRef) -> Decided<Option<Run>> {
     let mut run_id = String::new();
     for _ in 0..RUNS_MAX {
         let Some(run) = run::find(ctx.txn, &child.namespace_id, &child.workflow_id, &run_id)? else { break };

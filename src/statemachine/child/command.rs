@@ -7,6 +7,7 @@ use proto::temporal::api::enums::v1::{ParentClosePolicy, WorkflowIdReusePolicy, 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as Initiated;
 
+use crate::activity::options::check_names_of_run;
 use crate::activity::options::{check_priority, refuse_internal_queue};
 use crate::op::op::Kind;
 use crate::op::{NamespaceFacts, StartChild};
@@ -29,6 +30,7 @@ pub fn decide(
     let sent = sent.ok_or_else(|| bad(missing_attributes("StartChildWorkflowExecution")))?;
     #[expect(deprecated, reason = "the namespace field is still sent")]
     let namespace = external::target_namespace(ctx, &sent.namespace, scope, Cause::BadStartChildExecutionAttributes)?;
+    check_names_of_run(ctx, sent.task_queue.as_ref(), &sent.cron_schedule).map_err(bad)?;
     check(ctx, sent, namespace)?;
     refuse_internal_queue(ctx, run, sent.task_queue.as_ref()).map_err(bad)?;
     check_limits(ctx, run, sent)?;
@@ -44,7 +46,7 @@ pub fn decide(
         initiated: Some(initiated),
         user_metadata,
         parent_priority: run.row.priority.clone(),
-        request_id: String::new(),
+        ..Default::default()
     };
     let id = outbox::send(ctx, &namespace.id, &sent.workflow_id, Kind::StartChild(message))?;
     let Some(mut child) = tables::child(ctx.txn, run.key, initiated_event_id)? else {
@@ -104,6 +106,7 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceFacts) -> R
             .map_err(|why| bad(format!("invalid WorkflowRetryPolicy on {COMMAND}: {why}. {which}")))?;
     }
     if !sent.cron_schedule.is_empty() {
+        ctx.txn.budget.spend_steps(cron::STEPS_MAX)?;
         cron::check(&sent.cron_schedule, ctx.format)
             .map_err(|why| bad(format!("invalid CronSchedule on {COMMAND}: {why}. {which}")))?;
     }

@@ -11,24 +11,30 @@ use super::start::reference;
 use crate::op::op::Kind;
 use crate::op::{ChildRef, EndChild, ReportChildClose, Sender};
 use crate::reject::Decided;
+use crate::state::Child;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close, request_cancel, Run};
-use crate::{external, outbox, tables, Context};
+use crate::{external, outbox, Context};
 
 const REASON: &str = "by parent close policy";
 
 /// Reports the end of a chain to its parent.
 pub fn report_to_parent(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    let Some(parent) = run.row.parent.clone() else { return Ok(()) };
+    let Some(parent) = parent_of(run) else { return Ok(()) };
     let closing = run.new_events().filter_map(|event| event.attributes.as_ref()).filter(|a| is_closing(a)).last();
-    let parent = Sender {
+    report(ctx, run, parent, closing)
+}
+
+/// Returns the parent of a run, with the event that started the child.
+pub fn parent_of(run: &Run) -> Option<Sender> {
+    let parent = run.row.parent.clone()?;
+    Some(Sender {
         namespace_id: parent.namespace_id,
         namespace: parent.namespace,
         workflow_id: parent.workflow_id,
         run_id: parent.run_id,
         initiated_event_id: parent.initiated_event_id,
-    };
-    report(ctx, run, parent, closing)
+    })
 }
 
 /// Sends a child's end to a parent. `run` is the last run of the child's chain.
@@ -63,34 +69,29 @@ fn is_closing(attributes: &Attributes) -> bool {
     )
 }
 
-/// Applies the parent close policies to the children of a closed run, even if the run has a successor. Children that
-/// were not started yet are not started any more.
-pub fn apply_policies(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    if run.row.pending_children == 0 {
+/// Applies the parent close policy to a child of a closed run, even if the run has a successor. A child that was not started
+/// yet is not started any more.
+pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> {
+    if child.run_id.is_empty() {
+        outbox::withdraw(ctx, child.outbox_id);
         return Ok(());
     }
-    for child in tables::children(ctx.txn, run.key)? {
-        if child.run_id.is_empty() {
-            outbox::withdraw(ctx, child.outbox_id);
-            continue;
-        }
-        let cancel = match child.parent_close_policy() {
-            ParentClosePolicy::Abandon => continue,
-            ParentClosePolicy::RequestCancel => true,
-            ParentClosePolicy::Terminate | ParentClosePolicy::Unspecified => false,
-        };
-        let end = EndChild {
-            child: Some(ChildRef {
-                namespace_id: child.namespace_id.clone(),
-                workflow_id: child.workflow_id.clone(),
-                run_id: child.run_id.clone(),
-                first_run_id: child.run_id,
-            }),
-            parent: Some(external::sender(run, child.initiated_event_id)),
-            cancel,
-        };
-        outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::EndChild(end))?;
-    }
+    let cancel = match child.parent_close_policy() {
+        ParentClosePolicy::Abandon => return Ok(()),
+        ParentClosePolicy::RequestCancel => true,
+        ParentClosePolicy::Terminate | ParentClosePolicy::Unspecified => false,
+    };
+    let end = EndChild {
+        child: Some(ChildRef {
+            namespace_id: child.namespace_id.clone(),
+            workflow_id: child.workflow_id.clone(),
+            run_id: child.run_id.clone(),
+            first_run_id: child.run_id,
+        }),
+        parent: Some(external::sender(run, child.initiated_event_id)),
+        cancel,
+    };
+    outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::EndChild(end))?;
     Ok(())
 }
 

@@ -17,13 +17,14 @@ use crate::reject::Decided;
 use crate::state::Child;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close as closing, task, Run};
+use crate::Rule;
 use crate::{outbox, tables, Context, Fault};
 
 /// Records that a child has started, or that it could not be started.
 pub fn start(ctx: &mut Context<'_, '_>, message: &ReportChildStart) -> Decided<()> {
     let parent = message.parent.clone().unwrap_or_default();
     let reference = message.child.clone().unwrap_or_default();
-    let Some((mut run, child)) = pending(ctx, &parent)? else { return end_orphan(ctx, parent, reference) };
+    let Some((mut run, child)) = pending(ctx, &parent, &reference)? else { return end_orphan(ctx, parent, reference) };
     if !child.run_id.is_empty() {
         return Ok(());
     }
@@ -41,12 +42,14 @@ pub fn start(ctx: &mut Context<'_, '_>, message: &ReportChildStart) -> Decided<(
 
 /// Returns the open run of the parent, which may be a run created by a reset, and the pending child that a message is
 /// about.
-fn pending(ctx: &Context<'_, '_>, parent: &Sender) -> Decided<Option<(Run, Child)>> {
+fn pending(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
     let (namespace_id, workflow_id, event_id) = (&parent.namespace_id, &parent.workflow_id, parent.initiated_event_id);
     let found = run::open_run_for_event(ctx.txn, namespace_id, workflow_id, &parent.run_id, event_id)?;
     let Some(run) = found else { return Ok(None) };
     let child = tables::child(ctx.txn, run.key, parent.initiated_event_id)?;
-    Ok(child.map(|child| (run, child)))
+    // A parent that has lost entries may have started another child with the same event since.
+    let is_reported = |child: &Child| !ctx.has(Rule::Resync) || child.workflow_id == reported.workflow_id;
+    Ok(child.filter(is_reported).map(|child| (run, child)))
 }
 
 /// Ends a child that was created while its parent was closing. No run waits for it, and it never ran.
@@ -107,8 +110,8 @@ fn record_failed_start(ctx: &mut Context<'_, '_>, run: &mut Run, child: &Child, 
 /// Records the end of a child's chain.
 pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<()> {
     let parent = message.parent.clone().unwrap_or_default();
-    let Some((mut run, mut child)) = pending(ctx, &parent)? else { return Ok(()) };
     let reference = message.child.clone().unwrap_or_default();
+    let Some((mut run, mut child)) = pending(ctx, &parent, &reference)? else { return Ok(()) };
     if child.run_id.is_empty() {
         // The report of the end arrived before the report of the start.
         outbox::withdraw(ctx, child.outbox_id);

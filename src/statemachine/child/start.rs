@@ -7,6 +7,7 @@ use proto::temporal::api::enums::v1::{
 };
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
+use super::again;
 use crate::activity::options::merged_priority;
 use crate::op::op::Kind;
 use crate::op::{ChildRef, ReportChildStart, ScheduleFirstTask, Sender, StartChild};
@@ -14,7 +15,7 @@ use crate::reject::{code, Decided, Stop};
 use crate::time::{duration, nanos_or_zero};
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{run, terminate, Run};
-use crate::{outbox, Context, Fault};
+use crate::{outbox, tables, Context, Fault, Rule};
 
 /// Creates the child and reports that to the parent, or reports why the child can't be created.
 pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
@@ -26,14 +27,16 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
         given => given.clone(),
     };
     let policies = Policies::of(initiated.workflow_id_reuse_policy(), Conflict::Unspecified);
-    let admitted = start::admit(ctx, namespace, &initiated.workflow_id, &request_id, &policies);
     let mut child = ChildRef {
         namespace_id: namespace.id.clone(),
         workflow_id: initiated.workflow_id.clone(),
         ..Default::default()
     };
+    if ctx.has(Rule::Resync) && again::handle(ctx, message, parent, (&child, &request_id))? {
+        return Ok(());
+    }
     let mut failed = 0;
-    match admitted {
+    match start::admit(ctx, namespace, &initiated.workflow_id, &request_id, &policies) {
         Ok(Admitted::Same(run)) => child.run_id = run.row.run_id,
         Ok(Admitted::New { replaces }) => {
             let run_id = ctx.new_id();
@@ -51,7 +54,16 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
         Err(stop) => return Err(stop),
     }
     child.first_run_id.clone_from(&child.run_id);
-    let report = ReportChildStart { parent: Some(parent.clone()), child: Some(child), failed_cause: failed };
+    report(ctx, parent, child, failed)
+}
+
+pub(super) fn is_namespace_deleted(ctx: &Context<'_, '_>, child: &ChildRef) -> Decided<bool> {
+    Ok(tables::namespace_here(ctx.txn, &child.namespace_id)?.dropped)
+}
+
+/// Reports to the parent that a child was created, or else the cause why it was not.
+pub fn report(ctx: &mut Context<'_, '_>, parent: &Sender, child: ChildRef, failed_cause: i32) -> Decided<()> {
+    let report = ReportChildStart { parent: Some(parent.clone()), child: Some(child), failed_cause };
     outbox::send(ctx, &parent.namespace_id, &parent.workflow_id, Kind::ReportChildStart(report))?;
     Ok(())
 }
@@ -61,7 +73,7 @@ pub fn request_id(parent_run_id: &str, initiated_event_id: i64) -> String {
     format!("{parent_run_id}:{initiated_event_id}:0")
 }
 
-fn create_run(
+pub(super) fn create_run(
     ctx: &mut Context<'_, '_>,
     message: &StartChild,
     parent: &Sender,

@@ -2,23 +2,43 @@
 //! in order and calls the entity of each. A row with an old stamp is dropped: its entity has changed since.
 
 use crate::op::{answer, Tick, TickAnswer};
+use crate::quarantine::{self, About, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::{activity, batch, callback, schedule, standalone, timer, workflow, Context};
+use crate::{activity, batch, callback, paging, resync, schedule, standalone, timer, workflow, Context};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;
 
 pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
+    quarantine::check_refused_entries(ctx, op.refused_entries)?;
     let max = op.max.clamp(1, ROWS_MAX) as usize;
-    let due = DeadlineKey::due(ctx.txn, ctx.now, max)?;
-    let mut fired = 0;
-    for (key, name) in &due {
+    let due = DeadlineKey::due(ctx.txn, ctx.now, ctx.items_max(max))?;
+    let fired = paging::each_item(ctx, &due, |ctx, (key, name)| {
         key.delete(ctx.txn);
-        fire(ctx, key, name)?;
-        fired += 1;
+        match owner(key.kind) {
+            Some(kind) => quarantine::guard_deadline(ctx, About::Row(kind, key.run), key, name, fire),
+            None => {
+                ctx.txn.suspect.clear();
+                fire(ctx, key, name)
+            }
+        }
+    })?;
+    let more = fired < due.len() || due.len() == ctx.items_max(max);
+    Ok(answer::Kind::Tick(TickAnswer { fired: fired as u32, more }))
+}
+
+/// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.
+fn owner(kind: DeadlineKind) -> Option<SubjectKind> {
+    use DeadlineKind::*;
+    match kind {
+        FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer | RunTimeout
+        | Retention | CallbackRetry | Cleanup | ResetDraft | ResyncRun => Some(SubjectKind::Workflow),
+        Schedule | ResyncSchedule => Some(SubjectKind::Schedule),
+        Batch => Some(SubjectKind::Batch),
+        Standalone => Some(SubjectKind::Activity),
+        Release | RefusedEntry | Resync => None,
     }
-    Ok(answer::Kind::Tick(TickAnswer { fired, more: due.len() == max }))
 }
 
 fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()> {
@@ -35,5 +55,12 @@ fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()>
         DeadlineKind::Schedule => schedule::fire(ctx, key),
         DeadlineKind::Batch => batch::fire(ctx, key),
         DeadlineKind::Standalone => standalone::fire(ctx, key),
+        DeadlineKind::Cleanup => workflow::cleanup::resume(ctx, key),
+        DeadlineKind::ResetDraft => workflow::reset::expire_draft(ctx, key),
+        DeadlineKind::Release => quarantine::release::resume(ctx, key, name),
+        DeadlineKind::RefusedEntry => Ok(()),
+        DeadlineKind::ResyncRun => resync::ask_for_run(ctx, key),
+        DeadlineKind::ResyncSchedule => schedule::ask_again(ctx, key.run),
+        DeadlineKind::Resync => resync::resume(ctx),
     }
 }

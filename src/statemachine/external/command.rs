@@ -25,6 +25,8 @@ use crate::{outbox, Context};
 
 const SIGNAL: &str = "SignalExternalWorkflowExecution";
 const CANCEL: &str = "RequestCancelExternalWorkflowExecution";
+/// A cancel request looks for the start of its target among the commands of its task.
+const COMMANDS_SEARCHED_PER_STEP: usize = 32;
 
 #[expect(deprecated, reason = "namespace and control are still sent")]
 pub fn signal(
@@ -124,6 +126,7 @@ pub fn cancel(
     let bad = |message: String| Refused::task(cause, message);
     let sent = sent.ok_or_else(|| bad(missing_attributes(CANCEL)))?;
     let namespace = target_namespace(ctx, &sent.namespace, scope, cause)?;
+    ctx.txn.budget.spend_steps(scope.commands.len() / COMMANDS_SEARCHED_PER_STEP)?;
     check_cancel(sent, scope).map_err(bad)?;
     let (pending, limit) = (run.row.pending_cancels, ctx.limits.pending_cancels);
     if pending >= limit {

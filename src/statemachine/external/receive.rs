@@ -14,10 +14,12 @@ use crate::op::{CancelExternal, NamespaceFacts, ReportExternal, Sender, SignalEx
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close::SERVER_IDENTITY, request_cancel, signal as signals, task, Run};
+use crate::Rule;
 use crate::{outbox, Context, Fault};
 
-fn report(ctx: &mut Context<'_, '_>, sender: &Sender, failed_cause: i32) -> Decided<()> {
-    let report = ReportExternal { sender: Some(sender.clone()), failed_cause };
+fn report(ctx: &mut Context<'_, '_>, sender: &Sender, request_id: &str, failed_cause: i32) -> Decided<()> {
+    let request_id = if ctx.has(Rule::Resync) { request_id.into() } else { String::new() };
+    let report = ReportExternal { sender: Some(sender.clone()), failed_cause, request_id };
     outbox::send(ctx, &sender.namespace_id, &sender.workflow_id, Kind::ReportExternal(report))?;
     Ok(())
 }
@@ -52,13 +54,13 @@ pub fn signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;
     let Some(mut run) = found.filter(Run::is_open) else {
-        return report(ctx, sender, SignalCause::ExternalWorkflowExecutionNotFound as i32);
+        return report(ctx, sender, &message.request_id, SignalCause::ExternalWorkflowExecutionNotFound as i32);
     };
     if signals::is_repeated(ctx, &run, &message.request_id)? {
-        return report(ctx, sender, 0);
+        return report(ctx, sender, &message.request_id, 0);
     }
     if run.row.signals >= ctx.limits.signals {
-        return report(ctx, sender, SignalCause::SignalCountLimitExceeded as i32);
+        return report(ctx, sender, &message.request_id, SignalCause::SignalCountLimitExceeded as i32);
     }
     let signaled = WorkflowExecutionSignaledEventAttributes {
         signal_name: initiated.signal_name,
@@ -74,7 +76,7 @@ pub fn signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()
         task::schedule(ctx, &mut run, 0)?;
     }
     run.finish(ctx)?;
-    report(ctx, sender, 0)
+    report(ctx, sender, &message.request_id, 0)
 }
 
 /// Records a cancel request. It also succeeds if the target is closed or was canceled before.
@@ -85,7 +87,7 @@ pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;
     let Some(run) = found else {
-        return report(ctx, sender, CancelCause::ExternalWorkflowExecutionNotFound as i32);
+        return report(ctx, sender, &message.request_id, CancelCause::ExternalWorkflowExecutionNotFound as i32);
     };
     if run.is_open() && !run.row.cancel_requested {
         let requested = WorkflowExecutionCancelRequestedEventAttributes {
@@ -96,5 +98,5 @@ pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()
         };
         request_cancel::receive(ctx, run, requested, &message.request_id, Extras::default())?;
     }
-    report(ctx, sender, 0)
+    report(ctx, sender, &message.request_id, 0)
 }

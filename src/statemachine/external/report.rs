@@ -20,6 +20,10 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &ReportExternal) -> Decided<()
         return Ok(());
     };
     let Some(row) = tables::external(ctx.txn, run.key, sender.initiated_event_id)? else { return Ok(()) };
+    // A sender that has lost entries may have sent something else with the same event since.
+    if !message.request_id.is_empty() && message.request_id != row.request_id {
+        return Ok(());
+    }
     outbox::withdraw(ctx, row.outbox_id);
     let event = event(ctx, &run, row.initiated_event_id, message.failed_cause)?;
     run.record(ctx, event, Extras::default())?;

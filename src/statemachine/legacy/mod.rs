@@ -2,3 +2,4 @@
 //! it, and `tests/formats` replays them. Nobody needs to read this folder to understand the newest format.
 
 pub mod cron;
+pub mod schedule_search;

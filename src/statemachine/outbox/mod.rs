@@ -10,14 +10,19 @@
 //! older message, and a late delivery by an earlier leader is recognised because its id is below the floor. A message
 //! never fails at its target: if the source needs a result, the target sends a message back.
 
+use bytes::Bytes;
 use prost::Message;
+use proto::weight::Shape;
 
 use crate::op::{answer, op::Kind, AckOutbox, Deliver, Done, Op, Proposal};
 use crate::reject::{code, Decided};
-use crate::{child, external, schedule, state, tables, Context, Effect, Format, Reject, Rule};
+use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Format, Reject, Rule};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
 const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
+
+/// Maximum number of inbox rows that one delivery removes.
+const RECORDS_REPLACED_MAX: usize = 1024;
 
 /// Returns the time of a proposal that may deliver a message, which is never before the message was sent. All shards of a
 /// backup end at the same time, so it never has a message without its cause. A source that is far ahead is not followed.
@@ -34,7 +39,8 @@ pub fn not_before_sent(now: i64, format: Format, proposal: &Proposal) -> i64 {
 
 /// Sends a message to a workflow and returns the message's id.
 pub fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, workflow_id: &str, kind: Kind) -> Decided<u64> {
-    let id = tables::next_outbox_id(ctx.txn)?;
+    let least = if ctx.has(Rule::MessageIdsFromTime) { ctx.now.max(0) as u64 } else { 0 };
+    let id = tables::next_outbox_id(ctx.txn, least)?;
     let op = Op { kind: Some(kind) }.encode_to_vec().into();
     let row = state::Outbox { id, op, workflow_id: workflow_id.into(), namespace_id: namespace_id.into() };
     tables::put_outbox(ctx.txn, &row);
@@ -62,9 +68,22 @@ pub fn deliver(ctx: &mut Context<'_, '_>, op: &Deliver) -> Decided<answer::Kind>
     if tables::is_delivered(ctx.txn, op.from_shard, op.id)? {
         return Ok(answer::Kind::Done(Done {}));
     }
-    tables::raise_floor(ctx.txn, op.from_shard, op.floor)?;
+    let records_max = if ctx.has(Rule::EntryBudget) { ctx.items_max(RECORDS_REPLACED_MAX) } else { usize::MAX };
+    tables::raise_floor(ctx.txn, op.from_shard, op.floor, records_max)?;
     tables::put_delivered(ctx.txn, op.from_shard, op.id);
-    let message = Op::decode(op.op.clone()).map_err(|error| Reject::new(code::INTERNAL, error.to_string()))?;
+    let message = decode(ctx, op.op.clone())?;
+    quarantine::guard_message(ctx, &message, &op.op, receive)?;
+    Ok(answer::Kind::Done(Done {}))
+}
+
+/// Decodes a message. Its size was checked when it was sent, so it is counted but not refused.
+pub(crate) fn decode(ctx: &Context<'_, '_>, encoded: Bytes) -> Decided<Op> {
+    ctx.txn.budget.spend_on_decoding(Shape::OP, &encoded).ok();
+    Ok(Op::decode(encoded).map_err(|error| Reject::new(code::INTERNAL, error.to_string()))?)
+}
+
+/// Applies a message to its target.
+pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {
         Some(Kind::StartChild(message)) => child::start::create(ctx, message)?,
         Some(Kind::ScheduleFirstTask(message)) => child::start::schedule_first_task(ctx, message)?,
@@ -84,7 +103,7 @@ pub fn deliver(ctx: &mut Context<'_, '_>, op: &Deliver) -> Decided<answer::Kind>
             .into())
         }
     }
-    Ok(answer::Kind::Done(Done {}))
+    Ok(())
 }
 
 #[cfg(test)]

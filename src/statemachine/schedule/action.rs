@@ -16,6 +16,7 @@ use super::{advance, Schedule};
 use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::{op, outbox, retry_policy, Context, ScheduleEvent};
+use proto::everstep::schedule::v1::Ask;
 
 /// Asks the workflow's shard to start it.
 pub fn start(
@@ -31,12 +32,7 @@ pub fn start(
     let number = schedule.row.last_action;
     let message = Start {
         namespace: schedule.row.namespace.clone(),
-        action: Some(ActionRef {
-            schedule_id: schedule.row.schedule_id.clone(),
-            id: crate::tables::id_text(&schedule.key.run),
-            number,
-            overlapping,
-        }),
+        action: Some(reference(schedule, number, overlapping)),
         request: Some(request),
     };
     let outbox_id = send(ctx, schedule, &workflow_id, Kind::Start(message))?;
@@ -50,6 +46,25 @@ pub fn start(
         ..Default::default()
     };
     schedule.row.actions.push(action);
+    Ok(())
+}
+
+fn reference(schedule: &Schedule, number: u64, overlapping: bool) -> ActionRef {
+    let (schedule_id, id) = (schedule.row.schedule_id.clone(), crate::tables::id_text(&schedule.key.run));
+    ActionRef { schedule_id, id, number, overlapping }
+}
+
+/// Asks the shards of all open workflows for their state.
+pub fn ask_again(ctx: &mut Context<'_, '_>, schedule: &Schedule) -> Decided<()> {
+    for action in schedule.row.actions.iter().filter(|action| is_open(action)) {
+        let ask = Ask {
+            namespace_id: schedule.namespace_id().into(),
+            action: Some(reference(schedule, action.number, action.overlapping)),
+            workflow_id: action.workflow_id.clone(),
+            first_run_id: action.run_id.clone(),
+        };
+        send(ctx, schedule, &action.workflow_id, Kind::Ask(ask))?;
+    }
     Ok(())
 }
 
@@ -146,7 +161,7 @@ pub fn started(ctx: &mut Context<'_, '_>, report: &ReportStart) -> Decided<()> {
 }
 
 fn record_start(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, at: usize, run_id: &str, time: i64) {
-    let action = &mut schedule.row.actions[at];
+    let Some(action) = schedule.row.actions.get_mut(at) else { return };
     action.run_id = run_id.into();
     action.start_time = time;
     action.status = Status::Running as i32;
@@ -162,14 +177,16 @@ fn record_start(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, at: usize, r
 pub fn closed(ctx: &mut Context<'_, '_>, report: &ReportClose) -> Decided<()> {
     let reference = report.action.clone().unwrap_or_default();
     let Some(mut schedule) = Schedule::of_action(ctx.txn, &report.namespace_id, &reference)? else { return Ok(()) };
-    match schedule.row.actions.iter().position(|action| action.number == reference.number) {
+    match schedule.row.actions.iter().enumerate().find(|(_, action)| action.number == reference.number) {
         // A closed workflow that was reset reports its end again.
-        Some(at) if !is_open(&schedule.row.actions[at]) => return Ok(()),
-        Some(at) => {
-            if is_starting(&schedule.row.actions[at]) {
+        Some((_, action)) if !is_open(action) => return Ok(()),
+        Some((at, action)) => {
+            if is_starting(action) {
                 record_start(ctx, &mut schedule, at, &report.first_run_id, report.start_time);
             }
-            schedule.row.actions[at].status = report.status;
+            if let Some(action) = schedule.row.actions.get_mut(at) {
+                action.status = report.status;
+            }
         }
         // Overlapping workflows are forgotten once enough others have started.
         None if reference.overlapping => {}

@@ -6,9 +6,12 @@ use super::{action, due, overlap, Schedule};
 use crate::reject::Decided;
 use crate::time::DAY;
 use crate::Context;
+use prost::Message;
 
 /// Time for which a schedule is kept after it could act for the last time.
 const RETENTION: i64 = 7 * DAY;
+/// Size that a message has besides the definition of its workflow, about.
+const MESSAGE_BYTES_MIN: u64 = 512;
 
 /// Handles what is due, starts the workflows whose turn has come, and stores the schedule. Deletes it if it could not act
 /// any more for some time.
@@ -16,10 +19,9 @@ pub fn advance(ctx: &mut Context<'_, '_>, mut schedule: Schedule) -> Decided<()>
     if schedule.is_deleted() {
         return schedule.remove(ctx);
     }
-    due::take(ctx, &mut schedule);
-    due::take_backfills(ctx, &mut schedule);
+    let searched = due::take(ctx, &mut schedule).max(due::take_backfills(ctx, &mut schedule));
     start_waiting(ctx, &mut schedule)?;
-    let wake = due::next_wake(&mut schedule, ctx.now);
+    let wake = due::next_wake(ctx, &mut schedule, searched);
     let is_over = wake.is_none() && !schedule.is_paused() && !schedule.has_work();
     let expires = schedule.row.last_event_time.saturating_add(RETENTION);
     if is_over && expires <= ctx.now {
@@ -41,7 +43,7 @@ fn start_waiting(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Decided<
         if waiting.is_empty() {
             return Ok(());
         }
-        let starts_max = due::starts_left(schedule);
+        let starts_max = due::starts_left(schedule).min(affordable_starts(ctx, schedule));
         let turn = overlap::turn(waiting, is_busy, starts_max, |policy| schedule.resolved(policy));
         schedule.row.waiting = turn.waiting;
         schedule.row.overlap_skipped += turn.skipped;
@@ -60,6 +62,15 @@ fn start_waiting(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Decided<
             return Ok(());
         }
     }
+}
+
+/// Returns how many workflows one entry starts at most; each message has the workflow's input. The report of a start wakes the
+/// schedule for further ones.
+fn affordable_starts(ctx: &Context<'_, '_>, schedule: &Schedule) -> usize {
+    // A message is in memory three times, and may have a part to copy for every few bytes.
+    let bytes = schedule.workflow().map_or(0, Message::encoded_len) as u64 + MESSAGE_BYTES_MIN;
+    let part = ctx.txn.budget.size().part(8);
+    usize::try_from((part.bytes / (3 * bytes)).min(part.steps / (bytes / 4))).unwrap_or(usize::MAX).max(1)
 }
 
 /// Starts an action. Returns false if the schedule is paused or has no actions left.

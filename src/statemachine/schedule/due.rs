@@ -5,66 +5,109 @@ use proto::everstep::schedule::v1::{Backfill, WaitingStart};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::ScheduleState;
 
-use super::spec::{Time, Times};
+use super::search::{self, Search};
+use super::spec::{Next, Time};
 use super::{Schedule, WAITING_MAX};
-use crate::time::{nanos_or_zero, SECOND};
+use crate::budget::{Budget, Cost};
+use crate::time::{nanos_or_zero, MILLISECOND, SECOND};
 use crate::{Context, ScheduleEvent};
 
 /// Maximum number of times that one operation handles.
 const TIMES_MAX: usize = 1000;
 /// Maximum number of workflows of a schedule that start at the same time.
 const STARTING_MAX: usize = 64;
+/// Number of waiting actions that are looked at in one step of the budget.
+const WAITING_COUNTED_PER_STEP: usize = 16;
 /// Due time of a schedule without further times.
 const NEVER: i64 = i64::MAX;
+/// Pause before a search continues that has run out of budget, so that one schedule never occupies its shard.
+const SEARCH_PAUSE: i64 = 10 * MILLISECOND;
+
+/// Whether an operation has found all times that it was looking for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Searched {
+    Enough,
+    OutOfBudget,
+}
 
 /// Adds the actions whose time has come. Those that are due longer than the catch-up window are only counted.
-pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) {
+pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
     if schedule.row.next_due > ctx.now || !schedule.may_act() {
-        return;
+        return Searched::Enough;
     }
-    let Some(times) = schedule.times() else { return };
+    let search = Search::new(ctx, schedule);
     let window = nanos_or_zero(schedule.policies().catchup_window.as_ref());
     let mut room = room(schedule, Policy::Unspecified).unwrap_or(TIMES_MAX);
     for _ in 0..TIMES_MAX {
         if room == 0 {
             break;
         }
-        let next = times.next(schedule.row.handled);
-        let Some(time) = next.filter(|time| time.due <= ctx.now) else {
-            schedule.row.next_due = next.map_or(NEVER, |time| time.due);
-            break;
+        let time = match search.next(&ctx.txn.budget, schedule.row.handled, NEVER) {
+            Next::Time(time) if time.due <= ctx.now => time,
+            next => return note_next(schedule, next, ctx.now),
         };
         schedule.set_handled(time.nominal);
         if ctx.now - time.due > window {
             schedule.row.missed_catchup_window += 1;
             schedule.count(ctx, ScheduleEvent::MissedCatchupWindow);
-            continue;
+        } else {
+            schedule.wait(ctx, WaitingStart { nominal: time.nominal, due: time.due, ..Default::default() });
+            room -= 1;
         }
-        schedule.wait(ctx, WaitingStart { nominal: time.nominal, due: time.due, ..Default::default() });
-        room -= 1;
+        if search.is_spent(&ctx.txn.budget) {
+            return Searched::OutOfBudget;
+        }
     }
+    Searched::Enough
+}
+
+/// Notes when the schedule must look for its times again. A search that ran out of budget continues once the time that it has
+/// reached has come, so a schedule that excludes nearly everything costs little once it has caught up.
+fn note_next(schedule: &mut Schedule, next: Next, now: i64) -> Searched {
+    schedule.row.next_due = match next {
+        Next::Time(time) => time.due,
+        Next::Never => NEVER,
+        Next::NoneUntil(reached) => {
+            schedule.set_handled(schedule.row.handled.max(reached.min(now)));
+            if reached < now {
+                return Searched::OutOfBudget;
+            }
+            reached.saturating_add(SECOND)
+        }
+    };
+    Searched::Enough
 }
 
 /// Adds actions of the oldest backfills, as long as half of the waiting places are free.
-pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) {
+pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
     if schedule.row.backfills.is_empty() {
-        return;
+        return Searched::Enough;
     }
-    let times = schedule.times();
+    let search = Search::new(ctx, schedule);
     for _ in 0..TIMES_MAX {
         let Some(backfill) = schedule.row.backfills.first().copied() else { break };
+        ctx.txn.budget.spend(Cost { steps: (schedule.row.waiting.len() / WAITING_COUNTED_PER_STEP) as u64, bytes: 0 });
         if !has_room_for_backfill(schedule, &backfill) {
             break;
         }
-        let next = times.as_ref().and_then(|times| times.next(backfill.after));
-        let Some(time) = next.filter(|time| time.due <= backfill.end) else {
-            schedule.row.backfills.remove(0);
-            continue;
+        let reached = match search.next(&ctx.txn.budget, backfill.after, backfill.end) {
+            Next::Time(Time { nominal, due }) if due <= backfill.end => {
+                schedule
+                    .wait(ctx, WaitingStart { nominal, due, overlap_policy: backfill.overlap_policy, manual: true });
+                Some(nominal)
+            }
+            Next::NoneUntil(reached) if reached < backfill.end => Some(reached),
+            Next::Time(_) | Next::NoneUntil(_) | Next::Never => None,
         };
-        schedule.row.backfills[0].after = time.nominal;
-        let (nominal, due, overlap_policy) = (time.nominal, time.due, backfill.overlap_policy);
-        schedule.wait(ctx, WaitingStart { nominal, due, overlap_policy, manual: true });
+        match (reached, schedule.row.backfills.first_mut()) {
+            (Some(reached), Some(first)) => first.after = reached,
+            _ => _ = schedule.row.backfills.remove(0),
+        }
+        if search.is_spent(&ctx.txn.budget) {
+            return Searched::OutOfBudget;
+        }
     }
+    Searched::Enough
 }
 
 /// Returns the number of actions with this policy that can be added now, or `None` if the policy sets no limit.
@@ -88,46 +131,52 @@ pub fn starts_left(schedule: &Schedule) -> usize {
 
 /// Returns the time of the next work: now if something is left to do, or the next time of the specification. While too
 /// many workflows start, their reports wake the schedule.
-pub fn next_wake(schedule: &mut Schedule, now: i64) -> Option<i64> {
+pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: Searched) -> Option<i64> {
     if starts_left(schedule) == 0 {
         return None;
     }
+    let soon =
+        |searched| if searched == Searched::OutOfBudget { ctx.now.saturating_add(SEARCH_PAUSE) } else { ctx.now };
     if schedule.row.backfills.first().is_some_and(|backfill| has_room_for_backfill(schedule, backfill)) {
-        return Some(now);
+        return Some(soon(searched));
     }
     if !schedule.may_act() {
         return None;
     }
-    if schedule.row.next_due == 0 {
-        let next = schedule.times().and_then(|times| times.next(schedule.row.handled));
-        schedule.row.next_due = next.map_or(NEVER, |time| time.due);
+    if schedule.row.next_due == 0 && searched == Searched::Enough {
+        let next = Search::new(ctx, schedule).next(&ctx.txn.budget, schedule.row.handled, NEVER);
+        searched = note_next(schedule, next, ctx.now);
     }
-    (schedule.row.next_due != NEVER).then(|| schedule.row.next_due.max(now))
+    (schedule.row.next_due != NEVER).then(|| schedule.row.next_due.max(soon(searched)))
 }
 
 /// Lets a schedule act from now on, after a pause or with other times.
-pub fn resume(schedule: &mut Schedule, now: i64) {
-    let handled = schedule.times().map_or(now, |times| resumed(schedule, &times, now));
+pub fn resume(ctx: &Context<'_, '_>, schedule: &mut Schedule) {
+    let handled = resumed(schedule, &Search::new(ctx, schedule), &ctx.txn.budget, ctx.now);
     schedule.set_handled(handled);
 }
 
 /// Returns the time until which all nominal times count as handled if the schedule acts again from now on.
-fn resumed(schedule: &Schedule, times: &Times, now: i64) -> i64 {
+fn resumed(schedule: &Schedule, search: &Search, budget: &Budget, now: i64) -> i64 {
     let jitter = nanos_or_zero(schedule.spec().jitter.as_ref());
-    let pending = (jitter > 0).then(|| last_until(times, now, jitter)).flatten().filter(|time| time.due > now);
+    let pending = (jitter > 0).then(|| last_until(search, budget, now, jitter)).flatten().filter(|time| time.due > now);
     schedule.row.handled.max(pending.map_or(now, |time| time.nominal - 1))
 }
 
 /// Returns the last time whose nominal time is at most `jitter` before `now`. Only this one can still be due: jitter
-/// never goes beyond the next nominal time.
-fn last_until(times: &Times, now: i64, jitter: i64) -> Option<Time> {
-    let first_after = |after| times.next(after).filter(|time| time.nominal <= now);
+/// never goes beyond the next nominal time. Returns `None` too if the budget does not suffice to find it.
+fn last_until(search: &Search, budget: &Budget, now: i64, jitter: i64) -> Option<Time> {
+    let first_after = |after| match search.next(budget, after, now) {
+        Next::Time(time) if time.nominal <= now => Some(time),
+        Next::Time(_) | Next::NoneUntil(_) | Next::Never => None,
+    };
     let (mut before, mut after) = (now.saturating_sub(jitter), now);
     let mut last = first_after(before)?;
     // Nominal times are whole seconds, so a second contains one of them at most.
     while after - before > SECOND {
         let middle = before + (after - before) / 2;
         match first_after(middle) {
+            _ if search.is_spent(budget) => return None,
             Some(time) => (before, last) = (middle, time),
             None => after = middle,
         }
@@ -135,15 +184,16 @@ fn last_until(times: &Times, now: i64, jitter: i64) -> Option<Time> {
     Some(last)
 }
 
-/// Returns the next times at which the schedule will act.
-pub fn upcoming(schedule: &Schedule, now: i64, max: usize) -> Vec<i64> {
-    let Some(times) = schedule.times() else { return Vec::new() };
+/// Returns the next times at which the schedule will act: `max` of them, or fewer if finding them takes more than about `steps`.
+pub fn upcoming(schedule: &Schedule, now: i64, max: usize, steps: u64) -> Vec<i64> {
+    let budget = Budget::new(Cost { steps: steps.saturating_mul(search::BUDGET_PART), ..Cost::UNLIMITED });
+    let search = Search::within(&budget, schedule);
     let state = schedule.row.schedule.as_ref().and_then(|schedule| schedule.state.clone()).unwrap_or_default();
     let ScheduleState { limited_actions, remaining_actions, .. } = state;
     let max = if limited_actions { max.min(usize::try_from(remaining_actions).unwrap_or_default()) } else { max };
-    let mut after = if schedule.may_act() { schedule.row.handled } else { resumed(schedule, &times, now) };
+    let mut after = if schedule.may_act() { schedule.row.handled } else { resumed(schedule, &search, &budget, now) };
     let next = || {
-        let time = times.next(after)?;
+        let Next::Time(time) = search.next(&budget, after, NEVER) else { return None };
         after = time.nominal;
         Some(time.due)
     };

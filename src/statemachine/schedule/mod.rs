@@ -20,6 +20,7 @@ mod due;
 mod entity;
 mod overlap;
 mod patch;
+mod search;
 pub mod spec;
 mod update;
 pub mod workflow;
@@ -49,7 +50,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
         Some(Kind::Update(op)) => update::decide(ctx, op),
         Some(Kind::Patch(op)) => patch::decide(ctx, op),
         Some(Kind::Delete(op)) => delete::decide(ctx, op),
-        Some(Kind::Start(_) | Kind::Stop(_) | Kind::ReportStart(_) | Kind::ReportClose(_)) => {
+        Some(Kind::Start(_) | Kind::Stop(_) | Kind::Ask(_) | Kind::ReportStart(_) | Kind::ReportClose(_)) => {
             Err(Reject::invalid_argument("this operation can only be delivered from an outbox").into())
         }
         None => Err(unknown().into()),
@@ -63,6 +64,8 @@ pub fn deliver(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
         _ if !ctx.has(Rule::Schedules) => Err(unknown().into()),
         Some(Kind::Start(message)) => workflow::start(ctx, message),
         Some(Kind::Stop(message)) => workflow::stop(ctx, message),
+        Some(Kind::Ask(_)) if !ctx.has(Rule::Resync) => Err(unknown().into()),
+        Some(Kind::Ask(message)) => workflow::report_again(ctx, message),
         Some(Kind::ReportStart(message)) => action::started(ctx, message),
         Some(Kind::ReportClose(message)) => action::closed(ctx, message),
         Some(Kind::Create(_) | Kind::Update(_) | Kind::Patch(_) | Kind::Delete(_)) | None => Err(unknown().into()),
@@ -77,6 +80,11 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     }
     schedule.row.wake_time = 0;
     advance::advance(ctx, schedule)
+}
+
+/// Asks again about the workflows that a schedule waits for, because shards have lost entries.
+pub fn ask_again(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
+    Schedule::stored(ctx.txn, key)?.map_or(Ok(()), |schedule| action::ask_again(ctx, &schedule))
 }
 
 /// Deletes all rows, because the namespace is deleted.

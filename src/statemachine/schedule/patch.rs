@@ -48,7 +48,7 @@ pub fn apply(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, patch: &Schedul
 
 fn set_paused(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, paused: bool, notes: &str) -> Decided<()> {
     if schedule.is_paused() && !paused {
-        due::resume(schedule, ctx.now);
+        due::resume(ctx, schedule);
     }
     notes.clone_into(&mut schedule.state().notes);
     schedule.state().paused = paused;

@@ -14,7 +14,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
     if schedule.seen_before(&ctx.op_id, &request.request_id) {
         return Ok(answer::Kind::Done(Done {}));
     }
-    if !request.conflict_token.is_empty() && request.conflict_token != schedule.row.conflict_token.to_be_bytes()[..] {
+    if !request.conflict_token.is_empty()
+        && request.conflict_token != schedule.row.conflict_token.to_be_bytes().as_slice()
+    {
         return Err(Reject::failed_precondition("mismatched conflict token").into());
     }
     due::take(ctx, &mut schedule);
@@ -27,7 +29,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
         schedule.row.memo.clone_from(&request.memo);
     }
     if !acted || schedule.spec() != spec {
-        due::resume(&mut schedule, ctx.now);
+        due::resume(ctx, &mut schedule);
     }
     schedule.row.update_time = ctx.now;
     schedule.row.last_event_time = ctx.now;

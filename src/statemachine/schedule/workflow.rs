@@ -1,6 +1,6 @@
 //! Runs at the workflow that a schedule starts: creates it, ends it if the schedule asks for that, and reports its end.
 
-use proto::everstep::schedule::v1::{op::Kind, Op, ReportClose, ReportStart, Start, Stop};
+use proto::everstep::schedule::v1::{op::Kind, Ask, Op, ReportClose, ReportStart, Start, Stop};
 use proto::temporal::api::enums::v1::WorkflowIdConflictPolicy as Conflict;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
@@ -11,7 +11,9 @@ use crate::reject::{Decided, Stop as Stopped};
 use crate::workflow::run::{self, Extras};
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{close, request_cancel, Run};
-use crate::{op, outbox, Context, Fault};
+use crate::{op, outbox, tables, Context, Fault};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
+use proto::temporal::api::history::v1::HistoryEvent;
 
 const CANCEL_REASON: &str = "cancelled by schedule overlap policy";
 const TERMINATE_REASON: &str = "terminated by schedule overlap policy";
@@ -84,6 +86,46 @@ pub fn stop(ctx: &mut Context<'_, '_>, message: &Stop) -> Decided<()> {
 
 /// Reports the end of a chain to the schedule that started it.
 pub fn report_close(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
+    report_end(ctx, run, run.new_events())
+}
+
+/// Reports the state of a workflow again. One that this shard does not have counts as refused or, if its start was reported, as
+/// terminated.
+pub fn report_again(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
+    let Ask { namespace_id, action, workflow_id, first_run_id } = message.clone();
+    let schedule_id = action.as_ref().map(|action| action.schedule_id.clone()).unwrap_or_default();
+    let latest = run::find(ctx.txn, &namespace_id, &workflow_id, "")?.filter(|run| run.row.schedule_action == action);
+    let report = match latest {
+        Some(run) if !run.is_open() => {
+            let closing = tables::event(ctx.txn, run.key, run.row.next_event_id - 1)?;
+            return report_end(ctx, &run, std::iter::once(&closing));
+        }
+        Some(run) => Kind::ReportStart(ReportStart {
+            namespace_id,
+            action,
+            run_id: run.row.first_run_id,
+            time: run.row.start_time,
+        }),
+        None if first_run_id.is_empty() => {
+            Kind::ReportStart(ReportStart { namespace_id, action, ..Default::default() })
+        }
+        None => {
+            let status = WorkflowExecutionStatus::Terminated as i32;
+            Kind::ReportClose(ReportClose {
+                namespace_id,
+                action,
+                workflow_id,
+                first_run_id,
+                status,
+                ..Default::default()
+            })
+        }
+    };
+    send(ctx, &message.namespace_id, &schedule_id, report)
+}
+
+/// Reports the end of a chain. `events` are the last ones of its last run.
+fn report_end<'e>(ctx: &mut Context<'_, '_>, run: &Run, events: impl Iterator<Item = &'e HistoryEvent>) -> Decided<()> {
     use Attributes as A;
     let Some(action) = run.row.schedule_action.clone() else { return Ok(()) };
     let schedule_id = action.schedule_id.clone();
@@ -96,7 +138,7 @@ pub fn report_close(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
         status: run.row.status,
         ..Default::default()
     };
-    for event in run.new_events() {
+    for event in events {
         match &event.attributes {
             Some(A::WorkflowExecutionCompletedEventAttributes(completed)) => {
                 report.result.clone_from(&completed.result);

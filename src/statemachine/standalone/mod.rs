@@ -26,7 +26,7 @@ use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, RunKey};
 use crate::{activity, Context, Fault};
 
-pub use execution::{find, missing, Execution};
+pub use execution::{find, is_open, missing, Execution};
 pub use list_entry::activity_status;
 pub use task::{decide as decide_task, has_task};
 

@@ -19,7 +19,7 @@ pub fn once<'a, 'b>(
         return Ok(answer.kind.ok_or_else(|| Fault::corrupt("system call row", "no answer"))?);
     }
     let kind = decide(ctx)?;
-    let answer = Answer { kind: Some(kind.clone()), reserved: Vec::new() };
+    let answer = Answer { kind: Some(kind.clone()), ..Default::default() };
     let row = state::SystemCall { op_id: ctx.op_id.clone().into(), answer: answer.encode_to_vec().into() };
     tables::put_system_call(ctx.txn, &row)?;
     Ok(kind)

@@ -214,10 +214,10 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer
     let info = row.info.get_or_insert_default();
     tables::delete_namespace_name(ctx.txn, &info.name);
     let mut length = 5;
-    let mut name = format!("{}-deleted-{}", info.name, &row.id[..length]);
+    let mut name = format!("{}-deleted-{}", info.name, crate::text::truncate(&row.id, length));
     while length < row.id.len() && tables::namespace_by_name(ctx.txn, &name)?.is_some() {
         length += 1;
-        name = format!("{}-deleted-{}", info.name, &row.id[..length]);
+        name = format!("{}-deleted-{}", info.name, crate::text::truncate(&row.id, length));
     }
     let old_name = std::mem::replace(&mut info.name, name);
     info.state = NamespaceState::Deleted as i32;

@@ -99,7 +99,7 @@ pub struct RunningBatch {
 }
 
 impl RunningBatch {
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         KeyWriter::new(SHARD_WIDE, Table::BatchReady).i64(self.start_time).u16(self.key.slot).raw(&self.key.run).done()
     }
 

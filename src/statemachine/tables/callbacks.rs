@@ -50,7 +50,7 @@ impl CallbackKey {
         KeyWriter::new(SHARD_WIDE, Table::CallbackReady).text(destination)
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         Self::of_destination(&self.destination)
             .i64(self.ready_time)
             .u16(self.run.slot)

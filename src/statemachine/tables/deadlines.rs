@@ -34,6 +34,20 @@ pub enum DeadlineKind {
     Batch = 11,
     /// A deadline of a standalone activity; `standalone` defines the entities.
     Standalone = 12,
+    /// The cleanup of a closed or deleted run continues. Entity: 0.
+    Cleanup = 13,
+    /// The draft of a reset is given up. The key's run is the base run. Entity: 0.
+    ResetDraft = 14,
+    /// The release from a quarantine continues. Entity: its number; value: its subject.
+    Release = 15,
+    /// An entry was refused. The Tick that follows lets every replica check that it has refused the entry too.
+    RefusedEntry = 16,
+    /// A run asks again for what it waits for. Entity: the first initiated event to ask about.
+    ResyncRun = 17,
+    /// A schedule asks again about its workflows. Entity: 0.
+    ResyncSchedule = 18,
+    /// The search for open runs and schedules that must ask again continues. Entity: 0.
+    Resync = 19,
 }
 
 impl DeadlineKind {
@@ -52,6 +66,13 @@ impl DeadlineKind {
             Schedule,
             Batch,
             Standalone,
+            Cleanup,
+            ResetDraft,
+            Release,
+            RefusedEntry,
+            ResyncRun,
+            ResyncSchedule,
+            Resync,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -67,7 +88,12 @@ pub struct DeadlineKey {
 }
 
 impl DeadlineKey {
-    fn encode(&self) -> Vec<u8> {
+    /// Returns the key of a deadline that has no entity and no stamp.
+    pub fn new(due: i64, kind: DeadlineKind, run: RunKey) -> Self {
+        Self { due, kind, run, entity: 0, stamp: 0 }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
         KeyWriter::new(SHARD_WIDE, Table::Deadline)
             .i64(self.due)
             .u8(self.kind as u8)
@@ -78,7 +104,7 @@ impl DeadlineKey {
             .done()
     }
 
-    fn decode(key: &[u8]) -> Result<Self, Fault> {
+    pub fn decode(key: &[u8]) -> Result<Self, Fault> {
         let mut reader = KeyReader::new(key)?;
         let due = reader.i64()?;
         let kind =

@@ -12,6 +12,9 @@ pub struct RunKey {
 }
 
 impl RunKey {
+    /// Stands in the keys of deadlines that belong to the whole shard.
+    pub const NONE: Self = Self { slot: SHARD_WIDE, run: [0; 16] };
+
     /// Returns the key in the end of a position in a list.
     pub fn of_place(place: &super::Place) -> Self {
         let mut run = [0; 16];
@@ -104,12 +107,11 @@ impl<'k> KeyReader<'k> {
     }
 
     pub fn u8(&mut self) -> Result<u8, Fault> {
-        Ok(self.raw(1)?[0])
+        Ok(u8::from_be_bytes(self.array()?))
     }
 
     pub fn u16(&mut self) -> Result<u16, Fault> {
-        let bytes = self.raw(2)?;
-        Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
+        Ok(u16::from_be_bytes(self.array()?))
     }
 
     pub fn u64(&mut self) -> Result<u64, Fault> {
@@ -121,9 +123,13 @@ impl<'k> KeyReader<'k> {
     }
 
     pub fn id(&mut self) -> Result<[u8; 16], Fault> {
-        let mut id = [0; 16];
-        id.copy_from_slice(self.raw(16)?);
-        Ok(id)
+        self.array()
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
+        let mut array = [0; N];
+        array.copy_from_slice(self.raw(N)?);
+        Ok(array)
     }
 
     pub fn text(&mut self) -> Result<String, Fault> {
@@ -160,7 +166,7 @@ pub fn queue_of_range(from: &[u8], to: &[u8]) -> Option<Table> {
 /// Parses a UUID in its usual text form.
 pub fn id_bytes(text: &str) -> Option<[u8; 16]> {
     let text = text.as_bytes();
-    if text.len() != 36 || [8, 13, 18, 23].iter().any(|&at| text[at] != b'-') {
+    if text.len() != 36 || [8, 13, 18, 23].iter().any(|&at| text.get(at) != Some(&b'-')) {
         return None;
     }
     let mut id = [0u8; 16];
@@ -175,14 +181,12 @@ pub fn id_bytes(text: &str) -> Option<[u8; 16]> {
 
 /// Returns the usual text form of a UUID, in lower case.
 pub fn id_text(id: &[u8; 16]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = String::with_capacity(36);
     for (at, byte) in id.iter().enumerate() {
         if matches!(at, 4 | 6 | 8 | 10) {
             text.push('-');
         }
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 15)]));
+        text.extend([byte >> 4, byte & 15].into_iter().filter_map(|digit| char::from_digit(digit.into(), 16)));
     }
     text
 }

@@ -17,12 +17,16 @@ mod keys;
 mod members;
 mod outbox;
 mod postings;
+mod quarantine;
 mod ready;
 mod rows;
 mod schedules;
 mod standalone;
 mod systems;
+mod unfinished;
 mod visible;
+
+use proto::weight::Shape;
 
 pub use api_keys::{api_key, api_keys, delete_api_key, put_api_key};
 pub use batches::*;
@@ -36,11 +40,13 @@ pub use outbox::{
     raise_floor,
 };
 pub use postings::{postings_made, put_postings_made, Posted, Range, Term, Texts, POSTED_TEXT_MAX};
+pub use quarantine::*;
 pub use ready::ReadyKey;
 pub use rows::*;
 pub use schedules::*;
 pub use standalone::*;
 pub use systems::*;
+pub use unfinished::*;
 pub use visible::{List, ListId, Place, VisibleKey};
 
 /// Table numbers. They are never reused.
@@ -87,4 +93,30 @@ pub enum Table {
     Standalone = 68,
     StandaloneId = 69,
     ApiKey = 72,
+    Cleanup = 76,
+    ResetDraft = 77,
+    Resync = 78,
+    Quarantine = 80,
+    Parked = 81,
+    RefusedEntry = 82,
+}
+
+/// Returns the type of a row's value if users decide how many parts it has.
+pub fn shape_of(key: &[u8]) -> Option<Shape> {
+    const SHAPES: [(Table, Shape); 10] = [
+        (Table::Run, Shape::RUN),
+        (Table::History, Shape::HISTORY),
+        (Table::Activity, Shape::ACTIVITY),
+        (Table::Buffered, Shape::BUFFERED_EVENT),
+        (Table::Update, Shape::UPDATE),
+        (Table::Callback, Shape::CALLBACK),
+        (Table::Visible, Shape::VISIBLE),
+        (Table::ResetDraft, Shape::RESET_DRAFT),
+        (Table::Namespace, Shape::NAMESPACE),
+        (Table::Schedule, Shape::SCHEDULE),
+    ];
+    match *key.get(2)? {
+        table if table == Table::Standalone as u8 => Some(standalone::shape_of_part(key)),
+        table => SHAPES.iter().find(|(known, _)| *known as u8 == table).map(|(_, shape)| *shape),
+    }
 }

@@ -29,10 +29,10 @@ fn number(kv: &dyn Kv, key: &[u8]) -> Result<u64, Fault> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// Returns a new id for a message of this shard. Ids are never reused.
-pub fn next_outbox_id(txn: &mut Txn<'_>) -> Result<u64, Fault> {
+/// Returns a new id for a message of this shard. Ids only grow, and the new one is at least `least`.
+pub fn next_outbox_id(txn: &mut Txn<'_>, least: u64) -> Result<u64, Fault> {
     let key = KeyWriter::new(SHARD_WIDE, Table::Outbox).done();
-    let id = number(txn, &key)? + 1;
+    let id = least.max(number(txn, &key)? + 1);
     txn.put(key, id.to_be_bytes().to_vec());
     Ok(id)
 }
@@ -85,8 +85,9 @@ pub fn put_delivered(txn: &mut Txn<'_>, from_shard: u32, id: u64) {
     txn.put(inbox_key(from_shard).u64(id).done(), Vec::new());
 }
 
-/// Replaces the records of all messages below `floor`, which are known to be applied, by that one number.
-pub fn raise_floor(txn: &mut Txn<'_>, from_shard: u32, floor: u64) -> Result<(), Fault> {
+/// Replaces the records of all messages below `floor`, which are known to be applied, by that one number. The floor rises
+/// less if that would replace more than `max` records.
+pub fn raise_floor(txn: &mut Txn<'_>, from_shard: u32, mut floor: u64, max: usize) -> Result<(), Fault> {
     let key = inbox_key(from_shard).done();
     let before = number(txn, &key)?;
     if floor <= before {
@@ -94,6 +95,10 @@ pub fn raise_floor(txn: &mut Txn<'_>, from_shard: u32, floor: u64) -> Result<(),
     }
     let mut keys = Vec::new();
     txn.scan(&inbox_key(from_shard).u64(before).done(), &inbox_key(from_shard).u64(floor).done(), &mut |key, _| {
+        if keys.len() == max {
+            floor = key.last_chunk().map_or(floor, |id| u64::from_be_bytes(*id));
+            return false;
+        }
         keys.push(key.to_vec());
         true
     })?;

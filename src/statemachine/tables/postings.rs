@@ -85,7 +85,7 @@ impl Term {
     pub fn beginning(list: &ListId, attribute: &str, value: Posted<'_>) -> Self {
         let key = Self::attribute(list, attribute).u8(value.tag());
         let key = match value {
-            Posted::Text(text) => key.raw(&text.as_bytes()[..text.len().min(POSTED_TEXT_MAX)]),
+            Posted::Text(text) => key.raw(text.as_bytes().get(..POSTED_TEXT_MAX).unwrap_or(text.as_bytes())),
             // Adding 0 turns -0 into 0.
             Posted::Number(number) => key.u64(in_order((number + 0.0).to_bits())),
             Posted::Bool(truth) => key.u8(u8::from(truth)),

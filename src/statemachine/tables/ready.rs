@@ -88,6 +88,19 @@ impl ReadyKey {
         }
     }
 
+    /// Returns the key of a task's row if the task has this fairness key.
+    pub fn of_task(task: &op::TaskRef, lane: String) -> Option<Self> {
+        let task_type = TaskType::from_number(task.task_type)?;
+        Some(Self {
+            queue: QueueKey { namespace_id: task.namespace_id.clone(), task_type, name: task.queue.clone() },
+            priority: u8::try_from(task.priority).ok()?,
+            lane,
+            ready_time: task.ready_time,
+            run: RunKey::new(&task.namespace_id, &task.workflow_id, &task.run_id)?,
+            scheduled_event_id: task.scheduled_event_id,
+        })
+    }
+
     pub fn put(&self, txn: &mut Txn<'_>, row: &state::ReadyTask) {
         txn.put(self.encode(), row.encode_to_vec());
     }

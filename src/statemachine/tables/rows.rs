@@ -18,7 +18,7 @@ use prost::Message;
 use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
 use crate::{state, Fault, Kv, Txn};
 
-pub(super) fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, Fault> {
+pub fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, Fault> {
     M::decode(bytes).map_err(|error| Fault::corrupt(what, error))
 }
 
@@ -43,6 +43,19 @@ pub(super) fn read_all<M: Message + Default>(
         bad.is_none() && rows.len() < max
     })?;
     bad.map_or(Ok(rows), Err)
+}
+
+/// Key and value.
+type RawRow = (Vec<u8>, Vec<u8>);
+
+/// Returns the key and the value of the first row in `[from, to)`.
+pub fn first_row(kv: &dyn Kv, from: &[u8], to: &[u8]) -> Result<Option<RawRow>, Fault> {
+    let mut first = None;
+    kv.scan(from, to, &mut |key, value| {
+        first = Some((key.to_vec(), value.to_vec()));
+        false
+    })?;
+    Ok(first)
 }
 
 /// Deletes all rows with a prefix.
@@ -157,7 +170,7 @@ pub fn signals_seen(kv: &dyn Kv, key: RunKey) -> Result<Vec<String>, Fault> {
     let mut found = Vec::new();
     let mut bad = None;
     kv.scan(&prefix, &prefix_end(&prefix), &mut |row_key, _| {
-        match std::str::from_utf8(&row_key[prefix.len()..]) {
+        match std::str::from_utf8(row_key.get(prefix.len()..).unwrap_or_default()) {
             Ok(request_id) => found.push(request_id.to_owned()),
             Err(error) => bad = Some(Fault::corrupt("signal id row", error)),
         }
@@ -212,7 +225,7 @@ pub fn buffered(kv: &dyn Kv, key: RunKey) -> Result<Vec<(u64, state::BufferedEve
     let mut rows = Vec::new();
     let mut bad = None;
     kv.scan(&prefix, &prefix_end(&prefix), &mut |row_key, value| {
-        let number = row_key[prefix.len()..].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
+        let number = row_key.iter().skip(prefix.len()).fold(0, |number, byte| (number << 8) | u64::from(*byte));
         match decode("buffered row", value) {
             Ok(row) => rows.push((number, row)),
             Err(fault) => bad = Some(fault),
@@ -247,23 +260,20 @@ pub fn delete_update(txn: &mut Txn<'_>, key: RunKey, update_id: &str) {
     txn.delete(key.in_table(Table::Update).raw(update_id.as_bytes()).done());
 }
 
-/// Deletes all rows of a run, except its deadlines, ready tasks, ready callbacks and visibility row, whose keys only
-/// the caller knows.
-pub fn delete_run(txn: &mut Txn<'_>, key: RunKey) -> Result<(), Fault> {
-    for table in [
-        Table::Run,
-        Table::History,
-        Table::Activity,
-        Table::ActivityId,
-        Table::Timer,
-        Table::Child,
-        Table::SignalId,
-        Table::Buffered,
-        Table::External,
-        Table::Update,
-        Table::Callback,
-    ] {
-        delete_all(txn, &key.in_table(table).done())?;
-    }
-    Ok(())
+pub fn delete_run(txn: &mut Txn<'_>, key: RunKey) {
+    txn.delete(key.in_table(Table::Run).done());
 }
+
+/// The tables in which a run has rows under its key, besides its own row.
+pub const TABLES_OF_RUN: [Table; 10] = [
+    Table::History,
+    Table::Activity,
+    Table::ActivityId,
+    Table::Timer,
+    Table::Child,
+    Table::SignalId,
+    Table::Buffered,
+    Table::External,
+    Table::Update,
+    Table::Callback,
+];

@@ -10,6 +10,7 @@
 
 use prost::Message;
 use proto::everstep::standalone::v1::{Definition, Execution, Latest};
+use proto::weight::Shape;
 
 use super::rows::read;
 use super::{id_bytes, KeyWriter, RunKey, Table};
@@ -20,6 +21,15 @@ const DEFINITION: u8 = 1;
 
 fn part(key: RunKey, part: u8) -> Vec<u8> {
     key.in_table(Table::Standalone).u8(part).done()
+}
+
+/// Returns the type of the row with this key.
+pub(super) fn shape_of_part(key: &[u8]) -> Shape {
+    if key.last() == Some(&DEFINITION) {
+        Shape::STANDALONE_DEFINITION
+    } else {
+        Shape::STANDALONE
+    }
 }
 
 pub fn standalone(kv: &dyn Kv, key: RunKey) -> Result<Option<Execution>, Fault> {

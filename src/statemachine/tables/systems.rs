@@ -169,7 +169,7 @@ pub fn put_system_call(txn: &mut Txn<'_>, row: &state::SystemCall) -> Result<(),
         false
     })?;
     let number = match last {
-        Some(key) => super::KeyReader::new(&key[1..])?.u64()? + 1,
+        Some(key) => key.last_chunk().map_or(0, |number| u64::from_be_bytes(*number)) + 1,
         None => 0,
     };
     let by_number = |number: u64| key(Table::SystemCall).u8(1).u64(number).done();

@@ -134,6 +134,18 @@ impl VisibleKey {
         kv.scan(&Self::at(list, first), &end, visit)
     }
 
+    /// Returns the key of the first row of any list at or after the encoded key `from`.
+    pub fn first_from(kv: &dyn Kv, from: &[u8]) -> Result<Option<Self>, Fault> {
+        let prefix = KeyWriter::new(SHARD_WIDE, Table::Visible).done();
+        let first = super::first_row(kv, from.max(&prefix), &prefix_end(&prefix))?;
+        first.map(|(key, _)| Self::decode(&key)).transpose()
+    }
+
+    /// Returns a key that sorts after all rows of this row's list.
+    pub fn after_list(&self) -> Vec<u8> {
+        prefix_end(&KeyWriter::new(SHARD_WIDE, Table::Visible).raw(&self.list).done())
+    }
+
     /// Returns rows of all lists after the encoded key `after` (empty: from the start), at most `max`.
     pub fn page(kv: &dyn Kv, after: &[u8], max: usize) -> Result<Vec<(Self, state::Visible)>, Fault> {
         let prefix = KeyWriter::new(SHARD_WIDE, Table::Visible).done();

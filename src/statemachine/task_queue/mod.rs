@@ -131,6 +131,11 @@ fn put(ctx: &mut Context<'_, '_>, key: ReadyKey, row: &ReadyTask) {
     if !only_told {
         key.put(ctx.txn, row);
     }
+    announce(ctx, key, row);
+}
+
+/// Tells the leader that a task is ready.
+pub fn announce(ctx: &mut Context<'_, '_>, key: ReadyKey, row: &ReadyTask) {
     let task = Box::new(key.to_task(row));
     ctx.txn.effect(Effect::TaskReady {
         queue: key.queue,

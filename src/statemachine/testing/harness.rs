@@ -8,6 +8,7 @@ use crate::tables::DeadlineKey;
 use crate::time::DAY;
 use crate::{apply, tables, Effect, Fault, Format, MemoryKv, Outcome, TaskType, Txn};
 
+use super::failures;
 use super::leader_state::LeaderState;
 
 /// 2026-01-01T00:00:00Z.
@@ -46,6 +47,8 @@ pub struct Harness {
     /// Limits of new proposals; `None` means the defaults.
     pub limits: Option<Limits>,
     pub namespace: NamespaceFacts,
+    /// Entries that work on this id fail.
+    pub poison: Option<String>,
     proposals: u64,
 }
 
@@ -66,6 +69,7 @@ impl Default for Harness {
                 retention: DAY,
                 ..Default::default()
             },
+            poison: None,
             proposals: 0,
         }
     }
@@ -103,8 +107,13 @@ impl Harness {
     /// Applies an operation on both replicas. Then applies it again, and checks that the answer is the same and nothing
     /// changes.
     pub fn propose(&mut self, kind: Kind) -> Outcome {
-        let proposal = self.proposal(kind);
+        let mut proposal = self.proposal(kind);
+        let index = self.log.len() as u64 + 1;
+        proposal.refusal = self.poison.as_ref().and_then(|id| failures::refusal(&self.kv, &proposal, index, id));
         let outcome = self.commit(&proposal);
+        if outcome.answer.entry_refused || outcome.answer.repeat {
+            return outcome;
+        }
         let before = without_bookkeeping(&self.kv);
         let mut again = self.kv.clone();
         let second = apply_to(&mut again, &proposal).expect("no fault");
@@ -184,7 +193,7 @@ impl Harness {
             let alarm = self.known().alarm;
             let wakes = first.is_none_or(|due| alarm.is_some_and(|alarm| alarm <= due));
             assert!(wakes, "something is due at {first:?}, and the alarm is set for {alarm:?}");
-            let outcome = self.propose(Kind::Tick(crate::op::Tick { max: 16 }));
+            let outcome = self.propose(Kind::Tick(crate::op::Tick { max: 16, ..Default::default() }));
             self.known.alarm = DeadlineKey::first(&self.kv).expect("no fault").map(|key| key.due);
             effects.extend(outcome.effects);
             match outcome.answer.kind {
@@ -207,6 +216,9 @@ impl Harness {
         let sent = tables::shard_time(&self.kv).expect("no fault");
         let deliver = Deliver { from_shard: 1, id: row.id, floor, op: row.op.clone(), sent };
         let outcome = self.propose(Kind::Deliver(deliver.clone()));
+        if outcome.answer.entry_refused {
+            self.propose(Kind::Deliver(deliver.clone()));
+        }
         let before = self.kv.clone();
         self.propose(Kind::Deliver(deliver.clone()));
         assert_eq!(self.kv, before, "the second delivery changes nothing");

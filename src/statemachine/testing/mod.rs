@@ -9,6 +9,7 @@
 mod batches;
 mod callbacks;
 mod changes;
+mod failures;
 pub mod fold;
 pub mod harness;
 pub mod leader_state;

@@ -202,6 +202,7 @@ pub fn effects(effects: &[Effect], now: i64) -> String {
             Effect::DeadlineSet { due } => Some(format!("deadline +{}s", (due - now) as f64 / 1e9)),
             Effect::CallbackReady => Some("callback ready".to_owned()),
             Effect::BatchReady => Some("batch ready".to_owned()),
+            Effect::Quarantined(row) => Some(format!("{} quarantined", row.subject.clone().unwrap_or_default().id)),
             _ => None,
         })
         .collect();

@@ -150,8 +150,10 @@ fn show(script: &mut Script, schedule_id: &str) {
     let Ok(mut schedule) = Schedule::load(kv, &script.harness.namespace.id, schedule_id) else {
         return script.say("not found");
     };
-    let next: Vec<_> =
-        upcoming(&schedule, now, 3).into_iter().map(|due| format!("{:+}s", (due - now) as f64 / 1e9)).collect();
+    let next: Vec<_> = upcoming(&schedule, now, 3, 1_000_000)
+        .into_iter()
+        .map(|due| format!("{:+}s", (due - now) as f64 / 1e9))
+        .collect();
     let state = schedule.state().clone();
     let row = schedule.row;
     let mut lines = vec![format!(

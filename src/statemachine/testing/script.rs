@@ -3,7 +3,7 @@
 //! ```text
 //! start wf=w queue=q                       poll-workflow queue=q
 //! complete start-timer=t:10s complete      fail-task   sticky=s:5s   force   inline
-//! fail-task too-large                      complete bad-binary=sum
+//! fail-task too-large|as-reset             complete bad-binary=sum
 //! define 30    complete memo=k:1000 attributes=1-15:2000    complete continue-as-new=k:1000   (see properties.rs)
 //! poll-activity queue=q                    complete-activity   fail-activity final   heartbeat   cancel-activity
 //! complete start-child=c:ABANDON signal-external=w2:s cancel-external=c deliver [last]
@@ -12,6 +12,7 @@
 //! complete accept=u respond=u reject=u     complete mute-accept=u (without a command) bad-respond=u (without its meta)
 //! terminate wf=w call=x   again x   again  repeats a call: the one named x, or the last one
 //! reset 4 request=r run=1 exclude=signals then=signal:s  pause   unpause   options mask=priority priority=5
+//! tick 0s all                              also fires what becomes due meanwhile
 //! limit-events 20                          sets the maximum length of a history
 //! format 1                                 applies the following operations as in a cluster with an older format
 //! make-postings 2                          indexes two rows that are older than the index for lists
@@ -31,10 +32,12 @@ use proto::temporal::api::workflowservice::v1::*;
 use super::harness::Mode;
 use super::Harness;
 use super::{
-    batches, callbacks, changes, fold, namespaces, postings, print, properties, schedules, standalone, updates,
+    batches, callbacks, changes, failures, fold, namespaces, postings, print, properties, schedules, standalone,
+    updates,
 };
 use crate::limits::Limits;
 use crate::op::{answer, op::Kind, Answer, TaskRef};
+use crate::tables::DeadlineKey;
 use crate::time::{duration, SECOND};
 use crate::{op, Format, Outcome, TaskType};
 
@@ -155,6 +158,7 @@ impl Script {
             }
             verb if namespaces::step(self, verb, &words) => {}
             verb if schedules::step(self, verb, &words) => {}
+            verb if failures::step(self, verb, &words) => {}
             verb if batches::step(self, verb, &words) => {}
             verb if standalone::step(self, verb, &words) => {}
             verb => panic!("unknown verb {verb}"),
@@ -177,7 +181,13 @@ impl Script {
     }
 
     pub(super) fn propose(&mut self, kind: Kind) -> Answer {
-        let outcome = self.harness.propose(kind);
+        let (mut outcome, mut entries) = (self.harness.propose(kind.clone()), 1);
+        while outcome.answer.repeat {
+            (outcome, entries) = (self.harness.propose(kind.clone()), entries + 1);
+        }
+        if entries > 1 {
+            self.say("in several entries:");
+        }
         self.say_outcome(&outcome);
         outcome.answer
     }
@@ -349,9 +359,10 @@ impl Script {
     }
 
     fn fail_task(&mut self, words: &Words<'_>) {
-        let cause = match words.has("too-large") {
-            true => WorkflowTaskFailedCause::GrpcMessageTooLarge,
-            false => WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure,
+        let cause = match words.pairs.first() {
+            Some(("too-large", _)) => WorkflowTaskFailedCause::GrpcMessageTooLarge,
+            Some(("as-reset", _)) => WorkflowTaskFailedCause::ResetWorkflow,
+            _ => WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure,
         };
         let request = RespondWorkflowTaskFailedRequest {
             cause: cause as i32,
@@ -416,7 +427,10 @@ impl Script {
         let by = words.pairs.first().map(|pair| pair.0).unwrap_or("0s");
         self.harness.now += seconds(by);
         let now = self.harness.now;
-        let effects = self.harness.tick();
+        let mut effects = self.harness.tick();
+        while words.has("all") && !DeadlineKey::due(&self.harness.kv, now, 1).expect("no fault").is_empty() {
+            effects.extend(self.harness.tick());
+        }
         let said = print::effects(&effects, now);
         self.say(if said.is_empty() { "nothing due" } else { &said });
     }

@@ -117,19 +117,14 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, timer_id: &str) -> Dec
 pub fn arm_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     for timer in tables::timers(ctx.txn, run.key)? {
         deadline(run, &timer).put(ctx.txn, &timer.timer_id);
+        ctx.txn.budget.check()?;
     }
     Ok(())
 }
 
-/// Removes the deadlines of a closing run's timers.
-pub fn close_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    if run.row.pending_timers == 0 {
-        return Ok(());
-    }
-    for timer in tables::timers(ctx.txn, run.key)? {
-        deadline(run, &timer).delete(ctx.txn);
-    }
-    Ok(())
+/// Removes the deadline of a timer whose run has closed.
+pub fn disarm(ctx: &mut Context<'_, '_>, run: &Run, timer: &Timer) {
+    deadline(run, timer).delete(ctx.txn);
 }
 
 fn deadline(run: &Run, timer: &Timer) -> DeadlineKey {

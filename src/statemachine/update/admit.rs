@@ -14,6 +14,9 @@ use crate::{tables, Context, Fault, Reject, Rule};
 
 /// Attempt of a workflow task from which on updates are refused, because the workflow makes no progress.
 const FAILING_ATTEMPTS: i32 = 3;
+/// No update is admitted while reading the waiting ones takes more than this part of an entry's budget. The start and the end
+/// of a workflow task read and write all of them.
+const WAITING_UPDATES_PART: u64 = 16;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &AdmitUpdate) -> Decided<answer::Kind> {
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("update op", "no namespace"))?;
@@ -96,7 +99,12 @@ fn check_admissible(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
         return Err(Reject::resource_exhausted(ResourceExhaustedCause::ConcurrentLimit, text).into());
     }
     // `updates` counts accepted updates only, so the ones that are not accepted yet are added.
+    let (budget, before) = (&ctx.txn.budget, ctx.txn.budget.spent());
     let unaccepted = super::in_flight(ctx.txn, run)?.iter().filter(|row| row.stage() == Stage::Admitted).count() as i64;
+    if unaccepted > 0 && budget.spent().exceeds(before.plus(budget.size().part(WAITING_UPDATES_PART))) {
+        let text = "limit on the total size of in-flight updates has been reached";
+        return Err(Reject::resource_exhausted(ResourceExhaustedCause::ConcurrentLimit, text).into());
+    }
     if run.row.updates + unaccepted >= ctx.limits.updates_total {
         let limit = ctx.limits.updates_total;
         return Err(Reject::failed_precondition(format!(

@@ -18,6 +18,7 @@ use crate::state::Update;
 use crate::workflow::commands::{properties::check_blob, Refused};
 use crate::workflow::Run;
 use crate::{tables, Context, Rule};
+use proto::weight::Shape;
 
 /// Messages of a task that were not handled yet.
 #[derive(Debug, Default)]
@@ -33,13 +34,20 @@ enum Body {
 }
 
 impl Body {
-    fn decode(message: &Message) -> Result<Self, Refused> {
+    fn decode(ctx: &Context<'_, '_>, message: &Message) -> Result<Self, Refused> {
         let any = message.body.as_ref();
         let (url, value) = any.map(|any| (any.type_url.as_str(), any.value.as_slice())).unwrap_or_default();
+        let spend = |shape| ctx.txn.budget.spend_on_decoding(shape, value).map(|()| value);
         let decoded = match url.rsplit('/').next().unwrap_or_default() {
-            name if name == Acceptance::full_name() => Acceptance::decode(value).map(Self::Acceptance),
-            name if name == Rejection::full_name() => Rejection::decode(value).map(Self::Rejection),
-            name if name == Response::full_name() => Response::decode(value).map(Self::Response),
+            name if name == Acceptance::full_name() => {
+                Acceptance::decode(spend(Shape::UPDATE_ACCEPTANCE)?).map(Self::Acceptance)
+            }
+            name if name == Rejection::full_name() => {
+                Rejection::decode(spend(Shape::UPDATE_REJECTION)?).map(Self::Rejection)
+            }
+            name if name == Response::full_name() => {
+                Response::decode(spend(Shape::UPDATE_RESPONSE)?).map(Self::Response)
+            }
             _ => return Err(bad(format!("message body of type {url} is not supported"))),
         };
         decoded.map_err(|error| bad(format!("unable to unmarshal message {}: {error}", message.id)))
@@ -81,6 +89,7 @@ impl Messages {
 
     /// Handles the message that a command refers to.
     pub fn handle(&mut self, ctx: &mut Context<'_, '_>, run: &mut Run, id: &str) -> Result<(), Refused> {
+        ctx.txn.budget.spend_steps(self.left.len() / 8)?;
         let Some(at) = self.left.iter().position(|message| message.id == id) else {
             return Err(bad(format!("ProtocolMessageCommand referenced absent message ID {id}")));
         };
@@ -95,7 +104,7 @@ impl Messages {
 }
 
 fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<(), Refused> {
-    let body = Body::decode(message)?;
+    let body = Body::decode(ctx, message)?;
     check_size(ctx, message)?;
     let id = message.protocol_instance_id.as_str();
     let known = tables::update(ctx.txn, run.key, id)?.filter(|row| !admit::is_refused(row));

@@ -11,13 +11,13 @@ use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
 use crate::workflow::Run;
-use crate::{Context, Fault, Kv, Rule};
+use crate::{Context, Fault, Rule};
 
 /// Writes the run's row. When the run closes, the row moves from the open runs to the closed ones.
 pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let closed = !run.is_open();
     let time = if closed { run.row.close_time } else { run.row.start_time };
-    let old = stored(ctx.txn, run)?;
+    let old = stored(ctx, run)?;
     run.row.visible = true;
     run.row.visible_sort_time = time;
     let new = (key(run, closed), Visible { info: Some(info(&run.row)) });
@@ -27,7 +27,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
 
 /// Removes the run's row.
 pub fn remove(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
-    let old = stored(ctx.txn, run)?;
+    let old = stored(ctx, run)?;
     run.row.visible = false;
     change(ctx, old.as_ref(), None);
     Ok(())
@@ -47,15 +47,20 @@ pub fn set(
 }
 
 /// Returns the run's row as last written.
-fn stored(kv: &dyn Kv, run: &Run) -> Result<Option<(VisibleKey, Visible)>, Fault> {
+fn stored(ctx: &Context<'_, '_>, run: &Run) -> Result<Option<(VisibleKey, Visible)>, Fault> {
     if !run.row.visible {
         return Ok(None);
     }
     // If a run closed in the instant it started, its row may be in either part.
-    let parts: &[bool] = if run.row.visible_sort_time == run.row.start_time { &[false, true] } else { &[true] };
+    let parts: &[bool] = match run.row.visible_sort_time == run.row.start_time {
+        true => &[false, true],
+        // In older formats a worker could move the start time of an open run.
+        false if ctx.has(Rule::WorkerCannotClaimReset) => &[true, false],
+        false => &[true],
+    };
     for closed in parts {
         let key = key(run, *closed);
-        if let Some(row) = key.get(kv)? {
+        if let Some(row) = key.get(ctx.txn)? {
             return Ok(Some((key, row)));
         }
     }

@@ -10,7 +10,9 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
+use crate::budget::Cost;
 use crate::op::{answer, MakePostings, SweepAnswer};
+use crate::quarantine;
 use crate::reject::Decided;
 use crate::state::{PostingsMade, Visible};
 use crate::tables::{self, ListId, Posted, Term, VisibleKey};
@@ -20,12 +22,15 @@ use crate::{rfc3339, Context, Txn};
 /// Maximum number of rows that one op indexes, and the number of postings after which it stops.
 const PAGE_MAX: u32 = 1024;
 const PAGE_POSTINGS_MAX: usize = 16_384;
+/// Steps of computing and comparing the key of a posting.
+const KEY_STEPS: u64 = 5;
 
 /// Updates the postings of a run after its row has changed.
 pub(super) fn change(txn: &mut Txn<'_>, old: Option<&(VisibleKey, Visible)>, new: Option<&(VisibleKey, Visible)>) {
     let moved = old.map(|(key, _)| key.place()) != new.map(|(key, _)| key.place());
     let keys = |row: Option<&(VisibleKey, Visible)>| row.map(|(key, row)| keys(key, row)).unwrap_or_default();
     let (old, new) = (keys(old), keys(new));
+    txn.budget.spend(Cost { steps: (old.len() + new.len()) as u64 * KEY_STEPS, bytes: 0 });
     // All keys contain the place, so a row that has moved shares none with the old one.
     let (deleted, added): (Vec<_>, Vec<_>) = match moved {
         true => (old, new),
@@ -106,19 +111,21 @@ pub fn make(ctx: &mut Context<'_, '_>, op: &MakePostings) -> Decided<answer::Kin
     if made.all {
         return Ok(answer::Kind::Sweep(SweepAnswer::default()));
     }
-    let max = op.max.clamp(1, PAGE_MAX) as usize;
-    let rows = VisibleKey::page(ctx.txn, &made.last, max)?;
+    let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
     let (mut indexed, mut postings) = (0, 0);
-    while indexed < rows.len() && postings < PAGE_POSTINGS_MAX {
-        let (key, row) = &rows[indexed];
-        for posting in keys(key, row) {
-            ctx.txn.put(posting, Vec::new());
-            postings += 1;
-        }
+    while indexed < max && postings < PAGE_POSTINGS_MAX && !(indexed > 0 && ctx.txn.budget.is_low()) {
+        let Some(key) = VisibleKey::first_from(ctx.txn, &[&made.last, [0].as_slice()].concat())? else { break };
+        quarantine::guard_sweep(ctx, &key, |ctx| {
+            for posting in key.get(ctx.txn)?.iter().flat_map(|row| keys(&key, row)) {
+                ctx.txn.put(posting, Vec::new());
+                postings += 1;
+            }
+            Ok(())
+        })?;
         indexed += 1;
         made.last = key.encode().into();
     }
-    if indexed == rows.len() && rows.len() < max {
+    if indexed < max && VisibleKey::first_from(ctx.txn, &[&made.last, [0].as_slice()].concat())?.is_none() {
         made = PostingsMade { all: true, ..Default::default() };
     }
     let next = made.last.clone();

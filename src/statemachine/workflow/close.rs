@@ -6,9 +6,9 @@ use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttribute
 
 use super::run::Extras;
 use super::start::{self, NewRun};
-use super::{buffer, retention, task, Run};
+use super::{buffer, cleanup, retention, task, Run};
 use crate::reject::Decided;
-use crate::{activity, callback, child, schedule, timer, update, Context, Effect};
+use crate::{callback, child, schedule, update, Context, Effect};
 
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
@@ -32,7 +32,7 @@ pub fn finish(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
 
 /// Ends everything that belongs to a closed run without a successor, and notifies its parent and its callbacks.
 pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
-    child::end::apply_policies(ctx, run)?;
+    cleanup::end_children(ctx, run)?;
     release_all(ctx, run)?;
     child::end::report_to_parent(ctx, run)?;
     schedule::workflow::report_close(ctx, run)?;
@@ -43,7 +43,7 @@ pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
 /// notified: it waits for the new run (Temporal: processCloseExecution, processCloseCallbacks; only the run that is
 /// reset knows the new one). The same is true of its schedule if that has started the earlier run as well.
 pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earlier: &Run) -> Decided<()> {
-    child::end::apply_policies(ctx, &run)?;
+    cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
     if run.row.schedule_action != earlier.row.schedule_action {
         schedule::workflow::report_close(ctx, &run)?;
@@ -67,7 +67,7 @@ pub fn finish_with_successor(
     new_run_id: String,
     successor: NewRun,
 ) -> Decided<()> {
-    child::end::apply_policies(ctx, &run)?;
+    cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
     run.current_changed = false;
     let schedule_action = run.row.schedule_action.clone();
@@ -86,8 +86,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
         run.row.run_deadline = 0;
     }
     task::disarm_first_task(ctx, run);
-    activity::close_all(ctx, run)?;
-    timer::close_all(ctx, run)?;
+    cleanup::end_activities_and_timers(ctx, run)?;
     update::close_all(ctx, run)?;
     buffer::drop_all(ctx, run)?;
     run.row.sticky = None;

@@ -12,6 +12,7 @@ use super::commands::{check_length, missing_attributes, properties, Refused, Sco
 use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{task, Run};
+use crate::activity::options::check_names_of_run;
 use crate::activity::options::refuse_internal_queue;
 use crate::op::NamespaceFacts;
 use crate::reject::Decided;
@@ -32,6 +33,7 @@ pub fn decide(
     let bad = |message: String| Refused::task(Cause::BadContinueAsNewAttributes, message);
     let sent = sent.ok_or_else(|| bad(missing_attributes(COMMAND)))?;
     refuse_internal_queue(ctx, run, sent.task_queue.as_ref()).map_err(bad)?;
+    check_names_of_run(ctx, sent.task_queue.as_ref(), &sent.cron_schedule).map_err(bad)?;
     let mut sent = check(ctx, sent, scope)?;
     fill_in(run, &mut sent);
     let backoff = wait_before_next_run(ctx, run, nanos_or_zero(sent.backoff_start_interval.as_ref()));

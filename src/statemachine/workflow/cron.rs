@@ -10,6 +10,8 @@ use crate::{legacy, Format, Rule};
 
 /// Days that are searched for a match. After five years without one (such as 30 February) the search gives up.
 const DAYS_MAX: usize = 5 * 366;
+/// Steps of an entry's budget that parsing a schedule and searching its next time take at most.
+pub const STEPS_MAX: usize = 500;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 

@@ -3,11 +3,12 @@
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 
 use super::run::Extras;
-use super::{close, retention, Run};
+use super::{cleanup, close, retention, task, Run};
 use crate::op::{answer, DeleteWorkflow, Done};
 use crate::reject::Decided;
-use crate::{callback, tables, visibility};
+use crate::{callback, quarantine, tables, visibility};
 use crate::{Context, Effect, Fault};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 const REASON: &str = "Delete workflow execution";
 
@@ -20,7 +21,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &DeleteWorkflow) -> Decided<answer:
 
 /// Deletes a run, which is terminated first if it is open.
 pub fn delete(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
-    if run.is_open() {
+    if run.is_open() && quarantine::is_quarantined(ctx)? {
+        // Writing its last events may be what fails, and nobody would read them.
+        task::disarm(ctx, &mut run);
+        run.row.status = Status::Terminated as i32;
+        close::end_chain(ctx, &mut run)?;
+    } else if run.is_open() {
         let terminated = WorkflowExecutionTerminatedEventAttributes {
             reason: REASON.into(),
             identity: close::SERVER_IDENTITY.into(),
@@ -42,7 +48,8 @@ pub fn remove(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
         retention::deadline(&run).delete(ctx.txn);
     }
     callback::cancel_all(ctx, &run)?;
-    tables::delete_run(ctx.txn, run.key)?;
+    tables::delete_run(ctx.txn, run.key);
+    cleanup::delete_rows(ctx, &run)?;
     let (namespace_id, workflow_id) = (&run.row.namespace_id, &run.row.workflow_id);
     let current = tables::current(ctx.txn, namespace_id, workflow_id)?;
     if current.is_some_and(|current| current.run_id == run.row.run_id) {

@@ -11,6 +11,7 @@
 //! ends. Nothing here keeps state between operations.
 
 pub mod buffer;
+pub mod cleanup;
 pub mod close;
 pub mod commands;
 pub mod continue_as_new;

@@ -25,7 +25,7 @@ pub enum Next {
 
 /// Returns the next run of the cron schedule after a completed run. It gets the result.
 pub fn after_completion(ctx: &mut Context<'_, '_>, run: &Run, result: Option<Payloads>) -> Decided<Option<NewRun>> {
-    let Some(wait) = cron::wait(&run.row.cron_schedule, run.row.execution_time, ctx.now, ctx.format) else {
+    let Some(wait) = cron_wait(ctx, run)? else {
         return Ok(None);
     };
     if expires_within(run, ctx.now, wait) {
@@ -50,7 +50,7 @@ pub fn after_failure(ctx: &mut Context<'_, '_>, run: &Run, failure: &Failure) ->
         }
         Err(state) => state,
     };
-    let wait = cron::wait(&run.row.cron_schedule, run.row.execution_time, ctx.now, ctx.format);
+    let wait = cron_wait(ctx, run)?;
     let Some(backoff) = wait.filter(|wait| !expires_within(run, ctx.now, *wait)) else {
         return Ok(Next::Close(state));
     };
@@ -86,6 +86,15 @@ fn retry_wait(ctx: &Context<'_, '_>, run: &Run, failure: &Failure) -> Result<i64
     }
     let asked = retry_policy::requested_delay(Some(failure)).map(|delay| retry_policy::limit_delay(retry, delay));
     retry_policy::backoff(retry, run.row.attempt, asked, ctx.now, run.row.execution_deadline)
+}
+
+/// Returns the time until the next run of the cron schedule, if the run has one.
+fn cron_wait(ctx: &Context<'_, '_>, run: &Run) -> Decided<Option<i64>> {
+    let schedule = &run.row.cron_schedule;
+    if !schedule.is_empty() {
+        ctx.txn.budget.spend_steps(cron::STEPS_MAX + schedule.len())?;
+    }
+    Ok(cron::wait(schedule, run.row.execution_time, ctx.now, ctx.format))
 }
 
 fn expires_within(run: &Run, now: i64, wait: i64) -> bool {

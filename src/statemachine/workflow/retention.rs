@@ -5,7 +5,7 @@ use crate::op::{answer, ChangeRetention, SweepAnswer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::Context;
+use crate::{paging, quarantine, Context};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;
@@ -51,27 +51,29 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer
     }
     let mut keys = Vec::new();
     let from = (!op.from.is_empty()).then_some(op.from.as_ref());
-    let max = op.max.clamp(1, PAGE_MAX) as usize;
-    tables::VisibleKey::scan(ctx.txn, &List::Workflows.id(&op.namespace_id), from, &mut |key, _| {
-        keys.push(key.to_vec());
-        keys.len() < max
-    })?;
-    let next = keys.last().filter(|_| keys.len() == max).cloned().unwrap_or_default();
+    let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
+    let is_cut = paging::list_keys(ctx, &List::Workflows.id(&op.namespace_id), from, max, &mut keys)?;
     let mut changed = 0;
-    for key in keys {
-        let key = tables::VisibleKey::decode(&key)?;
-        let Some(row) = tables::run(ctx.txn, key.run)?.filter(|_| key.closed) else { continue };
-        if row.retention == op.retention {
-            continue;
-        }
-        let mut run = Run::new(key.run, row);
-        if run.row.retention_deadline != 0 {
-            deadline(&run).delete(ctx.txn);
-        }
-        run.row.retention = op.retention;
-        set(ctx, &mut run);
-        tables::put_run(ctx.txn, run.key, &run.row);
-        changed += 1;
+    let handled = paging::each_item(ctx, &keys, |ctx, key| {
+        let work = |ctx: &mut Context<'_, '_>| {
+            let Some(row) = tables::run(ctx.txn, key.run)? else { return Ok(()) };
+            if key.closed && row.retention != op.retention {
+                change_one(ctx, Run::new(key.run, row), op.retention);
+                ctx.txn.budget.check()?;
+                changed += 1;
+            }
+            Ok(())
+        };
+        quarantine::guard_sweep(ctx, key, work).map(drop)
+    })?;
+    Ok(answer::Kind::Sweep(SweepAnswer { next: paging::next_page(&keys, handled, is_cut).into(), changed }))
+}
+
+fn change_one(ctx: &mut Context<'_, '_>, mut run: Run, retention: i64) {
+    if run.row.retention_deadline != 0 {
+        deadline(&run).delete(ctx.txn);
     }
-    Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed }))
+    run.row.retention = retention;
+    set(ctx, &mut run);
+    tables::put_run(ctx.txn, run.key, &run.row);
 }

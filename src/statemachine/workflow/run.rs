@@ -17,6 +17,8 @@ use crate::{op, state, task_queue, visibility, Context, Effect, Kv, Reject};
 const RECENT_OPS_MAX: usize = 16;
 /// Maximum events per batch. Reading one event reads its whole batch.
 const BATCH_EVENTS_MAX: usize = 64;
+/// Steps of creating an event and applying it to the run, besides the rows that it touches.
+const EVENT_STEPS: usize = 10;
 /// Maximum number of resets that are followed to find the run that an answer belongs to.
 const RESETS_FOLLOWED_MAX: usize = 100;
 
@@ -131,6 +133,7 @@ impl Run {
         if task::is_speculative(self) {
             task::write_events(ctx, self)?;
         }
+        ctx.txn.budget.spend_steps(EVENT_STEPS)?;
         let mut event = new_event(attributes, extras, time);
         event.event_id = self.row.next_event_id;
         evolve::apply(ctx.txn, self, &event)?;
@@ -166,6 +169,7 @@ impl Run {
 
     /// Applies an event of a stored history without writing it again.
     pub fn replay(&mut self, ctx: &mut Context<'_, '_>, event: &HistoryEvent) -> Decided<()> {
+        ctx.txn.budget.spend_steps(EVENT_STEPS)?;
         evolve::apply(ctx.txn, self, event)?;
         self.count(event);
         Ok(())
@@ -250,16 +254,23 @@ impl Run {
         self.row.recent_ops.iter().any(|op| op.created_run && op.op_id == op_id)
     }
 
+    /// Stores the events that this operation has added so far.
+    pub fn write_events(&mut self, ctx: &mut Context<'_, '_>) -> Decided<()> {
+        self.end_batch();
+        for batch in std::mem::take(&mut self.batches) {
+            self.row.last_batch_event_id = batch.first().map(|event| event.event_id).unwrap_or_default();
+            tables::append_batch(ctx.txn, self.key, batch);
+            ctx.txn.budget.check()?;
+        }
+        Ok(())
+    }
+
     /// Stores all changes: history, row, visibility and the ready task. Emits the effects.
     pub fn finish(mut self, ctx: &mut Context<'_, '_>) -> Decided<()> {
         history_limits::enforce(ctx, &mut self)?;
         task_queue::queue_workflow_task(ctx, &mut self)?;
-        self.end_batch();
-        let changed = !self.batches.is_empty() || self.updates_changed;
-        for batch in std::mem::take(&mut self.batches) {
-            self.row.last_batch_event_id = batch.first().map(|event| event.event_id).unwrap_or_default();
-            tables::append_batch(ctx.txn, self.key, batch);
-        }
+        let changed = self.new_events().next().is_some() || self.updates_changed;
+        self.write_events(ctx)?;
         self.row.state_transitions += 1;
         if self.visible_changed {
             visibility::write(ctx, &mut self)?;

@@ -13,6 +13,7 @@ use crate::op::{
     self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceFacts,
     WorkflowTaskStarted,
 };
+use crate::reject::Stop;
 use crate::reject::{code, Decided};
 use crate::state::workflow_task::Type;
 use crate::state::Sticky;
@@ -43,15 +44,27 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &CompleteWorkflowTask) -> Decided<a
         return Err(Reject::failed_precondition(why).into());
     }
     commands::check_sequence(&request.commands)?;
-    let (key, mark) = (run.key, ctx.txn.mark());
-    let (cause, message, terminates) = match complete(ctx, run, (namespace, op), request) {
+    let (key, mark) = (run.key, ctx.mark());
+    let completed = complete(ctx, run, (namespace, op), request);
+    let (cause, message, terminates) = match completed {
+        Ok(_) | Err(Refused::Task { .. } | Refused::Stop(Stop::Fault(Fault::OverBudget)))
+            if ctx.txn.budget.check().is_err() =>
+        {
+            let excess = ctx.txn.budget.excess();
+            (
+                Cause::RequestTooLarge,
+                format!("the commands of this task take {excess}; spread them over several tasks"),
+                false,
+            )
+        }
         Ok(answer) => return Ok(answer),
         Err(Refused::Stop(stop)) => return Err(stop),
         Err(Refused::Task { cause, message }) => (cause, message, false),
         Err(Refused::Workflow { cause, message }) => (cause, message, true),
     };
-    ctx.txn.roll_back_to(mark);
-    ctx.reserved.clear();
+    ctx.roll_back_to(mark);
+    ctx.over_limit = None;
+    ctx.txn.budget.extend();
     let unchanged = run::stored(ctx, key)?;
     refuse(ctx, unchanged, request, cause, &message, terminates)
 }

@@ -5,6 +5,7 @@ use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 use super::{close, task, Run};
 use crate::op::{answer, Done, FailWorkflowTask};
 use crate::reject::Decided;
+use crate::Rule;
 use crate::{Context, Fault, Reject};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &FailWorkflowTask) -> Decided<answer::Kind> {
@@ -29,7 +30,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &FailWorkflowTask) -> Decided<answe
     }
     #[expect(deprecated, reason = "older SDKs send checksums")]
     let checksum = request.binary_checksum.as_str();
-    task::fail(ctx, &mut run, request.cause(), request.failure.clone(), &request.identity, checksum)?;
+    let cause = match request.cause() {
+        // The event would be taken for that of a reset, here and by SDKs.
+        Cause::ResetWorkflow if ctx.has(Rule::WorkerCannotClaimReset) => Cause::Unspecified,
+        cause => cause,
+    };
+    task::fail(ctx, &mut run, cause, request.failure.clone(), &request.identity, checksum)?;
     task::schedule(ctx, &mut run, 0)?;
     run.finish(ctx)?;
     Ok(answer::Kind::Done(Done {}))

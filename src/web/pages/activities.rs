@@ -19,7 +19,9 @@ use crate::web::format::pascal;
 use crate::web::frame::{done, Page, Tab};
 use crate::web::input::Fields;
 use crate::web::link::Link;
+use crate::web::pages::quarantine;
 use crate::web::User;
+use statemachine::quarantine::SubjectKind;
 
 fn activity_link(namespace: &str, id: &str, run: &str) -> Link {
     Tab::Activities.link(namespace).then(id).then(run)
@@ -91,8 +93,10 @@ pub(in crate::web) async fn one(
     let answer = api.describe_activity_execution(request).await?;
     let info = answer.info.unwrap_or_default();
     let link = activity_link(&namespace, &id, &run);
+    let quarantined = quarantine::note(&api, SubjectKind::Activity, &namespace, &id).await?;
     let body = html! {
         h1 { (id) " " (status_label(info.status())) }
+        (quarantined)
         @if info.status() == Status::Running && api.may("TerminateActivityExecution", &namespace) {
             div.tools {
                 (button("Request cancellation", &link, &[("change", "cancel")]))

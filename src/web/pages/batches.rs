@@ -15,7 +15,9 @@ use crate::web::format::pascal;
 use crate::web::frame::{done, Page, Tab};
 use crate::web::input::Fields;
 use crate::web::link::Link;
+use crate::web::pages::quarantine;
 use crate::web::User;
+use statemachine::quarantine::SubjectKind;
 
 fn batch_link(namespace: &str, job: &str) -> Link {
     Tab::Batches.link(namespace).then(job)
@@ -71,10 +73,12 @@ pub(in crate::web) async fn one(
 ) -> Result<Page, ErrorPage> {
     let request = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job.clone() };
     let answer = api.describe_batch_operation(request).await?;
+    let quarantined = quarantine::note(&api, SubjectKind::Batch, &namespace, &job).await?;
     let (total, ended) =
         (answer.total_operation_count, answer.complete_operation_count + answer.failure_operation_count);
     let body = html! {
         h1 { (job) " " (state_label(answer.state())) }
+        (quarantined)
         @if answer.state() == JobState::Running {
             p { progress max=(total.max(1)) value=(ended) aria-label="Progress" {} " " (ended) " of " (total) }
             @if api.may("StopBatchOperation", &namespace) {

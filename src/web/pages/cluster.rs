@@ -25,9 +25,10 @@ pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage
         h1 { "Cluster " (status.cluster_id) }
         @if problems.is_empty() { p { (label("green", "Whole")) " as node " (status.answered_by) " sees it." } }
         @for problem in &problems { p.note { (problem) } }
+        (super::quarantine::table(&status))
         h2 { "Nodes" }
         div.scroll { table {
-            thead { tr { th { "Node" } th { "State" } th { "Leads" } th { "API" } th { "Peers" } th { "Version" } th { "Up for" } th { "Disk free" } th { "Log sync" } th {} } }
+            thead { tr { th { "Node" } th { "State" } th { "Leads" } th { "API" } th { "Peers" } th { "Version" } th { "Up for" } th { "Disk free" } th { "Log sync" } th title="the longest to another node" { "Round trip" } th {} } }
             tbody { @for node in &status.nodes {
                 @let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
                 (node_row(node, leads, may_change))
@@ -63,13 +64,14 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
             td.time { @if node.up && node.started > 0 { (taken(Some(&started), None)) } }
             td.count { @if node.disk_free_bytes > 0 { (bytes(i64::try_from(node.disk_free_bytes).unwrap_or(i64::MAX))) } }
             td.count { @if node.log_sync_micros > 0 { (millis(node.log_sync_micros)) } }
+            td.count { @if let Some(micros) = node.round_trips.iter().map(|to| to.micros).max() { (millis(micros)) } }
             td.tools { @if may_change {
                 @if node.kept_drained { (button("Let it lead again", &Link::to(&["cluster"]), &[("undo-drain", &id)])) }
                 @else if state == NodeState::Up { (button("Drain", &Link::to(&["cluster"]), &[("drain", &id)])) }
             } }
         }
         @for replica in node.replicas.iter().filter(|replica| !replica.stopped.is_empty()) {
-            tr { td {} td.red colspan="9" { "Shard " (replica.shard) " stopped here: " (replica.stopped) } }
+            tr { td {} td.red colspan="10" { "Shard " (replica.shard) " stopped here: " (replica.stopped) } }
         }
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod exported;
 pub(super) mod login;
 pub(super) mod namespaces;
 mod parts;
+mod quarantine;
 pub(super) mod schedules;
 pub(super) mod settings;
 pub(super) mod task_queues;

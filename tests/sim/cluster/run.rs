@@ -117,7 +117,10 @@ fn check_groups(world: &Sim<'_>) {
     for (node, groups) in running {
         for group in groups.upgrade().iter().flat_map(|groups| groups.groups()) {
             if let Some(stopped) = group.status().stopped {
-                record::violated("no_fault", format!("n{node} shard {} stopped: {}", group.shard(), stopped.why));
+                record::violated("no_fault", format!("n{node} shard {} stopped: {stopped}", group.shard()));
+            }
+            if let Some(failed) = group.status().failed_entry {
+                record::violated("no_fault", format!("n{node} shard {} waits at {:?}", group.shard(), failed.failure));
             }
         }
     }

@@ -23,7 +23,7 @@ pub fn tick(world: &mut World, random: &mut Random) -> Checked {
         return Ok(());
     }
     let max = random.one_of([1, 3, 64]);
-    let answer = world.call(random, shard, Kind::Tick(Tick { max }))?;
+    let answer = world.call(random, shard, Kind::Tick(Tick { max, ..Default::default() }))?;
     if !matches!(answer.kind, Some(answer::Kind::Tick(tick)) if tick.more) {
         // Like a real leader, reads the next deadline from the table.
         let first = statemachine::tables::DeadlineKey::first(&world.shards[shard].kv).ok().flatten();

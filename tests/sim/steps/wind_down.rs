@@ -57,7 +57,7 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
                 .map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })?;
             if first.is_some_and(|first| first.due <= world.now) {
                 moved = true;
-                world.call(random, shard, Kind::Tick(Tick { max: 64 }))?;
+                world.call(random, shard, Kind::Tick(Tick { max: 64, ..Default::default() }))?;
             }
         }
         if !moved {

@@ -2,6 +2,8 @@
 //!
 //! Local times are seconds since 1970-01-01T00:00:00 on the local clock, so every day has 86,400 of them.
 
+use std::cmp::Ordering;
+
 use chrono::{DateTime, Datelike, NaiveDate, NaiveTime};
 use proto::temporal::api::schedule::v1::StructuredCalendarSpec;
 
@@ -14,6 +16,8 @@ pub struct Calendar {
     pub time: TimeOfDay,
     days: u64,
     months: u64,
+    /// The months that can have one of the days; none if no day or weekday matches.
+    possible_months: u64,
     /// From Sunday on.
     weekdays: u64,
     /// From [`YEAR_MIN`] on; `None` if the calendar has all years.
@@ -25,11 +29,17 @@ impl Calendar {
     pub fn new(spec: &StructuredCalendarSpec) -> Self {
         let years = spec.year.iter().flat_map(|range| (range.start..=range.end).step_by(range.step.max(1) as usize));
         let years = years.filter(|year| (YEAR_MIN..=YEAR_MAX).contains(year));
+        let (days, months, weekdays) = (bits(&spec.day_of_month), bits(&spec.month), bits(&spec.day_of_week));
+        let earliest_day = values(days & !1).next().filter(|_| weekdays & 0x7f != 0);
+        // 2000 is a leap year.
+        let has_day = |month: u32| earliest_day.is_some_and(|day| NaiveDate::from_ymd_opt(2000, month, day).is_some());
+        let is_possible = |month: &u32| has(months, (*month).into()) && has_day(*month);
         Self {
             time: TimeOfDay::new(spec),
-            days: bits(&spec.day_of_month),
-            months: bits(&spec.month),
-            weekdays: bits(&spec.day_of_week),
+            days,
+            months,
+            possible_months: (1..=12).filter(is_possible).fold(0, |bits, month| bits | 1 << month),
+            weekdays,
             years: (!spec.year.is_empty()).then(|| years.fold(0, |bits, year| bits | 1 << (year - YEAR_MIN))),
         }
     }
@@ -51,19 +61,29 @@ impl Calendar {
         Some(found.and_time(NaiveTime::MIN).and_utc().timestamp() + earliest)
     }
 
-    fn first_date(&self, mut date: NaiveDate) -> Option<NaiveDate> {
-        while date.year() <= YEAR_MAX {
-            if !self.has_year(date.year()) {
-                date = NaiveDate::from_ymd_opt(date.year() + 1, 1, 1)?;
-            } else if !has(self.months, date.month().into()) {
-                date = NaiveDate::from_ymd_opt(date.year() + date.month() as i32 / 12, date.month() % 12 + 1, 1)?;
-            } else if !self.has_date(date) {
-                date = date.succ_opt()?;
-            } else {
-                return Some(date);
-            }
-        }
-        None
+    /// Returns the first date at or after `from`. This looks at few months, except for a day that is rare, such as Monday,
+    /// 29 February: then at one a year.
+    fn first_date(&self, from: NaiveDate) -> Option<NaiveDate> {
+        let first_year = if self.years.is_some() { from.year().max(YEAR_MIN) } else { from.year() };
+        let years = (first_year..=YEAR_MAX).filter(|year| self.has_year(*year));
+        let mut months = years.flat_map(|year| values(self.possible_months).map(move |month| (year, month)));
+        months.find_map(|(year, month)| {
+            let first_day = match (year, month).cmp(&(from.year(), from.month())) {
+                Ordering::Less => return None,
+                Ordering::Equal => from.day(),
+                Ordering::Greater => 1,
+            };
+            let first = NaiveDate::from_ymd_opt(year, month, 1)?;
+            let day = values(self.days_in_month(first) >> first_day << first_day).next()?;
+            first.with_day(day)
+        })
+    }
+
+    /// Returns the days of the month that begins with `first` whose number and weekday match, whether the month is that long or not.
+    fn days_in_month(&self, first: NaiveDate) -> u64 {
+        let week = self.weekdays & 0x7f;
+        let weeks = (0..6).fold(0, |bits, number| bits | week << (7 * number));
+        self.days & (weeks >> first.weekday().num_days_from_sunday() << 1)
     }
 
     fn has_date(&self, date: NaiveDate) -> bool {
@@ -76,6 +96,12 @@ impl Calendar {
     fn has_year(&self, year: i32) -> bool {
         self.years.is_none_or(|years| (YEAR_MIN..=YEAR_MAX).contains(&year) && years >> (year - YEAR_MIN) & 1 == 1)
     }
+}
+
+/// Returns the values whose bits are set, in ascending order.
+fn values(bits: u64) -> impl Iterator<Item = u32> {
+    let rests = std::iter::successors(Some(bits), |rest| Some(rest & rest.wrapping_sub(1)));
+    rests.take_while(|rest| *rest != 0).map(u64::trailing_zeros)
 }
 
 fn date(local: i64) -> Option<NaiveDate> {

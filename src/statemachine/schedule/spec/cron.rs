@@ -80,5 +80,6 @@ fn calendar(text: &str) -> Result<StructuredCalendarSpec, Problem> {
         [second, minute, hour, day, month, weekday, year] => ([second, minute, hour, day, month, weekday, year], 0),
         _ => return Err(("CronString does not have 5-7 fields".into(), format!("{} in", fields.len()))),
     };
-    field::calendar(texts).map_err(|(at, error)| (error, format!("{:?}, field {} of", texts[at], at + 1 - first)))
+    field::calendar(texts)
+        .map_err(|(at, error)| (error, format!("{:?}, field {} of", texts.get(at).unwrap_or(&""), at + 1 - first)))
 }

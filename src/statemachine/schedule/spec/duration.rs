@@ -56,7 +56,7 @@ fn scaled(number: &str, unit: i64) -> Option<i64> {
     }
     let integer = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<i64>().ok() };
     // Later digits are less than a nanosecond of any unit.
-    let kept = &fraction[..fraction.len().min(15)];
+    let kept = truncate(fraction, 15);
     let part = i128::from(integer(kept)?) * i128::from(unit) / 10_i128.pow(kept.len() as u32);
     integer(whole)?.checked_mul(unit)?.checked_add(i64::try_from(part).ok()?)
 }

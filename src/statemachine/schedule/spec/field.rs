@@ -67,8 +67,8 @@ pub fn ranges_mut(calendar: &mut StructuredCalendarSpec) -> [&mut Vec<Range>; 7]
 /// Parses the texts of all fields, in the order of [`FIELDS`]. An error comes with the index of its field.
 pub fn calendar(texts: [&str; 7]) -> Result<StructuredCalendarSpec, (usize, String)> {
     let mut calendar = StructuredCalendarSpec::default();
-    for (at, ranges) in ranges_mut(&mut calendar).into_iter().enumerate() {
-        *ranges = FIELDS[at].parse(texts[at]).map_err(|error| (at, error))?;
+    for (at, ((ranges, field), text)) in ranges_mut(&mut calendar).into_iter().zip(&FIELDS).zip(texts).enumerate() {
+        *ranges = field.parse(text).map_err(|error| (at, error))?;
     }
     Ok(calendar)
 }

@@ -21,7 +21,7 @@ mod zone;
 
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
-pub use times::Times;
+pub use times::{Next, Times};
 
 /// Returns a specification in the form that DescribeSchedule shows: text calendars and cron strings as structured
 /// calendars, `@every` as an interval, and the time zone in `timezone_name`. The error is the complete text for the

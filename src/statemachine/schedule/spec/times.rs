@@ -1,23 +1,54 @@
 //! The search for the next time of a specification.
 
+use std::cell::Cell;
+
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
 use super::calendar::Calendar;
 use super::interval::Interval;
 use super::jitter::Jitter;
 use super::time_of_day::{TimeOfDay, MINUTE};
-use super::zone::{Zone, REACH};
+use super::zone::{Span, Zone, REACH};
 use super::Time;
 use crate::time::{nanos_of_timestamp, SECOND};
 
-/// Number of tests of a time against a calendar or interval after which a search gives up, because nearly everything is
-/// excluded: about 0.1 s. Temporal gives up after 1,209,600 excluded times.
-const TESTS_MAX: usize = 2_500_000;
+/// Steps of an entry's budget: for finding the next time of one calendar, for finding the offset of the time zone, and for
+/// preparing one range of a calendar. A candidate takes one step for every few calendars and intervals.
+const CALENDAR_STEPS: u64 = 12;
+const SPAN_STEPS: u64 = 20;
+const RANGE_STEPS: u64 = 1;
+const PARTS_PER_STEP: usize = 3;
+/// Maximum number of candidates in the search for the time that limits a jitter.
+const GAP_CANDIDATES_MAX: usize = 8;
+
+/// Result of a search.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    Time(Time),
+    /// No nominal time comes until this one, in nanoseconds since the epoch. The search can continue from there.
+    NoneUntil(i64),
+    Never,
+}
+
+/// Result of a search, in seconds since the epoch.
+enum Found {
+    Second(i64),
+    NoneBefore(i64),
+    Never,
+}
+
+/// A calendar with the answer to the latest search in it, which most later ones get again.
+#[derive(Debug)]
+struct Searched {
+    calendar: Calendar,
+    /// Local times: where the search began, and what it found.
+    latest: Cell<Option<(i64, Option<i64>)>>,
+}
 
 /// The times of a canonical specification.
 #[derive(Debug)]
 pub struct Times {
-    calendars: Vec<Calendar>,
+    calendars: Vec<Searched>,
     intervals: Vec<Interval>,
     exclusions: Vec<Calendar>,
     /// The times of day of all calendars and intervals.
@@ -27,6 +58,8 @@ pub struct Times {
     /// First and last second since the epoch in which the schedule may act.
     start: i64,
     end: i64,
+    /// Steps that were taken since [`Times::take_steps`].
+    steps: Cell<u64>,
 }
 
 impl Times {
@@ -37,11 +70,16 @@ impl Times {
         let intervals: Vec<_> = canonical.interval.iter().map(Interval::new).collect();
         let times_of_day = calendars.iter().map(|calendar| calendar.time);
         let (start, end) = (canonical.start_time.as_ref(), canonical.end_time.as_ref());
+        let all = canonical.structured_calendar.iter().chain(&canonical.exclude_structured_calendar);
+        let fields =
+            all.flat_map(|c| [&c.second, &c.minute, &c.hour, &c.day_of_month, &c.month, &c.day_of_week, &c.year]);
+        let ranges: usize = fields.map(Vec::len).sum();
         Ok(Self {
             times_of_day: times_of_day
                 .chain(intervals.iter().map(Interval::times_of_day))
                 .fold(TimeOfDay::default(), TimeOfDay::widen),
-            calendars,
+            calendars: calendars.into_iter().map(|calendar| Searched { calendar, latest: Cell::default() }).collect(),
+            steps: Cell::new(SPAN_STEPS + ranges as u64 * RANGE_STEPS + canonical.timezone_data.len() as u64 / 16),
             intervals,
             exclusions: canonical.exclude_structured_calendar.iter().map(Calendar::new).collect(),
             zone: Zone::new(&canonical.timezone_name, &canonical.timezone_data)?,
@@ -51,55 +89,111 @@ impl Times {
         })
     }
 
-    /// Returns the first time whose nominal time is after `after` (nanoseconds since the epoch), or `None` if the
-    /// schedule never acts again.
-    pub fn next(&self, after: i64) -> Option<Time> {
-        let second = self.first(self.start.max(after.div_euclid(SECOND) + 1), &self.exclusions)?;
+    /// Returns the steps of an entry's budget that were taken since the last call.
+    pub fn take_steps(&self) -> u64 {
+        self.steps.take()
+    }
+
+    /// Searches for the first time whose nominal time is after `after` (nanoseconds since the epoch). After each candidate that
+    /// is no match, `may_continue` gets the nominal time until which there is none.
+    pub fn search(&self, after: i64, may_continue: &mut dyn FnMut(i64) -> bool) -> Next {
+        self.search_with_gap(after, may_continue, GAP_CANDIDATES_MAX)
+    }
+
+    /// Like [`Times::search`]. Jitter ends before the following time, which is looked for among so many candidates.
+    pub(crate) fn search_with_gap(
+        &self,
+        after: i64,
+        may_continue: &mut dyn FnMut(i64) -> bool,
+        gap_candidates_max: usize,
+    ) -> Next {
+        let none_until = |second: i64| second.saturating_sub(1).saturating_mul(SECOND);
+        let from = self.start.max(after.div_euclid(SECOND) + 1);
+        let second = match self.first(from, &self.exclusions, &mut |second| may_continue(none_until(second))) {
+            Found::Second(second) => second,
+            Found::NoneBefore(second) => return Next::NoneUntil(none_until(second)),
+            Found::Never => return Next::Never,
+        };
         let nominal = second * SECOND;
         if self.jitter.is_none() {
-            return Some(Time { nominal, due: nominal });
+            return Next::Time(Time { nominal, due: nominal });
         }
-        let gap = self.first(second + 1, &[]).map_or(i64::MAX, |following| (following - second) * SECOND);
-        Some(Time { nominal, due: nominal.saturating_add(self.jitter.delay(nominal, gap)) })
+        let mut candidates = 1..gap_candidates_max;
+        let gap = match self.first(second + 1, &[], &mut |_| candidates.next().is_some()) {
+            Found::Second(following) | Found::NoneBefore(following) => (following - second).saturating_mul(SECOND),
+            Found::Never => i64::MAX,
+        };
+        Next::Time(Time { nominal, due: nominal.saturating_add(self.jitter.delay(nominal, gap)) })
+    }
+
+    /// Returns the number of calendars, intervals and exclusions.
+    pub(crate) fn parts(&self) -> usize {
+        self.calendars.len() + self.intervals.len() + self.exclusions.len()
+    }
+
+    fn count(&self, steps: u64) {
+        self.steps.set(self.steps.get() + steps);
+    }
+
+    fn span(&self, from: i64) -> Span {
+        self.count(SPAN_STEPS);
+        self.zone.span(from)
     }
 
     /// Returns the first second at or after `from` that matches and is not excluded. A local time that the clock skips
     /// never matches, and one that it repeats matches twice.
-    fn first(&self, mut from: i64, exclusions: &[Calendar]) -> Option<i64> {
-        let parts = self.calendars.len() + self.intervals.len() + exclusions.len();
-        let mut span = self.zone.span(from);
-        for _ in 0..TESTS_MAX / parts.max(1) {
-            if from >= span.end {
-                span = self.zone.span(from);
-            }
+    fn first(&self, mut from: i64, exclusions: &[Calendar], may_continue: &mut dyn FnMut(i64) -> bool) -> Found {
+        let mut span = self.span(from);
+        loop {
             if from > self.end {
-                return None;
+                return Found::Never;
             }
-            let found = self.first_at(from, span.offset);
-            let Some(second) = found.filter(|second| *second < span.end) else {
-                from = match found {
-                    _ if span.changes => span.end,
-                    // The clock may change until then, but not enough for an earlier match.
-                    Some(later) => span.end.max(later - REACH),
-                    None => return None,
-                };
-                continue;
+            if from >= span.end {
+                span = self.span(from);
+            }
+            self.count(1 + (self.parts() / PARTS_PER_STEP) as u64);
+            from = match self.first_at(from, span.offset) {
+                Some(second) if second < span.end => match self.end_of_exclusion(second, span, exclusions) {
+                    Some(after) => after,
+                    None if second <= self.end => return Found::Second(second),
+                    None => return Found::Never,
+                },
+                _ if span.changes => span.end,
+                // The clock may change until then, but not enough for an earlier match.
+                Some(later) => span.end.max(later - REACH),
+                None => return Found::Never,
             };
-            let local = second + span.offset;
-            let Some(exclusion) = exclusions.iter().find(|exclusion| exclusion.contains(local)) else {
-                return Some(second).filter(|second| *second <= self.end);
-            };
-            let times = if span.offset % MINUTE == 0 { self.times_of_day } else { TimeOfDay::ALL };
-            let unit = exclusion.time.unit_of(times);
-            from = span.end.min((local.div_euclid(unit) + 1) * unit - span.offset);
+            if from <= self.end && !may_continue(from) {
+                return Found::NoneBefore(from);
+            }
         }
-        None
+    }
+
+    /// Returns the first second that is worth trying after an excluded one, or `None` if this one is not excluded.
+    fn end_of_exclusion(&self, second: i64, span: Span, exclusions: &[Calendar]) -> Option<i64> {
+        let local = second + span.offset;
+        let exclusion = exclusions.iter().find(|exclusion| exclusion.contains(local))?;
+        let times = if span.offset % MINUTE == 0 { self.times_of_day } else { TimeOfDay::ALL };
+        let unit = exclusion.time.unit_of(times);
+        Some(span.end.min((local.div_euclid(unit) + 1) * unit - span.offset))
     }
 
     /// Returns the first second at or after `from` that matches if the clock keeps an offset.
     fn first_at(&self, from: i64, offset: i64) -> Option<i64> {
-        let calendars = self.calendars.iter().filter_map(|calendar| calendar.first(from + offset));
+        let calendars = self.calendars.iter().filter_map(|searched| self.first_in(searched, from + offset));
         let intervals = self.intervals.iter().map(|interval| interval.first(from));
         calendars.map(|local| local - offset).chain(intervals).min()
+    }
+
+    fn first_in(&self, searched: &Searched, from: i64) -> Option<i64> {
+        if let Some((began, found)) = searched.latest.get() {
+            if began <= from && found.is_none_or(|found| from <= found) {
+                return found;
+            }
+        }
+        self.count(CALENDAR_STEPS);
+        let found = searched.calendar.first(from);
+        searched.latest.set(Some((from, found)));
+        found
     }
 }

@@ -52,6 +52,12 @@ fn merged(stored: Option<&BTreeMap<String, Payload>>, sent: &BTreeMap<String, Pa
     merged
 }
 
+/// Returns the steps of copying and measuring stored fields. The bytes of payloads are shared, not copied.
+fn merge_steps(stored: &BTreeMap<String, Payload>) -> usize {
+    let names = |payload: &Payload| payload.metadata.keys().map(|name| 2 + name.len() / 128).sum::<usize>();
+    stored.iter().map(|(name, payload)| 3 + name.len() / 128 + names(payload) + payload.external_payloads.len()).sum()
+}
+
 /// Returns the size of names and values as Temporal counts the changes of a command (payloadsMapSize).
 fn fields_size(fields: &BTreeMap<String, Payload>) -> usize {
     fields.iter().map(|(name, payload)| name.len() + payload.data.len()).sum()
@@ -99,6 +105,7 @@ pub fn upsert(
     let size = fields_size(&search_attributes.indexed_fields);
     check_blob(ctx, size, "UpsertWorkflowSearchAttributesCommandAttributes", Cause::BadSearchAttributes)?;
     let stored = run.row.search_attributes.as_ref().map(|stored| &stored.indexed_fields);
+    ctx.txn.budget.spend_steps(stored.map_or(0, merge_steps))?;
     let indexed_fields = merged(stored, &search_attributes.indexed_fields);
     check_attributes(&SearchAttributes { indexed_fields }, Cause::BadSearchAttributes)?;
     let upserted = UpsertWorkflowSearchAttributesEventAttributes {
@@ -128,6 +135,7 @@ pub fn modify(
     let cause = Cause::BadModifyWorkflowPropertiesAttributes;
     check_blob(ctx, fields_size(&memo.fields), "ModifyWorkflowPropertiesCommandAttributes", cause)?;
     let stored = run.row.memo.as_ref().map(|stored| &stored.fields);
+    ctx.txn.budget.spend_steps(stored.map_or(0, merge_steps))?;
     let whole = Memo { fields: merged(stored, &memo.fields) };
     check_memo(ctx, Some(&whole), "ModifyWorkflowProperties", cause)?;
     let modified = WorkflowPropertiesModifiedEventAttributes {

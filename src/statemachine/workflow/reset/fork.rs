@@ -9,38 +9,29 @@ use proto::temporal::api::history::v1::{
 };
 
 use crate::reject::Decided;
-use crate::tables::{self, HistoryBatch, RunKey};
+use crate::tables::{self, HistoryBatch};
 use crate::workflow::{close::SERVER_IDENTITY, start, Run};
-use crate::{activity, state, timer, Context, Fault, Reject};
+use crate::{activity, state, timer, Context, Reject};
 
 /// Request id in the Started event of a workflow task that no worker asked for.
 const NO_REQUEST: &str = "emptyUuid";
 
-/// Copies the events before `finish` from the base run to a new run and folds them. They must end within a workflow
-/// task.
-pub fn copy(ctx: &mut Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> Decided<Run> {
-    let key = RunKey::new(&base.row.namespace_id, &base.row.workflow_id, &run_id)
-        .ok_or_else(|| Fault::corrupt("reset op", "the run id is not a UUID"))?;
-    let mut run = Run::new(key, Box::new(blank(ctx, base, finish, run_id)));
-    for batch in tables::read_batches(ctx.txn, base.key, 1, finish, usize::MAX)? {
-        let mut events = events_of(&batch)?;
-        events.retain(|event| event.event_id < finish);
-        for event in &events {
-            run.replay(ctx, event)?;
-        }
-        tables::append_batch(ctx.txn, key, events);
+/// Copies a batch of kept events to the new run and folds them into its state.
+pub fn copy(ctx: &mut Context<'_, '_>, run: &mut Run, events: Vec<HistoryEvent>) -> Decided<()> {
+    for event in &events {
+        run.replay(ctx, event)?;
     }
+    tables::append_batch(ctx.txn, run.key, events);
+    Ok(())
+}
+
+/// Lets the new run recognise every signal that the base run has received.
+pub fn copy_signal_ids(ctx: &mut Context<'_, '_>, run: &Run, base: &Run) -> Decided<()> {
     for request_id in tables::signals_seen(ctx.txn, base.key)? {
-        tables::put_signal_seen(ctx.txn, key, &request_id);
+        tables::put_signal_seen(ctx.txn, run.key, &request_id);
+        ctx.txn.budget.check()?;
     }
-    let own = WorkflowExecution { workflow_id: run.row.workflow_id.clone(), run_id: run.row.run_id.clone() };
-    run.row.root.get_or_insert(own);
-    if run.row.task.is_none() {
-        let range = "[WorkflowTaskScheduled +1, WorkflowTaskStarted + 1]";
-        let text = format!("Can only reset workflow to event ID in range {range}: {finish}");
-        return Err(Reject::invalid_argument(text).into());
-    }
-    Ok(run)
+    Ok(())
 }
 
 /// Decodes a batch. One that doesn't decode is the same on every replica, so the reset is refused.
@@ -49,13 +40,14 @@ pub fn events_of(batch: &HistoryBatch) -> Decided<Vec<HistoryEvent>> {
 }
 
 /// Returns the new run's row with everything that it takes over from the base run apart from events.
-fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> state::Run {
+pub fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> state::Run {
     let kept = |info: &state::RequestIdInfo| !info.buffered && info.event_id < finish;
     let request_ids = base.row.request_ids.iter().filter(|(_, info)| kept(info));
     state::Run {
         namespace_id: base.row.namespace_id.clone(),
         namespace: base.row.namespace.clone(),
         retention: base.row.retention,
+        workflow_id: base.row.workflow_id.clone(),
         run_id,
         create_request_id: base.row.create_request_id.clone(),
         request_ids: request_ids.map(|(request_id, info)| (request_id.clone(), *info)).collect(),
@@ -69,7 +61,13 @@ fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> stat
 
 /// Fails the workflow task at the end of the kept events. If it has not started, it is started first.
 pub fn fail_task(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run, reason: &str) -> Decided<()> {
-    let scheduled_event_id = run.row.task.as_ref().map(|task| task.scheduled_event_id).unwrap_or_default();
+    let Some(scheduled_event_id) = run.row.task.as_ref().map(|task| task.scheduled_event_id) else {
+        let (range, finish) = ("[WorkflowTaskScheduled +1, WorkflowTaskStarted + 1]", run.row.next_event_id);
+        let text = format!("Can only reset workflow to event ID in range {range}: {finish}");
+        return Err(Reject::invalid_argument(text).into());
+    };
+    let own = WorkflowExecution { workflow_id: run.row.workflow_id.clone(), run_id: run.row.run_id.clone() };
+    run.row.root.get_or_insert(own);
     if !run.task_started() {
         let started = WorkflowTaskStartedEventAttributes {
             scheduled_event_id,

@@ -59,7 +59,8 @@ fn ask_child(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> 
     Ok(())
 }
 
-fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child: Child) -> Decided<()> {
+/// Asks for the start of a child again. One that has started reports its state.
+pub fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child: Child) -> Decided<()> {
     let event = stored_event(ctx, run, child.initiated_event_id)?;
     let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated)) = event.attributes else {
         return Err(Fault::corrupt("history", "the event of a child row has the wrong type").into());
@@ -78,13 +79,17 @@ fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child: Chi
         user_metadata: event.user_metadata,
         parent_priority: run.row.priority.clone(),
         request_id: child.request_id.clone(),
+        run_id: child.run_id.clone(),
     };
     child.outbox_id = outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::StartChild(message))?;
-    tables::put_child(ctx.txn, run.key, &child);
+    if child.run_id.is_empty() {
+        tables::put_child(ctx.txn, run.key, &child);
+    }
     Ok(())
 }
 
-fn repeat_external(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut external: External) -> Decided<()> {
+/// Sends a signal or a cancel request again.
+pub fn repeat_external(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut external: External) -> Decided<()> {
     let before = tables::external(ctx.txn, base.key, external.initiated_event_id)?.unwrap_or_default();
     external.request_id = if before.request_id.is_empty() { ctx.new_id() } else { before.request_id };
     let sender = Some(external::sender(run, external.initiated_event_id));

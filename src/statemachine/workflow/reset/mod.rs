@@ -11,8 +11,9 @@
 //! activities are ready as first attempts, and timers keep their due times. Unanswered messages to other workflows are
 //! repeated with the same request ids, so that their targets do not act twice.
 
+mod draft;
 mod fork;
-mod messages;
+pub(crate) mod messages;
 mod post_reset;
 mod reapply;
 
@@ -23,8 +24,11 @@ use super::run::{self, Extras};
 use super::{close, task, Run};
 use crate::op::{answer, ResetWorkflow, ResetWorkflowAnswer};
 use crate::reject::Decided;
+use crate::reject::{code, Stop};
 use crate::{state, Context, Fault, Reject};
-use reapply::Excluded;
+use crate::{tables, Rule};
+pub use draft::expire as expire_draft;
+use draft::Draft;
 
 /// Identity that terminates the open run for a reset.
 const IDENTITY: &str = "history-resetter";
@@ -35,13 +39,43 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("reset op", "no namespace"))?;
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("reset op", "no request"))?;
     let execution = request.workflow_execution.clone().unwrap_or_default();
-    let mut base = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;
+    let base = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;
     let current = run::find(ctx.txn, &namespace.id, &execution.workflow_id, "")?;
     if let Some(made) = existing_run_id(&base, current.as_ref(), &request.request_id) {
         return Ok(answered(made));
     }
     check(&base, request)?;
-    let run_id = ctx.new_id();
+    let mark = ctx.mark();
+    let draft = Draft::take(ctx, &base, request)?;
+    let key = base.key;
+    match reset(ctx, draft, base, current, request) {
+        // The rows that earlier entries have written for the new run are of no use any more.
+        Err(Stop::Reject(reject)) if ctx.has(Rule::EntryBudget) => {
+            ctx.roll_back_to(mark);
+            if tables::reset_draft(ctx.txn, key)?.is_none() {
+                return Err(reject.into());
+            }
+            ctx.txn.budget.extend();
+            draft::discard(ctx, key)?;
+            Ok(reject.into())
+        }
+        decided => decided,
+    }
+}
+
+fn reset(
+    ctx: &mut Context<'_, '_>,
+    mut draft: Draft,
+    mut base: Run,
+    current: Option<Run>,
+    request: &ResetWorkflowExecutionRequest,
+) -> Decided<answer::Kind> {
+    if ctx.has(Rule::EntryBudget) && !draft.advance(ctx, request)? {
+        draft.store(ctx)?;
+        ctx.repeat = true;
+        return Ok(Reject::new(code::UNAVAILABLE, "the reset is under way; repeat the request to continue it").into());
+    }
+    let run_id = draft.run.row.run_id.clone();
     if let Some(open) = current.filter(|current| current.is_open() && current.key != base.key) {
         let open = terminate(ctx, open, &request.reason)?;
         close::finish_for_reset_of_another(ctx, open, &base)?;
@@ -54,8 +88,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::
     } else {
         base.finish(ctx)?;
     }
+    let run = draft.complete(ctx, request)?;
     let base = run::stored(ctx, key)?;
-    create_run(ctx, &base, request, run_id.clone())?;
+    start_run(ctx, run, &base, request)?;
     Ok(answered(run_id))
 }
 
@@ -103,21 +138,19 @@ fn terminate(ctx: &mut Context<'_, '_>, mut run: Run, reason: &str) -> Decided<R
     Ok(run)
 }
 
-/// Creates the new run.
-fn create_run(
+/// Lets the new run begin, whose history is complete.
+fn start_run(
     ctx: &mut Context<'_, '_>,
+    mut run: Run,
     base: &Run,
     request: &ResetWorkflowExecutionRequest,
-    run_id: String,
 ) -> Decided<()> {
-    let finish = request.workflow_task_finish_event_id;
-    let mut run = fork::copy(ctx, base, finish, run_id)?;
     run.row.reset_request_id.clone_from(&request.request_id);
-    fork::fail_task(ctx, &mut run, base, &request.reason)?;
-    reapply::all(ctx, &mut run, base, finish, Excluded::of(request))?;
+    fork::copy_signal_ids(ctx, &run, base)?;
     post_reset::all(ctx, &mut run, request)?;
     fork::arm(ctx, &mut run)?;
     messages::repeat(ctx, &mut run, base)?;
     task::schedule(ctx, &mut run, 0)?;
+    draft::refuse_oversized(ctx, &run)?;
     run.finish(ctx)
 }

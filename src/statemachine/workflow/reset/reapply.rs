@@ -10,12 +10,9 @@ use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use crate::reject::Decided;
 use crate::tables;
 use crate::update::admit::id_of;
-use crate::workflow::run::{self, Extras};
+use crate::workflow::run::Extras;
 use crate::workflow::{start, Run};
-use crate::{Context, Reject};
-
-/// Maximum number of runs in a chain whose events a reset reapplies.
-const RUNS_MAX: usize = 1000;
+use crate::Context;
 
 /// Kinds of events that are not reapplied.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,36 +37,8 @@ impl Excluded {
     }
 }
 
-/// Reapplies the later events of the base run and of the runs that it continued as.
-pub fn all(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run, finish: i64, excluded: Excluded) -> Decided<()> {
-    let mut next = None;
-    for event in events_from(ctx, base, finish)? {
-        of_base(ctx, run, &event, finish)?;
-        next = repeat(ctx, run, event, excluded)?;
-    }
-    for _ in 0..RUNS_MAX {
-        let Some(run_id) = next.take() else { return Ok(()) };
-        let found = run::find(ctx.txn, &run.row.namespace_id, &run.row.workflow_id, &run_id)?;
-        let Some(follower) = found else { return Ok(()) };
-        for event in events_from(ctx, &follower, 1)? {
-            next = repeat(ctx, run, event, excluded)?;
-        }
-    }
-    let text = format!("the workflow has continued as new more than {RUNS_MAX} times since the reset point");
-    Err(Reject::failed_precondition(text).into())
-}
-
-fn events_from(ctx: &Context<'_, '_>, run: &Run, first: i64) -> Decided<Vec<HistoryEvent>> {
-    let Some(batch) = tables::batch_at_or_before(ctx.txn, run.key, first)? else { return Ok(Vec::new()) };
-    let mut events = Vec::new();
-    for batch in tables::read_batches(ctx.txn, run.key, batch.first_event_id, i64::MAX, usize::MAX)? {
-        events.extend(super::fork::events_of(&batch)?.into_iter().filter(|event| event.event_id >= first));
-    }
-    Ok(events)
-}
-
 /// Reapplies an event from any run of the chain. Returns the id of the next run if the event names one.
-fn repeat(
+pub fn repeat(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
     event: HistoryEvent,
@@ -111,7 +80,7 @@ fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: Request) -> Decided<
 
 /// Reapplies results of children, signals and cancel requests that were initiated before the reset point and are
 /// pending.
-fn of_base(ctx: &mut Context<'_, '_>, run: &mut Run, event: &HistoryEvent, finish: i64) -> Decided<()> {
+pub fn results(ctx: &mut Context<'_, '_>, run: &mut Run, event: &HistoryEvent, finish: i64) -> Decided<()> {
     let Some(mut attributes) = event.attributes.clone() else { return Ok(()) };
     if let Some((initiated_event_id, started_event_id)) = of_child(&mut attributes) {
         if initiated_event_id >= finish {

@@ -16,7 +16,9 @@ use crate::web::frame::{done, Page, Tab};
 use crate::web::input::{self, Fields};
 use crate::web::pages::error::ErrorPage;
 use crate::web::pages::parts::{action, button, data, fact, text_field, time, workflow_link};
+use crate::web::pages::quarantine;
 use crate::web::User;
+use statemachine::quarantine::SubjectKind;
 
 pub(in crate::web) async fn page(
     Extension(api): User,
@@ -26,8 +28,10 @@ pub(in crate::web) async fn page(
     let answer = api.describe_schedule(request).await?;
     let (schedule, info) = (answer.schedule.unwrap_or_default(), answer.info.unwrap_or_default());
     let state = schedule.state.unwrap_or_default();
+    let quarantined = quarantine::note(&api, SubjectKind::Schedule, &namespace, &id).await?;
     let body = html! {
         h1 { (id) " " (state_label(state.paused)) }
+        (quarantined)
         (actions(&api, &namespace, &id, state.paused))
         dl {
             (fact("Notes", &state.notes))

@@ -23,6 +23,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryReverseRequest,
 };
 use serde::Deserialize;
+use statemachine::quarantine::SubjectKind;
 
 pub(in crate::web) use self::change::{activity as change_activity, change};
 pub(super) use self::history::row as event_row;
@@ -31,6 +32,7 @@ pub(in crate::web) use self::queries::{ask, page as queries_page};
 pub(in crate::web) use self::timeline::{state, timeline};
 use super::error::ErrorPage;
 use super::parts::{data, fact, status_label, taken, task_queue_link, time, workflow_link};
+use super::quarantine;
 use crate::web::api::Api;
 use crate::web::frame::{Page, Tab};
 use crate::web::link::Link;
@@ -126,7 +128,9 @@ pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> 
     let info = described.workflow_execution_info.clone().unwrap_or_default();
     let (waits_for, relations) =
         tokio::join!(waiting::sentences(&api, &run, &described, &latest), relations::show(&api, &run, &info));
+    let quarantined = quarantine::note(&api, SubjectKind::Workflow, &run.namespace, &run.id).await?;
     let body = html! {
+        (quarantined)
         section.waits aria-label="State" { @for sentence in &waits_for { p { (sentence) } } }
         div.columns {
             section { h2 { "Input" } (input(first.first())) }

@@ -55,6 +55,17 @@ fn brief(nanos: i64) -> String {
     text.strip_suffix("T00:00").unwrap_or(text).into()
 }
 
+impl Times {
+    /// Returns the first time after `after`, if a search finds it among a million candidates.
+    fn next(&self, after: i64) -> Option<Time> {
+        let mut candidates = 0..1_000_000;
+        match self.search(after, &mut |_| candidates.next().is_some()) {
+            Next::Time(time) => Some(time),
+            Next::NoneUntil(_) | Next::Never => None,
+        }
+    }
+}
+
 fn times_of(spec: &ScheduleSpec) -> Times {
     Times::new(&canonical(spec).expect("it is valid"), "namespace-schedule").expect("it is canonical")
 }

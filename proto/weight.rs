@@ -1,0 +1,78 @@
+//! The weight of an encoded message: a measure of its parts, found without decoding it.
+//!
+//! The size of a message says little about the cost of decoding it: an empty payload has two bytes on the wire and a
+//! hundred in memory. A nested message weighs 1, an element of a list 2, an entry of a map 4, and a command or an event 6.
+//! One unit then stands for at most about 160 bytes of memory.
+
+use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, WireType};
+
+/// Depth below which nothing is counted. No decoder goes further.
+const DEPTH_MAX: u32 = 200;
+
+/// A type of message. `build_shapes.rs` lists the constants.
+#[derive(Debug, Clone, Copy)]
+pub struct Shape(usize);
+
+struct Field {
+    number: u32,
+    weight: u8,
+    /// Index of the field's message in `FIELDS`; `None` for text and bytes.
+    message: Option<usize>,
+}
+
+include!(concat!(env!("OUT_DIR"), "/shapes.rs"));
+
+impl Shape {
+    /// Returns the weight of an encoded message of this type, up to its first malformed field.
+    pub fn weigh(self, encoded: &[u8]) -> u64 {
+        let mut weight = 0;
+        add(FIELDS[self.0], encoded, DEPTH_MAX, &mut weight);
+        weight
+    }
+}
+
+fn add(fields: &[Field], mut rest: &[u8], depth: u32, weight: &mut u64) -> Option<()> {
+    while !rest.is_empty() {
+        let (number, wire_type) = decode_key(&mut rest).ok()?;
+        if wire_type != WireType::LengthDelimited {
+            skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
+            continue;
+        }
+        let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+        let (value, after) = rest.split_at_checked(length)?;
+        rest = after;
+        let Ok(at) = fields.binary_search_by_key(&number, |field| field.number) else { continue };
+        *weight += u64::from(fields[at].weight);
+        if let Some(message) = fields[at].message {
+            add(FIELDS[message], value, depth.checked_sub(1)?, weight)?;
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use crate::everstep::state::v1::Activity;
+    use crate::temporal::api::common::v1::{Payload, Payloads};
+
+    fn weight_of(payloads: Vec<Payload>) -> u64 {
+        let activity = Activity { heartbeat_details: Some(Payloads { payloads }), ..Default::default() };
+        Shape::ACTIVITY.weigh(&activity.encode_to_vec())
+    }
+
+    #[test]
+    fn parts_count_and_bytes_do_not() {
+        assert_eq!(weight_of(vec![Payload::default(); 1000]), 1 + 2 * 1000);
+        let data = Payloads { payloads: vec![Payload::default(); 1000] }.encode_to_vec().into();
+        let metadata = [("encoding".to_owned(), "binary/protobuf".into())].into();
+        assert_eq!(weight_of(vec![Payload { metadata, data, ..Default::default() }]), 1 + 2 + 4);
+    }
+
+    #[test]
+    fn a_malformed_message_is_weighed_up_to_its_mistake() {
+        assert_eq!(Shape::HISTORY.weigh(&[0x0a, 0x00, 0x0a, 0x7f, 0x00]), 6);
+    }
+}

@@ -1,0 +1,215 @@
+//! `everstep quarantine`: lists and releases what is quarantined, through the peer port of any node.
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use clap::Subcommand;
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
+use proto::everstep::quarantine::v1::Release;
+use serde_json::{json, Value};
+use statemachine::quarantine::{describe, Quarantine, Subject, SubjectKind};
+use tokio::time::{sleep, Instant};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::cluster::Nodes;
+use super::table::table;
+
+/// Time to wait for releases to finish, and between two looks at them.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List what is quarantined, and why.
+    List {
+        #[command(flatten)]
+        nodes: Nodes,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Let something go on from where it stopped, usually after an upgrade. Exit code 1 if it is quarantined again at once.
+    Release {
+        /// Id of the workflow, schedule, activity or batch operation.
+        #[arg(required_unless_present = "all", conflicts_with = "all")]
+        id: Option<String>,
+        /// Its namespace [default: default]. With --all: release only what is in this namespace.
+        #[arg(long, short)]
+        namespace: Option<String>,
+        /// Release everything.
+        #[arg(long)]
+        all: bool,
+        /// Drop the signals and other messages that workflows have sent to it meanwhile, if one of them is the cause.
+        #[arg(long)]
+        discard_messages: bool,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<()> {
+    match args.command {
+        Command::List { nodes, json } => {
+            let all = list(&mut nodes.any().await?, &ListQuarantinedRequest::default()).await?;
+            super::print(&match json {
+                true => format!("{:#}\n", all.iter().map(to_json).collect::<Value>()),
+                false if all.is_empty() => "nothing is quarantined\n".into(),
+                false => to_table(&all),
+            })
+        }
+        Command::Release { id, namespace, discard_messages, nodes, .. } => {
+            let mut client = nodes.any().await?;
+            let name = namespace.clone().unwrap_or_else(|| "default".into());
+            let request = ListQuarantinedRequest {
+                namespace: name.clone(),
+                id: id.clone().unwrap_or_default(),
+                ..Default::default()
+            };
+            let mut chosen = list(&mut client, &request).await?;
+            match id {
+                Some(id) if id.is_empty() || chosen.is_empty() => {
+                    bail!("{id:?} is not quarantined in the namespace {name:?}")
+                }
+                Some(_) => {}
+                None => chosen.retain(|one| namespace.as_ref().is_none_or(|name| *name == one.namespace)),
+            }
+            release(&mut client, &chosen, discard_messages).await?;
+            wait_for_releases(&mut client, &request, &chosen).await
+        }
+    }
+}
+
+async fn list(client: &mut AdminClient<Channel>, request: &ListQuarantinedRequest) -> anyhow::Result<Vec<Quarantined>> {
+    let (mut request, mut all) = (request.clone(), Vec::new());
+    loop {
+        let page = client.list_quarantined(request.clone()).await.map_err(explain)?.into_inner();
+        all.extend(page.quarantined);
+        if page.next_page_token.is_empty() {
+            return Ok(all);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+async fn release(
+    client: &mut AdminClient<Channel>,
+    chosen: &[Quarantined],
+    discard_messages: bool,
+) -> anyhow::Result<()> {
+    for one in chosen {
+        let release = Release { subject: Some(subject(one)), discard_messages };
+        match client.release_quarantined(ReleaseQuarantinedRequest { shard: one.shard, release: Some(release) }).await {
+            // NotFound: somebody else was faster.
+            Err(status) if status.code() != Code::NotFound => return Err(explain(status)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Waits until what was put aside is back, and reports what has failed again meanwhile.
+async fn wait_for_releases(
+    client: &mut AdminClient<Channel>,
+    request: &ListQuarantinedRequest,
+    chosen: &[Quarantined],
+) -> anyhow::Result<()> {
+    let subjects: std::collections::HashSet<Subject> = chosen.iter().map(subject).collect();
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        // Timers that are overdue fire in this time.
+        sleep(CHECK_INTERVAL).await;
+        let mut left = list(client, request).await?;
+        left.retain(|one| subjects.contains(&subject(one)));
+        if left.is_empty() {
+            return super::print(&match chosen {
+                [one] => format!("{} is released\n", describe(&subject(one))),
+                _ => format!("{} released\n", chosen.len()),
+            });
+        }
+        if Instant::now() >= deadline || left.iter().all(|one| !row(one).releasing) {
+            bail!("{} of {} still quarantined:\n{}", left.len(), chosen.len(), to_table(&left).trim_end());
+        }
+    }
+}
+
+fn explain(status: Status) -> anyhow::Error {
+    match status.code() {
+        Code::Unimplemented => anyhow!("this node runs a version without quarantine"),
+        _ => anyhow!("{}", status.message()),
+    }
+}
+
+fn row(one: &Quarantined) -> Quarantine {
+    one.quarantine.clone().unwrap_or_default()
+}
+
+fn subject(one: &Quarantined) -> Subject {
+    row(one).subject.unwrap_or_default()
+}
+
+fn kind(subject: &Subject) -> &'static str {
+    match subject.kind() {
+        SubjectKind::Workflow => "workflow",
+        SubjectKind::Schedule => "schedule",
+        SubjectKind::Activity => "activity",
+        SubjectKind::Batch => "batch",
+    }
+}
+
+fn since(row: &Quarantine) -> String {
+    prost_types::Timestamp { seconds: row.since / 1_000_000_000, nanos: 0 }.to_string()
+}
+
+pub(super) fn to_json(one: &Quarantined) -> Value {
+    let (row, subject) = (row(one), subject(one));
+    json!({
+        "kind": kind(&subject),
+        "namespace": one.namespace,
+        "id": subject.id,
+        "shard": one.shard,
+        "since": since(&row),
+        "op": row.op,
+        "reason": row.reason,
+        "releasing": row.releasing,
+    })
+}
+
+pub(super) fn to_table(all: &[Quarantined]) -> String {
+    let mut rows = vec![["KIND", "NAMESPACE", "ID", "SINCE", "OP", "REASON"].map(String::from).to_vec()];
+    for one in all {
+        let (row, subject) = (row(one), subject(one));
+        let reason = if row.releasing { "(is being released)" } else { &row.reason };
+        let cells = [kind(&subject), &one.namespace, &subject.id, &since(&row), &row.op, reason];
+        rows.push(cells.map(printable).to_vec());
+    }
+    table(&rows)
+}
+
+/// Escapes the characters that a terminal would obey.
+fn printable(text: &str) -> String {
+    text.chars()
+        .map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_stays_text_in_the_table() {
+        let subject = Subject { id: "é\n\u{1b}[2J".into(), ..Default::default() };
+        let quarantine =
+            Quarantine { subject: Some(subject), op: "Tick".into(), reason: "panic".into(), ..Default::default() };
+        let text = to_table(&[Quarantined { shard: 1, namespace: "shop".into(), quarantine: Some(quarantine) }]);
+        assert_eq!(text.lines().nth(1), Some(r"workflow  shop       é\n\u{1b}[2J  1970-01-01T00:00:00Z  Tick  panic"));
+    }
+}

@@ -1,0 +1,207 @@
+//! Lets the replicas of a shard agree on a log entry that they cannot apply (docs/adr/0011-quarantine.md). Each replica that waits
+//! at such an entry asks all members what became of it there, and acts on the `verdict`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
+use proto::everstep::peer::v1::ExamineEntryRequest;
+use statemachine::quarantine::Refusal;
+use statemachine::{tables, Rule};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout, Instant};
+use tonic::{Code, Status};
+
+use super::problems::shard_name;
+use super::verdict::{Answers, Needs, Verdict};
+use super::Router;
+use crate::raft::{FailedEntry, Group, Stage};
+
+/// The delay between two rounds of questions grows from the first to the second.
+const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
+/// Time for which a member that is behind is waited for, although it has not been sent the entry.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Time after which a missing decision is logged.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+
+/// For each shard whose replica waits at an entry: why there is no decision.
+#[derive(Default)]
+pub(super) struct Undecided(Mutex<BTreeMap<u32, String>>);
+
+impl Undecided {
+    pub(super) fn reason(&self, shard: u32) -> String {
+        self.lock().get(&shard).cloned().unwrap_or_else(|| "the other replicas are being asked".into())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, String>> {
+        self.0.lock().expect("no panic while held")
+    }
+}
+
+/// Decides every entry at which this node's replica of the shard waits. Runs until the group ends.
+pub(super) async fn decide_failed_entries(
+    router: Arc<Router>,
+    shard: u32,
+    mut current: watch::Receiver<Option<FailedEntry>>,
+) {
+    while let Some(index) = current.wait_for(Option::is_some).await.ok().and_then(|failed| index_of(&failed)) {
+        let (began, mut interval, mut is_reported) = (Instant::now(), ASK_INTERVAL_MIN, false);
+        while index_of(&current.borrow()) == Some(index) {
+            let Some(group) = router.groups.group(shard) else { return };
+            let needs = if began.elapsed() < PATIENCE { Needs::Answering } else { Needs::Holders };
+            let Err(why) = router.decide(&group, index, needs).await else { break };
+            if began.elapsed() >= REPORT_AFTER && !std::mem::replace(&mut is_reported, true) {
+                tracing::error!(
+                    shard,
+                    index,
+                    why,
+                    "the replicas cannot agree on a failed log entry, and the shard waits"
+                );
+            }
+            router.undecided.lock().insert(shard, why);
+            drop(group);
+            sleep(interval).await;
+            interval = (interval * 2).min(ASK_INTERVAL_MAX);
+        }
+        router.undecided.lock().remove(&shard);
+    }
+}
+
+fn index_of(failed: &Option<FailedEntry>) -> Option<u64> {
+    failed.as_ref().map(|failed| failed.failure.index)
+}
+
+impl Router {
+    /// Refuses an entry at an operator's request, although some members cannot be asked.
+    pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<(), String> {
+        let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
+        match index_of(&group.failed_entries().current()) {
+            Some(failed) if failed == index => self.decide(&group, index, Needs::Majority).await,
+            Some(failed) => Err(format!("{} waits at entry {failed}, not at {index}", shard_name(shard))),
+            None => Err(format!(
+                "{} does not wait at an entry on node {}; `everstep cluster status` names the nodes on which one does",
+                shard_name(shard),
+                self.directory.this_node()
+            )),
+        }
+    }
+
+    /// Tries once to end the replica's wait at an entry. The error says why it still waits.
+    async fn decide(&self, group: &Group, index: u64, needs: Needs) -> Result<(), String> {
+        let status = group.status();
+        let members = status.voters.union(&status.learners).copied().chain([self.directory.this_node()]).collect();
+        let mut answers = Answers { voters: status.voters, members, states: BTreeMap::new() };
+        let by_operator = needs == Needs::Majority;
+        let request = ExamineEntryRequest { shard: group.shard(), index, promise: None, by_operator };
+        answers.states = self.ask(answers.members.iter(), &request).await;
+        let mut verdict = answers.verdict(needs);
+        if let Verdict::Promise(promise) = verdict {
+            self.check_all_know_refusals(&answers, by_operator)?;
+            let request = ExamineEntryRequest { promise: Some(promise), ..request };
+            answers.states = self.ask(answers.states.keys(), &request).await;
+            verdict = answers.verdict(needs);
+        }
+        let entries = group.failed_entries();
+        let Some(own) = entries.current().filter(|own| own.failure.index == index) else { return Ok(()) };
+        let resumed = match (verdict, own.stage) {
+            (Verdict::Applied(node), Stage::Failed | Stage::RefusalFailed)
+            | (Verdict::Refused(node, _), Stage::RefusalFailed) => {
+                let (shard, why) = (group.shard(), own.failure.reason);
+                let why = format!(
+                    "the replica of shard {shard} ended at entry {index}, which node {node} has applied: {why}"
+                );
+                self.tasks.fail(why.clone());
+                return Err(why);
+            }
+            (_, Stage::RefusalFailed) => return Err("it was refused, but its refusal cannot be applied either".into()),
+            (Verdict::Applied(node), Stage::Promised) if by_operator => {
+                return Err(format!("node {node} has applied it"))
+            }
+            (Verdict::Applied(_), Stage::Promised) => entries.retry(index).await,
+            (Verdict::Refused(_, refusal) | Verdict::Refuse(refusal), _) => entries.refuse(&refusal).await,
+            (Verdict::Promise(_), _) => return Err("too few replicas have promised not to apply it".into()),
+            (Verdict::Open(why), _) => return Err(why),
+        };
+        resumed.map_err(|error| error.to_string())
+    }
+
+    /// A node of an earlier version would ignore a promise. A refusal also ends the time in which the cluster can go back to that
+    /// version, so it is left to an operator.
+    fn check_all_know_refusals(&self, answers: &Answers, by_operator: bool) -> Result<(), String> {
+        let all_failed = answers.members.iter().all(|node| matches!(answers.states.get(node), Some(State::Failed(_))));
+        match by_operator && all_failed {
+            true => Ok(()),
+            false => self.directory.require("refusals of entries", Rule::Quarantine),
+        }
+    }
+
+    /// Asks nodes at once. Those that do not answer are left out.
+    async fn ask(&self, nodes: impl Iterator<Item = &u64>, request: &ExamineEntryRequest) -> BTreeMap<u64, State> {
+        let asked = nodes.map(|&node| async move {
+            let state =
+                timeout(self.answer_timeout(node) + self.groups.log_sync_time(), self.ask_one(node, request.clone()))
+                    .await;
+            Some((node, state.ok()??))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn ask_one(&self, node: u64, request: ExamineEntryRequest) -> Option<State> {
+        if node == self.directory.this_node() {
+            return self.examine_entry(request).await.ok();
+        }
+        let (shard, index) = (request.shard, request.index);
+        match self.directory.peers.client(node).ok()?.examine_entry(request).await {
+            Ok(answer) => answer.into_inner().state,
+            // An earlier version refuses no entry.
+            Err(status) if status.code() == Code::Unimplemented => {
+                let replicas = self.status_of(self.directory.peers.node(node)?).await.replicas;
+                let applied = replicas.iter().find(|replica| replica.shard == shard)?.applied;
+                Some(if applied >= index { State::Applied(Empty {}) } else { State::Behind(Empty {}) })
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Says what became of an entry on this node, and makes the promise that the caller asks for.
+    pub(super) async fn examine_entry(&self, request: ExamineEntryRequest) -> Result<State, Status> {
+        let ExamineEntryRequest { shard, index, promise, by_operator } = request;
+        let group = self.groups.group(shard).ok_or_else(|| Status::unavailable("the shard is not started here"))?;
+        // Makes a follower apply what it has held back.
+        let _reader = group.add_reader();
+        let entries = group.failed_entries();
+        let failed =
+            || entries.current().filter(|failed| failed.failure.index == index && failed.stage != Stage::RefusalFailed);
+        if let Some(promise) =
+            promise.filter(|_| failed().is_some_and(|failed| by_operator || !failed.may_have_applied))
+        {
+            entries.promise(&Refusal { index, ..promise }).await.map_err(internal)?;
+        }
+        if let Some(failed) = failed() {
+            return Ok(State::Failed(Failed {
+                holders: entries.holders(&failed).map(|ids| Nodes { ids: ids.into_iter().collect() }),
+                promised: failed.stage == Stage::Promised,
+                may_have_applied: failed.may_have_applied,
+                failure: Some(failed.failure),
+            }));
+        }
+        let rows = group.snapshot();
+        if rows.applied().map_err(internal)?.is_none_or(|last| last.index < index) {
+            return Ok(State::Behind(Empty {}));
+        }
+        Ok(tables::refused_entry(&rows, index).map_err(internal)?.map_or(State::Applied(Empty {}), State::Refused))
+    }
+
+    /// Explains that this node's replica of a shard waits at an entry, if it does.
+    pub(super) fn waits_at_entry(&self, shard: u32) -> Option<String> {
+        let index = index_of(&self.groups.group(shard)?.failed_entries().current())?;
+        Some(format!("{} cannot apply its log entry {index}: {}", shard_name(shard), self.undecided.reason(shard)))
+    }
+}
+
+fn internal(error: impl ToString) -> Status {
+    Status::internal(error.to_string())
+}

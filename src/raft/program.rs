@@ -1,0 +1,62 @@
+//! The program that applies the entries: its name, and the bugs that a test has planted in it.
+//!
+//! `EVERSTEP_PLANTED_PANICS="Tick:order-7;CompleteWorkflowTask:bad-*;RegisterNamespace"` makes `apply` panic once an op of that name has
+//! done its work on the workflow, schedule, activity or batch operation with that id. A final `*` stands for any rest of the id. An op
+//! without an id always panics.
+
+use statemachine::quarantine::Subject;
+use statemachine::{op, op_facts, Fault, Outcome, Txn};
+
+const VARIABLE: &str = "EVERSTEP_PLANTED_PANICS";
+
+#[derive(Debug, Clone, Default)]
+pub struct Program {
+    name: String,
+    /// Names of ops, with their ids.
+    panics: Vec<(String, Option<String>)>,
+}
+
+impl Program {
+    /// Describes a build, with the panics that the environment asks for.
+    pub fn of_build(build: &str) -> Self {
+        let planted = std::env::var(VARIABLE).unwrap_or_default();
+        if !planted.is_empty() {
+            tracing::warn!(planted, "{VARIABLE} is set: this node fails on some log entries on purpose");
+        }
+        Self::with_panics(build, &planted)
+    }
+
+    pub fn with_panics(build: &str, planted: &str) -> Self {
+        let panic = |text: &str| match text.split_once(':') {
+            Some((op, id)) => (op.to_owned(), Some(id.to_owned())),
+            None => (text.to_owned(), None),
+        };
+        Self { name: format!("{build} {planted}"), panics: planted.split_terminator(';').map(panic).collect() }
+    }
+
+    /// Returns a text that differs between programs that may apply an entry differently.
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn apply<'a>(&'a self, txn: &mut Txn<'a>, proposal: &op::Proposal) -> Result<Outcome, Fault> {
+        if self.panics.is_empty() {
+            return statemachine::apply(txn, proposal);
+        }
+        let op = op_name(proposal);
+        let ids: Vec<_> = self.panics.iter().filter(|(name, _)| *name == op).map(|(_, id)| id.as_deref()).collect();
+        assert!(proposal.refusal.is_some() || !ids.contains(&None), "a planted panic");
+        let observe = move |subject: &Subject| {
+            let matches =
+                |id: &&str| id.strip_suffix('*').map_or(*id == subject.id, |start| subject.id.starts_with(start));
+            assert!(!ids.iter().flatten().any(matches), "a planted panic");
+        };
+        txn.suspect.observer = Some(Box::new(observe));
+        statemachine::apply(txn, proposal)
+    }
+}
+
+/// Returns the name of a proposal's op, as in op.proto.
+pub(super) fn op_name(proposal: &op::Proposal) -> String {
+    proposal.op.as_ref().and_then(|op| op.kind.as_ref()).map_or_else(|| "none".to_owned(), op_facts::name)
+}

@@ -1,0 +1,73 @@
+//! Runs at the child: answers a start that its parent repeats, because one of their shards has lost entries or the parent was
+//! reset.
+
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+
+use super::{ask, end, start};
+use crate::op::{op::Kind, ChildRef, ReportChildClose, ScheduleFirstTask, Sender, StartChild};
+use crate::reject::Decided;
+use crate::workflow::{run, Run};
+use crate::{outbox, tables, Context};
+
+/// Handles a start unless it is the first one for this child. `child` has no run ids yet. Returns whether it was handled.
+pub(super) fn handle(
+    ctx: &mut Context<'_, '_>,
+    message: &StartChild,
+    parent: &Sender,
+    (child, request_id): (&ChildRef, &str),
+) -> Decided<bool> {
+    if !message.run_id.is_empty() {
+        let child = ChildRef { run_id: message.run_id.clone(), first_run_id: message.run_id.clone(), ..child.clone() };
+        answer_about_started(ctx, message, parent, (child, request_id))?;
+        return Ok(true);
+    }
+    let is_this_child =
+        |run: &Run| run.row.create_request_id == request_id || end::parent_of(run).as_ref() == Some(parent);
+    let Some(last) = run::find(ctx.txn, &child.namespace_id, &child.workflow_id, "")?.filter(is_this_child) else {
+        return Ok(false);
+    };
+    let was_ended_as_orphan = !last.is_open() && last.row.first_task_withheld;
+    let run_id = if was_ended_as_orphan { ctx.new_id() } else { last.row.first_run_id.clone() };
+    if was_ended_as_orphan && start::is_namespace_deleted(ctx, child)? {
+        return Ok(false);
+    }
+    let child = ChildRef { first_run_id: run_id.clone(), run_id: run_id.clone(), ..child.clone() };
+    start::report(ctx, parent, child, 0)?;
+    match was_ended_as_orphan {
+        true => start::create_run(ctx, message, parent, request_id.into(), &run_id)?,
+        false => ask::report_if_closed(ctx, &last, parent.clone())?,
+    }
+    Ok(true)
+}
+
+/// Answers a parent that has recorded the start. A child that this shard has lost begins again, with the run id that the parent
+/// knows.
+fn answer_about_started(
+    ctx: &mut Context<'_, '_>,
+    message: &StartChild,
+    parent: &Sender,
+    (child, request_id): (ChildRef, &str),
+) -> Decided<()> {
+    if let Some(last) = ask::last_of_chain(ctx, &child)? {
+        ask::report_if_closed(ctx, &last, parent.clone())?;
+    } else if is_free(ctx, &child)? {
+        start::create_run(ctx, message, parent, request_id.into(), &child.run_id)?;
+    } else {
+        let (child, status) = (Some(child), Status::Terminated as i32);
+        let report = ReportChildClose { parent: Some(parent.clone()), child, status, ..Default::default() };
+        outbox::send(ctx, &parent.namespace_id, &parent.workflow_id, Kind::ReportChildClose(report))?;
+        return Ok(());
+    }
+    start::schedule_first_task(ctx, &ScheduleFirstTask { child: Some(child) })
+}
+
+/// Returns whether a run with the child's ids can be created.
+fn is_free(ctx: &Context<'_, '_>, child: &ChildRef) -> Decided<bool> {
+    let find = |run_id| run::find(ctx.txn, &child.namespace_id, &child.workflow_id, run_id);
+    let is_being_deleted = match tables::RunKey::new(&child.namespace_id, &child.workflow_id, &child.run_id) {
+        Some(key) => tables::cleanup(ctx.txn, key)?.is_some(),
+        None => true,
+    };
+    let is_in_use = find(&child.run_id)?.is_some() || find("")?.is_some_and(|latest| latest.is_open());
+    Ok(!is_in_use && !is_being_deleted && !start::is_namespace_deleted(ctx, child)?)
+}

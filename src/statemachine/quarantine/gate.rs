@@ -1,0 +1,246 @@
+//! Stands between an entry and each subject that it works on: notes the subject as the suspect of a failure, and keeps the work
+//! from a subject that is quarantined.
+
+use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
+use proto::temporal::api::common::v1::Priority;
+
+use super::subject::{self, Role};
+use super::{impose, refusal_of_call, release, About, Quarantine, Subject, SubjectKind};
+use crate::op::{answer, op::Kind, Op, StartTask, TaskRef, UnqueueTask};
+use crate::reject::{Decided, Stop};
+use crate::tables::{self, DeadlineKey, ReadyKey, RunKey, Shelf, VisibleKey};
+use crate::{callback, Context, Fault, Kv, Rule};
+
+/// Number of sweeps that fail on a subject before sweeps leave it out. The second one finds it quarantined, and so deletes it
+/// in a simpler way.
+const FAILED_SWEEPS_MAX: u32 = 2;
+
+/// Notes the suspect, and returns its quarantine if it has one.
+fn enter(ctx: &mut Context<'_, '_>, about: About) -> Decided<Option<Quarantine>> {
+    let is_observed = ctx.txn.suspect.observer.is_some();
+    ctx.txn.suspect.set(about.clone());
+    let may_be_quarantined = any_quarantined(ctx)?;
+    if !may_be_quarantined && !is_observed {
+        return Ok(None);
+    }
+    // An observer on one replica must not change what the entry spends.
+    let budget = (!may_be_quarantined).then(|| std::mem::take(&mut ctx.txn.budget));
+    let subject = about.subject(ctx.txn)?;
+    if let Some(budget) = budget {
+        ctx.txn.budget = budget;
+    }
+    let row = if may_be_quarantined { tables::quarantine(ctx.txn, &subject)? } else { None };
+    ctx.txn.suspect.set(About::Named(subject));
+    Ok(row)
+}
+
+/// Shows the observer that the work on the suspect is done.
+fn leave<T>(ctx: &Context<'_, '_>, result: Decided<T>) -> Decided<T> {
+    if let (Some(observe), Some(About::Named(subject))) = (&ctx.txn.suspect.observer, ctx.txn.suspect.about()) {
+        observe(subject);
+    }
+    result
+}
+
+fn any_quarantined(ctx: &mut Context<'_, '_>) -> Result<bool, Fault> {
+    if let Some(known) = ctx.any_quarantined {
+        return Ok(known);
+    }
+    let any = ctx.has(Rule::Quarantine) && tables::quarantine_totals(ctx.txn)?.quarantined > 0;
+    Ok(*ctx.any_quarantined.insert(any))
+}
+
+/// Returns whether the subject that the entry is working on is quarantined.
+pub fn is_quarantined(ctx: &mut Context<'_, '_>) -> Result<bool, Fault> {
+    if !any_quarantined(ctx)? {
+        return Ok(false);
+    }
+    let Some(About::Named(subject)) = ctx.txn.suspect.about() else { return Ok(false) };
+    Ok(tables::quarantine(ctx.txn, subject)?.is_some_and(|row| !row.releasing))
+}
+
+/// Decides an op. If its subject is quarantined, only an op that ends the subject is decided, and ends the quarantine too.
+pub fn guard<'a, 'b>(
+    ctx: &mut Context<'a, 'b>,
+    kind: &Kind,
+    decide: impl FnOnce(&mut Context<'a, 'b>) -> Decided<answer::Kind>,
+) -> Decided<answer::Kind> {
+    let (Some(subject), role) = subject::of_op(kind) else { return decide(ctx) };
+    let Some(row) = enter(ctx, About::Named(subject.clone()))? else {
+        let decided = decide(ctx);
+        return leave(ctx, decided);
+    };
+    if !row.releasing && !ends_subject(kind) {
+        if role == Role::Call {
+            return Err(refusal_of_call(&row).into());
+        }
+        park_work(ctx, &row, kind)?;
+        return Ok(refusal_of_call(&row).into());
+    }
+    // Whatever changes the subject expects its ready rows in their places.
+    release::put_back_work(ctx, &row)?;
+    let decided = decide(ctx);
+    let answer = leave(ctx, decided)?;
+    if !row.releasing && !has_open_run(ctx, &subject)? {
+        release::begin(ctx, row, release::Messages::Apply);
+    }
+    Ok(answer)
+}
+
+fn ends_subject(kind: &Kind) -> bool {
+    use standalone::op::Kind::{Delete, Terminate};
+    matches!(
+        kind,
+        Kind::TerminateWorkflow(_)
+            | Kind::DeleteWorkflow(_)
+            | Kind::Schedule(schedule::Op { kind: Some(schedule::op::Kind::Delete(_)) })
+            | Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Stop(_)) })
+            | Kind::Standalone(standalone::Op { kind: Some(Terminate(_) | Delete(_)) })
+    )
+}
+
+/// Returns whether the subject goes on after one of its runs was ended.
+fn has_open_run(ctx: &Context<'_, '_>, subject: &Subject) -> Result<bool, Fault> {
+    let (namespace_id, id) = (&subject.namespace_id, &subject.id);
+    Ok(match subject.kind() {
+        SubjectKind::Workflow => {
+            crate::workflow::run::find(ctx.txn, namespace_id, id, "")?.is_some_and(|run| run.is_open())
+        }
+        SubjectKind::Activity => {
+            let latest = crate::standalone::find(ctx.txn, namespace_id, id, "")?;
+            latest.is_some_and(|(_, row)| crate::standalone::is_open(row.status()))
+        }
+        SubjectKind::Schedule | SubjectKind::Batch => false,
+    })
+}
+
+/// Parks the row that has made the leader propose an op, so that it does not propose the op again.
+fn park_work(ctx: &mut Context<'_, '_>, row: &Quarantine, kind: &Kind) -> Decided<()> {
+    let keys = match kind {
+        Kind::StartTask(StartTask { task: Some(task), .. }) | Kind::UnqueueTask(UnqueueTask { task: Some(task) }) => {
+            ready_keys(ctx.txn, task)
+        }
+        Kind::SettleCallback(op) => callback::ready_key_of(ctx.txn, op).map(Vec::from_iter),
+        Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(op)) }) => {
+            crate::batch::running_key_of(ctx.txn, op).map(Vec::from_iter)
+        }
+        _ => Ok(Vec::new()),
+    };
+    let keys = match keys {
+        Err(Fault::Corrupt { .. }) => Vec::new(),
+        keys => keys?,
+    };
+    for key in keys {
+        let Some(value) = ctx.txn.get(&key)? else { continue };
+        tables::put_parked(ctx.txn, row.number, Shelf::Work, &key, value);
+        release::announce_work(ctx, &key, None)?;
+        ctx.txn.delete(key);
+    }
+    Ok(())
+}
+
+/// Returns the keys that the ready row of a task may have. The reference does not name its fairness key.
+fn ready_keys(kv: &dyn Kv, task: &TaskRef) -> Result<Vec<Vec<u8>>, Fault> {
+    let Some(plain) = ReadyKey::of_task(task, String::new()) else { return Ok(Vec::new()) };
+    if kv.get(&plain.encode())?.is_some() {
+        return Ok(vec![plain.encode()]);
+    }
+    let key: RunKey = plain.run;
+    let priorities: [Option<Priority>; 2] = [
+        tables::run(kv, key)?.and_then(|run| run.priority),
+        tables::activity(kv, key, task.scheduled_event_id)?.and_then(|activity| activity.priority),
+    ];
+    let lanes = priorities.into_iter().flatten().map(|priority| priority.fairness_key);
+    Ok(lanes.map(|lane| ReadyKey { lane, ..plain.clone() }.encode()).collect())
+}
+
+/// Fires a deadline whose row is already deleted, or parks it.
+pub fn guard_deadline<'a, 'b>(
+    ctx: &mut Context<'a, 'b>,
+    about: About,
+    key: &DeadlineKey,
+    name: &str,
+    fire: impl FnOnce(&mut Context<'a, 'b>, &DeadlineKey, &str) -> Decided<()>,
+) -> Decided<()> {
+    if let Some(row) = enter(ctx, about.clone())? {
+        if !row.releasing {
+            tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &key.encode(), name.into());
+            return Ok(());
+        }
+        release::put_back_work(ctx, &row)?;
+    }
+    let mark = ctx.mark();
+    let fired = fire(ctx, key, name);
+    match leave(ctx, fired) {
+        // Refusing the Tick instead would keep every later deadline of the shard from firing.
+        Err(Stop::Reject(reject)) if ctx.has(Rule::Quarantine) => {
+            ctx.roll_back_to(mark);
+            let row = impose(ctx, &about.subject(ctx.txn)?, "Tick", reject.message(), Role::Work)?;
+            tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &key.encode(), name.into());
+            Ok(())
+        }
+        fired => fired,
+    }
+}
+
+/// Applies a delivered message, or parks it. Until a release has applied all parked messages, new ones queue behind them.
+pub(crate) fn guard_message<'a, 'b>(
+    ctx: &mut Context<'a, 'b>,
+    message: &Op,
+    encoded: &[u8],
+    receive: impl FnOnce(&mut Context<'a, 'b>, &Op) -> Decided<()>,
+) -> Decided<()> {
+    let quarantine = subject::of_message(message).map(|subject| enter(ctx, About::Named(subject))).transpose()?;
+    let Some(mut row) = quarantine.flatten() else {
+        let received = receive(ctx, message);
+        return leave(ctx, received);
+    };
+    row.messages += 1;
+    tables::put_parked(ctx.txn, row.number, Shelf::Messages, &row.messages.to_be_bytes(), encoded.to_vec());
+    tables::put_quarantine(ctx.txn, &row);
+    Ok(())
+}
+
+/// Applies a message that was parked for a subject.
+pub(super) fn receive_parked(ctx: &mut Context<'_, '_>, subject: &Subject, encoded: Vec<u8>) -> Decided<()> {
+    ctx.txn.suspect.set(About::Named(subject.clone()));
+    let message = crate::outbox::decode(ctx, encoded.into())?;
+    let received = crate::outbox::receive(ctx, &message);
+    leave(ctx, received)
+}
+
+/// What a sweep has done with a row of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Swept {
+    Yes,
+    /// Nothing: sweeps keep failing on it.
+    LeftOut,
+}
+
+/// Does the work of a sweep on one row of a list. Being quarantined does not keep a subject from that.
+pub fn guard_sweep<'a, 'b>(
+    ctx: &mut Context<'a, 'b>,
+    key: &VisibleKey,
+    work: impl FnOnce(&mut Context<'a, 'b>) -> Decided<()>,
+) -> Decided<Swept> {
+    if enter(ctx, About::listed(key))?.is_some_and(|row| row.failed_sweeps >= FAILED_SWEEPS_MAX) {
+        return Ok(Swept::LeftOut);
+    }
+    let done = work(ctx);
+    leave(ctx, done).map(|()| Swept::Yes)
+}
+
+/// Deletes a subject with its namespace. Its quarantine ends too, without the parked messages.
+pub(crate) fn remove_with_namespace<'a, 'b>(
+    ctx: &mut Context<'a, 'b>,
+    key: &VisibleKey,
+    remove: impl FnOnce(&mut Context<'a, 'b>) -> Decided<()>,
+) -> Decided<Swept> {
+    guard_sweep(ctx, key, |ctx| {
+        let Some(row) = enter(ctx, About::listed(key))? else { return remove(ctx) };
+        release::put_back_work(ctx, &row)?;
+        remove(ctx)?;
+        release::begin(ctx, row, release::Messages::Discard);
+        Ok(())
+    })
+}

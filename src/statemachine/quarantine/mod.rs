@@ -1,0 +1,131 @@
+//! Quarantine: keeps a workflow, schedule, standalone activity or batch operation from stopping its shard
+//! (docs/adr/0011-quarantine.md).
+//!
+//! ```text
+//!   an entry fails on every replica ─► refuse_entry ──┐
+//!   the leader's own op exceeds the budget ───────────┴─► quarantined ── release, terminate or delete ─► releasing ─► gone
+//!                                                              │                                             ▲
+//!                      calls are refused; deadlines, messages and ready tasks are parked ────── put back ────┘
+//! ```
+//!
+//! Putting a subject in quarantine writes one row and reads none of the subject's own, since they may be what failed. Its
+//! deadlines and ready tasks stay where they are, and are parked when they come up. Reads are not affected.
+
+mod gate;
+pub mod release;
+mod subject;
+mod suspect;
+
+pub use gate::{guard, guard_deadline, guard_sweep, is_quarantined, Swept};
+pub(crate) use gate::{guard_message, remove_with_namespace};
+pub use proto::everstep::quarantine::v1::{subject::Kind as SubjectKind, Quarantine, Refusal, Subject};
+pub use subject::{describe, About};
+pub use suspect::{Observer, Suspect};
+
+use subject::Role;
+
+use crate::op::{answer, op::Kind};
+use crate::reject::{code, Decided};
+use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey};
+use crate::{op_facts, text, Context, Effect, Fault, Reject, Rule};
+
+/// Number of refused entries that a shard remembers, for replicas that were away.
+const REFUSED_ENTRIES_KEPT: u64 = 10_000;
+/// Maximum length of a reason. The message of a panic may contain a whole payload.
+pub const REASON_BYTES_MAX: usize = 500;
+
+/// Applies an entry that the replicas have agreed to refuse: quarantines what it failed on, and does nothing of its op.
+pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -> Decided<answer::Kind> {
+    let mut totals = tables::quarantine_totals(ctx.txn)?;
+    totals.refused_entries += 1;
+    tables::put_quarantine_totals(ctx.txn, &totals);
+    tables::put_refused_entry(ctx.txn, refusal);
+    if totals.refused_entries > REFUSED_ENTRIES_KEPT {
+        tables::delete_oldest_refused_entry(ctx.txn)?;
+    }
+    ctx.txn.effect(Effect::EntryRefused(Box::new(refusal.clone())));
+    announce(ctx)?;
+    let Some(subject) = &refusal.subject else { return Ok(failed(&refusal.reason).into()) };
+    let (own, role) = subject::of_op(kind);
+    if own.as_ref().is_some_and(|own| own != subject) {
+        // The entry failed on a waiting task that it took along.
+        impose(ctx, subject, "StartTask", &refusal.reason, Role::Work)?;
+        ctx.repeat = true;
+        return Ok(Reject::new(code::UNAVAILABLE, "the operation was not applied; try again").into());
+    }
+    // A client's start that failed leaves nothing to protect, and the id stays free for a corrected start.
+    if role == Role::Call && !subject::exists(ctx.txn, subject)? {
+        return Ok(failed(&refusal.reason).into());
+    }
+    let row = impose(ctx, subject, &refusal.op, &refusal.reason, role)?;
+    Ok(refusal_of_call(&row).into())
+}
+
+/// Makes the leader of a data shard propose a Tick, which tells every replica the number of refused entries.
+fn announce(ctx: &mut Context<'_, '_>) -> Decided<()> {
+    if tables::cluster(ctx.txn)?.is_none() {
+        DeadlineKey::new(ctx.now, DeadlineKind::RefusedEntry, RunKey::NONE).put(ctx.txn, "");
+    }
+    Ok(())
+}
+
+/// Fails if the leader has refused more entries than this replica, which must then have applied one of them.
+pub fn check_refused_entries(ctx: &Context<'_, '_>, at_leader: u64) -> Result<(), Fault> {
+    if at_leader > 0 && ctx.has(Rule::Quarantine) && tables::quarantine_totals(ctx.txn)?.refused_entries < at_leader {
+        return Err(Fault::Diverged);
+    }
+    Ok(())
+}
+
+/// Refuses an op that has exceeded the budget and was rolled back. If the leader would propose it again, what it was working
+/// on is quarantined. All replicas count alike, so they need not agree on that first.
+pub fn refuse_costly(ctx: &mut Context<'_, '_>, kind: &Kind, why: String) -> Decided<answer::Kind> {
+    let (_, role) = subject::of_op(kind);
+    match ctx.txn.suspect.about().map(|about| about.subject(ctx.txn)).transpose()? {
+        Some(subject) if role != Role::Call => {
+            let row = impose(ctx, &subject, &op_facts::name(kind), &why, role)?;
+            Ok(refusal_of_call(&row).into())
+        }
+        _ => Err(Reject::failed_precondition(format!("the operation is too costly: {why}")).into()),
+    }
+}
+
+/// Puts a subject in quarantine, or keeps it there.
+fn impose(ctx: &mut Context<'_, '_>, subject: &Subject, op: &str, reason: &str, role: Role) -> Decided<Quarantine> {
+    let mut row = match tables::quarantine(ctx.txn, subject)? {
+        Some(row) => row,
+        None => {
+            let mut totals = tables::quarantine_totals(ctx.txn)?;
+            totals.quarantined += 1;
+            totals.last_number += 1;
+            tables::put_quarantine_totals(ctx.txn, &totals);
+            Quarantine {
+                subject: Some(subject.clone()),
+                number: totals.last_number,
+                since: ctx.now,
+                ..Default::default()
+            }
+        }
+    };
+    row.op = op.into();
+    row.reason = text::truncate(reason, REASON_BYTES_MAX).into();
+    row.releasing = false;
+    row.failed_sweeps += u32::from(role == Role::Sweep);
+    tables::put_quarantine(ctx.txn, &row);
+    ctx.any_quarantined = Some(true);
+    ctx.txn.effect(Effect::Quarantined(Box::new(row.clone())));
+    Ok(row)
+}
+
+/// Returns the refusal of a call that the server failed on. SDKs do not retry its code, so the shard does not stop at it again.
+fn failed(reason: &str) -> Reject {
+    Reject::failed_precondition(format!("the operation was refused because the server failed on it: {reason}"))
+}
+
+fn refusal_of_call(row: &Quarantine) -> Reject {
+    let subject = describe(&row.subject.clone().unwrap_or_default());
+    Reject::failed_precondition(format!(
+        "{subject} is quarantined because the server failed on its {}: {}; see `everstep quarantine --help`",
+        row.op, row.reason
+    ))
+}

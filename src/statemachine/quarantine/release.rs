@@ -1,0 +1,126 @@
+//! Ends a quarantine: puts the parked rows back, and applies the parked messages in order. Calls are accepted again at once; the
+//! rest continues in later entries.
+
+use proto::everstep::quarantine::v1::Release;
+
+use super::{describe, gate, About, Quarantine, Subject};
+use crate::op::{answer, Done};
+use crate::reject::{Decided, Stop};
+use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, Table};
+use crate::time::SECOND;
+use crate::{paging, task_queue, Context, Effect, Reject};
+
+/// Delay before a parked message is applied again that its target has refused, such as a signal to a run that is closing.
+const RETRY_DELAY: i64 = SECOND;
+
+/// What happens to the parked messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Messages {
+    Apply,
+    Discard,
+}
+
+/// Releases a subject at an operator's request.
+pub fn decide(ctx: &mut Context<'_, '_>, op: &Release) -> Decided<answer::Kind> {
+    let subject = op.subject.clone().unwrap_or_default();
+    let row = tables::quarantine(ctx.txn, &subject)?;
+    let row = row.ok_or_else(|| Reject::not_found(format!("{} is not quarantined", describe(&subject))))?;
+    let messages = if op.discard_messages { Messages::Discard } else { Messages::Apply };
+    if !row.releasing || messages == Messages::Discard {
+        begin(ctx, row, messages);
+    }
+    Ok(answer::Kind::Done(Done {}))
+}
+
+pub(super) fn begin(ctx: &mut Context<'_, '_>, mut row: Quarantine, messages: Messages) {
+    row.releasing = true;
+    if messages == Messages::Discard {
+        row.discarded = row.messages;
+    }
+    tables::put_quarantine(ctx.txn, &row);
+    continue_at(ctx, &row, ctx.now);
+}
+
+fn continue_at(ctx: &mut Context<'_, '_>, row: &Quarantine, due: i64) {
+    let Subject { kind, namespace_id, id } = row.subject.clone().unwrap_or_default();
+    let key = DeadlineKey { entity: row.number as i64, ..DeadlineKey::new(due, DeadlineKind::Release, RunKey::NONE) };
+    key.put(ctx.txn, &format!("{kind} {namespace_id} {id}"));
+}
+
+/// Reads the value of a deadline row that `continue_at` has written.
+fn subject_named(name: &str) -> Option<Subject> {
+    let mut parts = name.splitn(3, ' ');
+    Some(Subject { kind: parts.next()?.parse().ok()?, namespace_id: parts.next()?.into(), id: parts.next()?.into() })
+}
+
+/// Continues a release, unless its subject has failed again.
+pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()> {
+    let subject = subject_named(name).unwrap_or_default();
+    let row = tables::quarantine(ctx.txn, &subject)?;
+    let Some(row) = row.filter(|row| row.releasing && row.number as i64 == key.entity) else { return Ok(()) };
+    ctx.txn.suspect.set(About::Named(subject.clone()));
+    let is_put_back =
+        put_back(ctx, &row, Shelf::Work, &[])?.is_none() && put_back(ctx, &row, Shelf::Deadlines, &[])?.is_none();
+    let delay = if is_put_back { apply_message(ctx, &row, &subject)? } else { Some(0) };
+    if let Some(delay) = delay {
+        continue_at(ctx, &row, ctx.now.saturating_add(delay));
+        return Ok(());
+    }
+    tables::delete_quarantine(ctx.txn, &subject);
+    let mut totals = tables::quarantine_totals(ctx.txn)?;
+    totals.quarantined = totals.quarantined.saturating_sub(1);
+    tables::put_quarantine_totals(ctx.txn, &totals);
+    Ok(())
+}
+
+/// Applies the first parked message. Returns the delay before the next one, or `None` if there was none.
+fn apply_message(ctx: &mut Context<'_, '_>, row: &Quarantine, subject: &Subject) -> Decided<Option<i64>> {
+    let shelf = tables::shelf_key(row.number, Shelf::Messages);
+    let Some((key, message)) = tables::first_row(ctx.txn, &shelf, &prefix_end(&shelf))? else { return Ok(None) };
+    let mark = ctx.mark();
+    let is_discarded = key.last_chunk().is_some_and(|number| u64::from_be_bytes(*number) <= row.discarded);
+    ctx.txn.delete(key);
+    match if is_discarded { Ok(()) } else { gate::receive_parked(ctx, subject, message) } {
+        Err(Stop::Reject(_)) => {
+            ctx.roll_back_to(mark);
+            Ok(Some(RETRY_DELAY))
+        }
+        received => received.map(|()| Some(0)),
+    }
+}
+
+/// Puts back all rows that make the leader act. A run has a limited number of them.
+pub(super) fn put_back_work(ctx: &mut Context<'_, '_>, row: &Quarantine) -> Decided<()> {
+    let mut from = Some(Vec::new());
+    while let Some(next) = from {
+        from = put_back(ctx, row, Shelf::Work, &next)?;
+    }
+    Ok(())
+}
+
+/// Puts the rows of a shelf back while the budget lasts. Returns the key to continue from, if rows may be left.
+fn put_back(ctx: &mut Context<'_, '_>, row: &Quarantine, shelf: Shelf, from: &[u8]) -> Decided<Option<Vec<u8>>> {
+    let prefix = tables::shelf_key(row.number, shelf);
+    paging::each_row(ctx, &prefix, from, |ctx, parked, value| {
+        let key = parked.get(prefix.len()..).unwrap_or_default().to_vec();
+        ctx.txn.delete(parked);
+        match shelf {
+            Shelf::Deadlines => ctx.txn.effect(Effect::DeadlineSet { due: DeadlineKey::decode(&key)?.due }),
+            Shelf::Work | Shelf::Messages => announce_work(ctx, &key, Some(&value))?,
+        }
+        ctx.txn.put(key, value);
+        Ok(())
+    })
+}
+
+/// Tells the leader that a row of the shelf `Work` is back with this value, or that it is gone.
+pub(super) fn announce_work(ctx: &mut Context<'_, '_>, key: &[u8], value: Option<&[u8]>) -> Decided<()> {
+    let is_in = |table: Table| key.get(2) == Some(&(table as u8));
+    match value {
+        _ if is_in(Table::BatchReady) => ctx.txn.effect(Effect::BatchReady),
+        Some(_) if is_in(Table::CallbackReady) => ctx.txn.effect(Effect::CallbackReady),
+        Some(value) => task_queue::announce(ctx, ReadyKey::decode(key)?, &tables::decode("ready row", value)?),
+        None => {}
+    }
+    Ok(())
+}

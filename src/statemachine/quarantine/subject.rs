@@ -1,0 +1,245 @@
+//! Finds the subject of an op, a message or a row.
+
+use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
+use proto::temporal::api::common::v1::WorkflowExecution;
+
+use super::{Subject, SubjectKind};
+use crate::op::{op::Kind, ChildRef, NamespaceFacts, Op, Sender, TaskRef};
+use crate::tables::{self, List, RunKey, VisibleKey};
+use crate::{Fault, Kv};
+
+/// A subject, by its name or by the key of one of its runs. Finding the name costs a read, which most entries do not need.
+#[derive(Debug, Clone, PartialEq)]
+pub enum About {
+    Named(Subject),
+    Row(SubjectKind, RunKey),
+}
+
+impl About {
+    pub fn listed(key: &VisibleKey) -> Self {
+        let kind = match List::of(&key.list) {
+            List::Workflows => SubjectKind::Workflow,
+            List::Schedules => SubjectKind::Schedule,
+            List::Batches => SubjectKind::Batch,
+            List::Activities => SubjectKind::Activity,
+        };
+        Self::Row(kind, key.run)
+    }
+
+    /// Returns the subject. One whose row is missing or corrupt has no namespace, and its run id as its id.
+    pub fn subject(&self, kv: &dyn Kv) -> Result<Subject, Fault> {
+        let (kind, key) = match self {
+            Self::Named(subject) => return Ok(subject.clone()),
+            Self::Row(kind, key) => (*kind, *key),
+        };
+        match ids(kv, kind, key) {
+            Ok(Some((namespace_id, id))) => Ok(subject(kind, &namespace_id, &id)),
+            Ok(None) | Err(Fault::Corrupt { .. }) => Ok(subject(kind, "", &tables::id_text(&key.run))),
+            Err(fault) => Err(fault),
+        }
+    }
+}
+
+/// Returns the namespace id and the id in the row of a run.
+fn ids(kv: &dyn Kv, kind: SubjectKind, key: RunKey) -> Result<Option<(String, String)>, Fault> {
+    Ok(match kind {
+        SubjectKind::Workflow => match tables::run(kv, key)? {
+            Some(run) => Some((run.namespace_id, run.workflow_id)),
+            None => {
+                tables::cleanup(kv, key)?.and_then(|row| row.deleted).map(|run| (run.namespace_id, run.workflow_id))
+            }
+        },
+        SubjectKind::Schedule => {
+            tables::schedule(kv, key)?.map(|row| (row.namespace.unwrap_or_default().id, row.schedule_id))
+        }
+        SubjectKind::Activity => tables::standalone(kv, key)?.map(|row| (row.namespace_id, row.activity_id)),
+        SubjectKind::Batch => tables::batch(kv, key)?.map(|job| (job.namespace_id, job.job_id)),
+    })
+}
+
+/// Returns whether the shard has rows of the subject. One whose rows are corrupt exists.
+pub(super) fn exists(kv: &dyn Kv, subject: &Subject) -> Result<bool, Fault> {
+    let (namespace_id, id) = (&subject.namespace_id, &subject.id);
+    let found = match subject.kind() {
+        SubjectKind::Workflow => tables::current(kv, namespace_id, id).map(|row| row.is_some()),
+        SubjectKind::Schedule => tables::schedule_by_id(kv, namespace_id, id).map(|row| row.is_some()),
+        SubjectKind::Activity => tables::latest_standalone(kv, namespace_id, id).map(|row| row.is_some()),
+        SubjectKind::Batch => tables::batch_named(kv, namespace_id, id).map(|row| row.is_some()),
+    };
+    match found {
+        Err(Fault::Corrupt { .. }) => Ok(true),
+        found => found,
+    }
+}
+
+/// Returns a subject in words, such as `workflow "order-7"`.
+pub fn describe(subject: &Subject) -> String {
+    let kind = match subject.kind() {
+        SubjectKind::Workflow => "workflow",
+        SubjectKind::Schedule => "schedule",
+        SubjectKind::Activity => "activity",
+        SubjectKind::Batch => "batch operation",
+    };
+    format!("{kind} {:?}", subject.id)
+}
+
+/// Who proposes an op, which decides whether it comes again after a refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A client, a worker or an operator, who gets the refusal.
+    Call,
+    /// The leader, for as long as a row asks for it.
+    Work,
+    /// The leader, for a page of a list.
+    Sweep,
+}
+
+fn subject(kind: SubjectKind, namespace_id: &str, id: &str) -> Subject {
+    Subject { kind: kind as i32, namespace_id: namespace_id.into(), id: id.into() }
+}
+
+fn named(kind: SubjectKind, namespace: &Option<NamespaceFacts>, id: &str) -> Option<Subject> {
+    Some(subject(kind, &namespace.as_ref()?.id, id))
+}
+
+fn workflow(namespace: &Option<NamespaceFacts>, id: &str) -> Option<Subject> {
+    named(SubjectKind::Workflow, namespace, id)
+}
+
+fn execution(namespace: &Option<NamespaceFacts>, execution: &Option<WorkflowExecution>) -> Option<Subject> {
+    workflow(namespace, &execution.as_ref()?.workflow_id)
+}
+
+fn task(task: &Option<TaskRef>) -> Option<Subject> {
+    let task = task.as_ref()?;
+    let kind = if task.standalone { SubjectKind::Activity } else { SubjectKind::Workflow };
+    Some(subject(kind, &task.namespace_id, &task.workflow_id))
+}
+
+fn sender(sender: &Option<Sender>) -> Option<Subject> {
+    sender.as_ref().map(|sender| subject(SubjectKind::Workflow, &sender.namespace_id, &sender.workflow_id))
+}
+
+fn child(child: &Option<ChildRef>) -> Option<Subject> {
+    child.as_ref().map(|child| subject(SubjectKind::Workflow, &child.namespace_id, &child.workflow_id))
+}
+
+/// Returns the subject of an op, if it has exactly one, and who proposes the op. The subject of a delivery is found once its
+/// message is decoded.
+pub(super) fn of_op(kind: &Kind) -> (Option<Subject>, Role) {
+    let role = match kind {
+        Kind::Tick(_) | Kind::Deliver(_) | Kind::StartTask(_) | Kind::UnqueueTask(_) | Kind::SettleCallback(_) => {
+            Role::Work
+        }
+        Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(_)) }) => Role::Work,
+        Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_) => Role::Sweep,
+        _ => Role::Call,
+    };
+    (of_kind(kind), role)
+}
+
+/// Returns the subject that a message is sent to.
+pub(super) fn of_message(message: &Op) -> Option<Subject> {
+    of_kind(message.kind.as_ref()?)
+}
+
+fn of_kind(kind: &Kind) -> Option<Subject> {
+    match kind {
+        Kind::StartWorkflow(op) => workflow(&op.namespace, &op.request.as_ref()?.workflow_id),
+        Kind::SignalWithStart(op) => workflow(&op.namespace, &op.request.as_ref()?.workflow_id),
+        Kind::UpdateWithStart(op) => workflow(&op.namespace, &op.start.as_ref()?.workflow_id),
+        Kind::PauseWorkflow(op) => workflow(&op.namespace, &op.request.as_ref()?.workflow_id),
+        Kind::UnpauseWorkflow(op) => workflow(&op.namespace, &op.request.as_ref()?.workflow_id),
+        Kind::DeleteWorkflow(op) => workflow(&op.namespace, &op.workflow_id),
+        Kind::ResetSticky(op) => workflow(&op.namespace, &op.workflow_id),
+        Kind::SignalWorkflow(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::RequestCancelWorkflow(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::TerminateWorkflow(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::AdmitUpdate(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::ResetWorkflow(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::UpdateWorkflowOptions(op) => execution(&op.namespace, &op.request.as_ref()?.workflow_execution),
+        Kind::PauseActivity(op) => execution(&op.namespace, &op.request.as_ref()?.execution),
+        Kind::UnpauseActivity(op) => execution(&op.namespace, &op.request.as_ref()?.execution),
+        Kind::ResetActivity(op) => execution(&op.namespace, &op.request.as_ref()?.execution),
+        Kind::UpdateActivityOptions(op) => execution(&op.namespace, &op.request.as_ref()?.execution),
+        Kind::StartTask(op) => task(&op.task),
+        Kind::UnqueueTask(op) => task(&op.task),
+        Kind::ReturnTask(op) => task(&op.task),
+        Kind::CompleteWorkflowTask(op) => task(&op.task),
+        Kind::FailWorkflowTask(op) => task(&op.task),
+        Kind::HeartbeatActivity(op) => task(&op.task),
+        Kind::CompleteActivity(op) => task(&op.task),
+        Kind::FailActivity(op) => task(&op.task),
+        Kind::CancelActivity(op) => task(&op.task),
+        Kind::SettleCallback(op) => Some(subject(SubjectKind::Workflow, &op.namespace_id, &op.workflow_id)),
+        Kind::StartChild(message) => workflow(&message.namespace, &message.initiated.as_ref()?.workflow_id),
+        Kind::SignalExternal(message) => execution(&message.namespace, &message.initiated.as_ref()?.workflow_execution),
+        Kind::CancelExternal(message) => execution(&message.namespace, &message.initiated.as_ref()?.workflow_execution),
+        Kind::ScheduleFirstTask(message) => child(&message.child),
+        Kind::EndChild(message) => child(&message.child),
+        Kind::AskChild(message) => child(&message.child),
+        Kind::ReportChildStart(message) => sender(&message.parent),
+        Kind::ReportChildClose(message) => sender(&message.parent),
+        Kind::ReportExternal(message) => sender(&message.sender),
+        Kind::Schedule(op) => of_schedule(op.kind.as_ref()?),
+        Kind::Batch(op) => of_batch(op.kind.as_ref()?),
+        Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
+        // These find their subjects themselves.
+        Kind::Deliver(_)
+        | Kind::Tick(_)
+        | Kind::ChangeRetention(_)
+        | Kind::DropNamespace(_)
+        | Kind::MakePostings(_) => None,
+        Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) => None,
+        // The system shard has no subjects.
+        Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,
+        Kind::DrainNode(_) | Kind::PlaceShard(_) | Kind::SettleShard(_) | Kind::PreferLeader(_) | Kind::Key(_) => None,
+        Kind::SwitchFormat(_) | Kind::RecoverCluster(_) | Kind::RestoreCluster(_) | Kind::EndSweep(_) => None,
+        Kind::RegisterNamespace(_) | Kind::UpdateNamespace(_) | Kind::DeprecateNamespace(_) => None,
+        Kind::DeleteNamespace(_) | Kind::SetNamespaceLimits(_) | Kind::ChangeSearchAttributes(_) => None,
+        Kind::UpdateQueueConfig(_) => None,
+    }
+}
+
+fn of_schedule(kind: &schedule::op::Kind) -> Option<Subject> {
+    use schedule::op::Kind;
+    let schedule = |namespace, id: &String| named(SubjectKind::Schedule, namespace, id);
+    let reported = |namespace_id: &String, action: &Option<schedule::ActionRef>| {
+        Some(subject(SubjectKind::Schedule, namespace_id, &action.as_ref()?.schedule_id))
+    };
+    match kind {
+        Kind::Create(op) => schedule(&op.namespace, &op.request.as_ref()?.schedule_id),
+        Kind::Update(op) => schedule(&op.namespace, &op.request.as_ref()?.schedule_id),
+        Kind::Patch(op) => schedule(&op.namespace, &op.request.as_ref()?.schedule_id),
+        Kind::Delete(op) => schedule(&op.namespace, &op.schedule_id),
+        Kind::Start(message) => workflow(&message.namespace, &message.request.as_ref()?.workflow_id),
+        Kind::Stop(message) => workflow(&message.namespace, &message.workflow_id),
+        Kind::Ask(message) => Some(subject(SubjectKind::Workflow, &message.namespace_id, &message.workflow_id)),
+        Kind::ReportStart(message) => reported(&message.namespace_id, &message.action),
+        Kind::ReportClose(message) => reported(&message.namespace_id, &message.action),
+    }
+}
+
+fn of_batch(kind: &batch::op::Kind) -> Option<Subject> {
+    use batch::op::Kind;
+    match kind {
+        Kind::Start(op) => named(SubjectKind::Batch, &op.namespace, &op.request.as_ref()?.job_id),
+        Kind::Stop(op) => Some(subject(SubjectKind::Batch, &op.namespace_id, &op.request.as_ref()?.job_id)),
+        Kind::Advance(op) => Some(subject(SubjectKind::Batch, &op.namespace_id, &op.job_id)),
+    }
+}
+
+fn of_standalone(kind: &standalone::op::Kind) -> Option<Subject> {
+    use standalone::op::Kind;
+    let (namespace, id) = match kind {
+        Kind::Start(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::RequestCancel(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::Terminate(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::Delete(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::Pause(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::Unpause(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::Reset(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+        Kind::UpdateOptions(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
+    };
+    named(SubjectKind::Activity, namespace, id)
+}

@@ -1,0 +1,109 @@
+//! Lets open workflows and schedules ask again for what they wait for, after shards have lost their latest entries.
+//!
+//! Each shard then ends at another moment. A message that its source has deleted may never have reached its target, and the
+//! target may have forgotten a child that the source knows as started. So every open run repeats its messages, with the same
+//! request ids. A target that has seen one only answers again.
+
+use crate::op::{answer, Done};
+use crate::reject::Decided;
+use crate::state::{Child, External};
+use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, Table, VisibleKey};
+use crate::workflow::reset::messages::{repeat_external, repeat_start};
+use crate::workflow::Run;
+use crate::{child, outbox, Context};
+
+/// Maximum number of rows that one entry looks at. Their own deadlines then fire before the next ones are looked for, and so do
+/// all other deadlines that have become due.
+const PAGE_MAX: usize = 256;
+
+/// Begins the search for open runs and schedules, from the start if one is under way.
+pub fn begin(ctx: &mut Context<'_, '_>) -> answer::Kind {
+    continue_from(ctx, Vec::new());
+    answer::Kind::Done(Done {})
+}
+
+fn continue_from(ctx: &mut Context<'_, '_>, position: Vec<u8>) {
+    tables::put_resync_position(ctx.txn, position);
+    DeadlineKey::new(ctx.now, DeadlineKind::Resync, RunKey::NONE).put(ctx.txn, "");
+}
+
+/// Gives the next open runs and schedules a deadline each, so that each has the budget of an entry to itself.
+pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
+    let Some(mut position) = tables::resync_position(ctx.txn)? else { return Ok(()) };
+    for _ in 0..PAGE_MAX {
+        let Some(key) = VisibleKey::first_from(ctx.txn, &position)? else {
+            tables::delete_resync_position(ctx.txn);
+            return Ok(());
+        };
+        let kind = match List::of(&key.list) {
+            List::Workflows => Some(DeadlineKind::ResyncRun),
+            List::Schedules => Some(DeadlineKind::ResyncSchedule),
+            List::Batches | List::Activities => None,
+        };
+        // A list has its open rows first.
+        position = match kind.filter(|_| !key.closed) {
+            Some(kind) => {
+                DeadlineKey::new(ctx.now, kind, key.run).put(ctx.txn, "");
+                [key.encode(), vec![0]].concat()
+            }
+            None => key.after_list(),
+        };
+        if ctx.txn.budget.is_low() {
+            break;
+        }
+    }
+    continue_from(ctx, position);
+    Ok(())
+}
+
+/// Repeats the messages of an open run, in the order of their events.
+pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
+    let Some(run) = tables::run(ctx.txn, key.run)?.map(|row| Run::new(key.run, row)).filter(Run::is_open) else {
+        return Ok(());
+    };
+    if key.entity == 0 && run.row.first_task_withheld {
+        report_start(ctx, &run)?;
+    }
+    let mut from = key.entity;
+    loop {
+        let child: Option<Child> = first_from(ctx, &run, Table::Child, from)?;
+        let external: Option<External> = first_from(ctx, &run, Table::External, from)?;
+        let next_external = external.as_ref().map_or(i64::MAX, |external| external.initiated_event_id);
+        from = 1 + match (child.filter(|child| child.initiated_event_id < next_external), external) {
+            (Some(child), _) => {
+                let event_id = child.initiated_event_id;
+                outbox::withdraw(ctx, child.outbox_id);
+                repeat_start(ctx, &run, &run, child)?;
+                event_id
+            }
+            (None, Some(external)) => {
+                outbox::withdraw(ctx, external.outbox_id);
+                repeat_external(ctx, &run, &run, external)?;
+                next_external
+            }
+            (None, None) => return Ok(()),
+        };
+        if ctx.txn.budget.is_low() {
+            DeadlineKey { due: ctx.now, entity: from, ..*key }.put(ctx.txn, "");
+            return Ok(());
+        }
+    }
+}
+
+/// Returns the first row of a run's table whose initiated event is at least `event_id`.
+fn first_from<M: prost::Message + Default>(
+    ctx: &Context<'_, '_>,
+    run: &Run,
+    table: Table,
+    event_id: i64,
+) -> Decided<Option<M>> {
+    let end = tables::prefix_end(&run.key.in_table(table).done());
+    let row = tables::first_row(ctx.txn, &run.key.in_table(table).i64(event_id).done(), &end)?;
+    Ok(row.map(|(_, value)| tables::decode("row of a message", &value)).transpose()?)
+}
+
+/// Tells the parent again that a child waits for its first task. A parent that does not know the child ends it.
+fn report_start(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
+    let Some(parent) = child::end::parent_of(run) else { return Ok(()) };
+    child::start::report(ctx, &parent, child::start::reference(run), 0)
+}
