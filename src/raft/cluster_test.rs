@@ -334,3 +334,17 @@ async fn a_leader_without_a_quorum_changes_nothing() {
     assert!(group.add_learner(4).await.is_err(), "one of three decides nothing");
     assert!(group.change_voters(BTreeSet::from([leader, 4])).await.is_err(), "nor can it make itself a majority");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_from_before_a_restart_counts_towards_the_next_snapshot() {
+    let mut cluster = Cluster::start(1, RaftConfig { snapshot_log_bytes: 10_000, ..RaftConfig::default() }).await;
+    for round in 0..3 {
+        for number in 0..40 {
+            cluster.propose(&format!("namespace-{round}-{number}")).await;
+        }
+        assert!(cluster.nodes[&1].group.log.appended_bytes() < 10_000, "one process writes too little");
+        cluster.stop(1).await;
+        cluster.restart(1).await;
+    }
+    super::test_kit::until(|| cluster.nodes[&1].group.status().snapshot.is_some()).await;
+}

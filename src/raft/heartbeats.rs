@@ -13,10 +13,9 @@ use tokio::time::{interval_at, Instant, MissedTickBehavior};
 
 use super::{status, Group};
 
-/// A leader steps down once its lease has been over for so many times `raft.election_max`.
-const PATIENCE: u32 = 1;
-/// If nobody has been elected after so many more, it tries again. That is time for several elections.
-const PAUSE: u32 = 6;
+/// A leader pauses for so many times `raft.election_max`, which is time for two elections. If nobody has been elected, the others are
+/// no better off, and it tries again for as long.
+const PAUSE: u128 = 4;
 
 /// Runs until the group ends. Groups with the same `start` send their heartbeats at the same moments.
 pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) {
@@ -43,8 +42,8 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
     }
 }
 
-/// Returns whether a leader sends no heartbeats this long after the end of its lease.
+/// Returns whether a leader sends no heartbeats this long after the end of its lease. The first pause begins after one timeout.
 fn is_silent(without_lease: Duration, election_max: Duration) -> bool {
     let timeouts = without_lease.as_nanos() / election_max.as_nanos().max(1);
-    timeouts % u128::from(PATIENCE + PAUSE) >= u128::from(PATIENCE)
+    timeouts.checked_sub(1).is_some_and(|timeouts| (timeouts / PAUSE).is_multiple_of(2))
 }

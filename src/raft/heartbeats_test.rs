@@ -1,4 +1,6 @@
-//! Tests that a group whose timers rest still replaces its leader.
+//! Tests that a group replaces a leader that it cannot work with.
+
+use std::sync::atomic::Ordering;
 
 use tokio::time::sleep;
 
@@ -24,4 +26,15 @@ async fn heartbeats_of_a_replaced_leader_do_not_prevent_an_election() {
         cluster.nodes.values().any(|node| node.group.is_leader())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_heard_but_not_answered_steps_down() {
+    let cluster = Cluster::start(3, RaftConfig::default()).await;
+    cluster.propose("first").await;
+    let leader = cluster.leader().await;
+    let others = || cluster.nodes.iter().filter(|(id, _)| **id != leader);
+    others().for_each(|(id, _)| cluster.proxies.delay_answers(leader, *id));
+    until(|| cluster.nodes[&leader].group.is_stepping_down.load(Ordering::Relaxed)).await;
+    until(|| others().any(|(_, node)| node.group.is_leader())).await;
 }

@@ -276,6 +276,10 @@ impl Node {
         self.server.abort();
         self.stop.cancel();
         self.groups.shutdown().await;
+        // Calls of other nodes end a moment later, and the stores close with the last one. A test may keep them open on purpose.
+        let databases = self.groups.resources().databases.clone();
+        drop(self);
+        tokio::time::timeout(Duration::from_secs(2), databases.closed()).await.ok();
     }
 }
 

@@ -174,3 +174,34 @@ fn a_directory_is_opened_once() {
     let why = second.err().expect("it is in use").to_string();
     assert_eq!(why, "opening the log: another everstep process is using this data directory");
 }
+
+#[test]
+fn a_replaced_entry_survives_reopening() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let replaced = LogEntry { id: id(1, 3), kind: 1, payload: Bytes::from_static(b"replaced") };
+    let store = open(directory.path());
+    let log = store.shard(7).expect("a log");
+    append(&log, entries(1, 0..10));
+    log.replace(replaced.clone(), Box::new(|| {})).expect("the entry is taken");
+    assert_eq!(log.read(3, 4, 1).expect("readable")[0].payload, replaced.payload);
+    store.close();
+    drop((log, store));
+    let log = open(directory.path()).shard(7).expect("a log");
+    assert_eq!(
+        (log.read(3, 4, 1).expect("readable")[0].payload.clone(), log.bounds().1),
+        (replaced.payload, Some(id(1, 9)))
+    );
+}
+
+#[test]
+fn a_log_is_inherited_as_far_as_it_went_when_the_program_changed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = open(&directory.path().join("log"));
+    let log = store.shard(7).expect("a log");
+    let inherited_by = |program| super::inherited(directory.path(), &log, program).expect("readable");
+    assert_eq!(inherited_by("0.3.0 abc "), None);
+    append(&log, entries(1, 0..10));
+    assert_eq!((inherited_by("0.3.0 abc "), inherited_by("0.4.0 def")), (None, Some(id(1, 9))));
+    append(&log, entries(1, 10..20));
+    assert_eq!(inherited_by("0.4.0 def"), Some(id(1, 9)));
+}
