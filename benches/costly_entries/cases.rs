@@ -24,7 +24,7 @@ pub const ALL: &[Named] = &[
     ("task: 2,000 children", || task(children(0..2000, 0))),
     ("task: 2,000 children of 2 kB", || task(children(0..2000, 1900))),
     ("task: 2 children of 2 MB", || task(children(0..2, LARGE))),
-    ("task: 5,000 timers", || task(timers(0..5000))),
+    ("task: 4,000 timers", || task(timers(0..4000))),
     ("task: most timers", || largest_task(|count| timers(0..count))),
     ("task: most markers", || largest_task(|count| vec![marker(0); count])),
     ("task: most payloads", || largest_task(|count| vec![continue_as_new(empty_payloads(count))])),
@@ -33,6 +33,7 @@ pub const ALL: &[Named] = &[
     ("start: most headers", start_with_headers),
     ("terminate: 2,000 children, 2,000 activities, timers", || with(crowded(), Shard::terminate)),
     ("reset: 2,000 children, 2,000 activities, timers", || with(crowded(), |shard| shard.reset(false))),
+    ("reset: 2,000 children, 2,000 activities", || with(with_pending(0), |shard| shard.reset(false))),
     ("reset: 50,000 events", || with(long(), |shard| shard.reset(false))),
     ("reset: 48 MB of history", || with(heavy(), |shard| shard.reset(false))),
     ("reset: 48 MB of signals to reapply", || with(heavy(), |shard| shard.reset(true))),
@@ -43,7 +44,7 @@ pub const ALL: &[Named] = &[
     ("tick: timers of 40 workflows with memos of 2 MB", || timers_of_workflows(40, LARGE)),
     ("tick: 20,000 timers of one workflow", || after(crowded(), 2 * MINUTE)),
     ("schedule: every second is excluded", || excluded(1, 0)),
-    ("schedule: every second is excluded, most backfills", || most(|backfills| never(1, backfills))),
+    ("schedule: every second is excluded, 100 backfills", || excluded(1, 100)),
     ("schedule: every second is excluded, most calendars", || most(|calendars| never(calendars, 1))),
 ];
 
@@ -159,11 +160,15 @@ fn start_with_headers() -> Case {
 
 /// A workflow with 2,000 started children, 2,000 activities and 20,000 timers.
 fn crowded() -> Shard {
+    with_pending(10)
+}
+
+fn with_pending(tasks_with_timers: usize) -> Shard {
     let mut shard = Shard::started(Default::default());
     shard.work(children(0..2000, 0));
     shard.deliver();
     shard.work(activities(0..2000, 0));
-    (0..10).for_each(|part| shard.work(timers(part * 2000..(part + 1) * 2000)));
+    (0..tasks_with_timers).for_each(|part| shard.work(timers(part * 2000..(part + 1) * 2000)));
     shard.work(Vec::new());
     shard
 }

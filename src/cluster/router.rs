@@ -8,7 +8,7 @@ use opentelemetry::KeyValue;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use rand::Rng;
-use statemachine::{budget, op};
+use statemachine::{budget, op, Rule};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at, Instant};
 
@@ -130,7 +130,7 @@ impl Router {
         let call = self
             .check_ready(target)
             .map(|()| EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format()));
-        if let Ok(call) = &call {
+        if let Some(call) = call.as_ref().ok().filter(|call| call.format.has(Rule::EntryBudget)) {
             if let Err(reject) = budget::check_weight(op, &call.op, &self.limits) {
                 let answer = op::Answer { kind: Some(reject.into()), ..Default::default() };
                 return Box::pin(std::future::ready(Ok(Committed {

@@ -33,6 +33,8 @@ const BYTES_PER_WEIGHT: u64 = 160;
 /// Rows are weighed only once an entry has spent this many bytes. Most entries never do.
 const UNWEIGHED_BYTES: u64 = 32 << 10;
 
+const TOO_MANY_PARTS: &str = "the request has too many parts, such as payloads, fields and commands";
+
 /// Work, counted in steps and bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cost {
@@ -169,8 +171,12 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
     match Shape::OP.weigh(encoded) {
         weight if weight <= most => Ok(()),
         weight => Err(Reject::invalid_argument(format!(
-            "the request has too many parts, such as payloads, fields and commands: its weight is {weight}, and the limit is \
-             {most} (limits.entry_steps)"
+            "{TOO_MANY_PARTS}: its weight is {weight}, and the limit is {most} (limits.entry_steps)"
         ))),
     }
+}
+
+/// Returns whether a refusal is that of [`check_weight`].
+pub fn is_too_heavy(reject: &Reject) -> bool {
+    reject.message().starts_with(TOO_MANY_PARTS)
 }

@@ -13,7 +13,7 @@ use proto::temporal::api::errordetails::v1::ResourceExhaustedFailure;
 use proto::temporal::api::update::v1::{Input, Meta, Request, UpdateRef, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, PollWorkflowExecutionUpdateRequest, PollWorkflowTaskQueueRequest,
-    UpdateWorkflowExecutionRequest,
+    RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
 };
 use statemachine::op::{op::Kind, Op, SetNamespaceLimits};
 use tonic::{Code, Status};
@@ -211,5 +211,16 @@ async fn a_request_with_too_many_parts_never_reaches_the_log() {
     start_with(1000).await.expect("many parts are allowed");
     let refused = start_with(200_000).await.expect_err("too many are not");
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("too many parts"), "{refused}");
+
+    let mut client = Client::new(channel);
+    let poll =
+        PollWorkflowTaskQueueRequest { namespace: "default".into(), task_queue: queue("orders"), ..Default::default() };
+    let task_token = client.poll_workflow_task_queue(poll.clone()).await.expect("a task").into_inner().task_token;
+    let commands = vec![Default::default(); 50_000];
+    let request =
+        RespondWorkflowTaskCompletedRequest { namespace: "default".into(), task_token, commands, ..Default::default() };
+    client.respond_workflow_task_completed(request).await.expect_err("too many commands");
+    let history = client.poll_workflow_task_queue(poll).await.expect("the next attempt").into_inner().history;
+    assert!(format!("{:?}", history.unwrap_or_default().events[3]).contains("too many parts"));
     node.shutdown().await;
 }

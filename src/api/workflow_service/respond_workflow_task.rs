@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::temporal::api::command::v1::{command, Command};
-use proto::temporal::api::enums::v1::QueryResultType;
+use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause};
+use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::query::v1::WorkflowQueryResult;
 use proto::temporal::api::taskqueue::v1::StickyExecutionAttributes;
 use proto::temporal::api::workflowservice::v1::{
@@ -12,8 +13,8 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskFailedResponse,
 };
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceFacts};
-use statemachine::{state, Reject};
+use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceFacts, TaskRef};
+use statemachine::{budget, state, Reject};
 use tokio::time::Instant;
 
 use super::assemble;
@@ -52,7 +53,14 @@ pub async fn completed(
         request: Some(call.message),
         other_namespaces,
     };
-    let done = frontend.propose_with_query_results(&task, OpKind::CompleteWorkflowTask(op), results, deadline).await?;
+    let done = frontend.propose_with_query_results(&task, OpKind::CompleteWorkflowTask(op), results, deadline).await;
+    let done = match done {
+        Err(ApiError::Reject(reject)) if budget::is_too_heavy(&reject) => {
+            fail_as_too_large(frontend, &namespace, task, reject.message(), deadline).await?;
+            return Err(reject.into());
+        }
+        done => done?,
+    };
     frontend.admission.task_completed(Instant::now(), usize::from(ends));
     let Done { shard, index, answer: answer::Kind::CompleteWorkflowTask(answer), queries } = done else {
         return Err(ApiError::Internal("unexpected answer to CompleteWorkflowTask"));
@@ -70,6 +78,27 @@ pub async fn completed(
         activity_tasks: activities.collect::<Result<_, _>>()?,
         reset_history_event_id: answer.reset_history_event_id,
     })
+}
+
+/// Fails a task whose completion cannot be proposed, so that its history says why.
+async fn fail_as_too_large(
+    frontend: &Frontend,
+    namespace: &state::Namespace,
+    task: TaskRef,
+    why: &str,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let request = RespondWorkflowTaskFailedRequest {
+        cause: WorkflowTaskFailedCause::RequestTooLarge as i32,
+        failure: Some(Failure {
+            message: format!("{why}; spread the commands over several tasks"),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let workflow_id = task.workflow_id.clone();
+    let op = FailWorkflowTask { namespace: Some(namespace_facts(namespace)), task: Some(task), request: Some(request) };
+    frontend.propose(&namespace.id, &workflow_id, OpKind::FailWorkflowTask(op), deadline).await.map(drop)
 }
 
 /// Drops sticky attributes without a queue: they mean the same as none, that the run is not sticky.
