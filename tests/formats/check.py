@@ -36,7 +36,7 @@ CITY = SearchAttributeKey.for_keyword("City")
 QUERIES = ["", "ExecutionStatus = 'Running'", "ExecutionStatus = 'Failed'", "City = 'Wien'", "WorkflowId = 'order-3'"]
 CLOSED = 12
 OPEN = 4
-# The time between writing a data directory and opening it, on the server's clock. Closed workflows are retained for a day.
+# The time between writing a data directory and opening it, on the server's clock. The retention is a day.
 DOWNTIME_SECONDS = 3600
 
 

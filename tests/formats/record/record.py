@@ -1,0 +1,208 @@
+"""Records the logs and rows of a released program (../README.md)."""
+
+import argparse
+import os
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[2]
+sys.path += [str(path) for path in (HERE / "scenarios", ROOT / "tests/golden", ROOT / "tests/golden/scenarios")]
+sys.path.append(str(ROOT / "scripts"))
+
+import outages
+import races
+from play import play, session, target
+
+from cluster import Cluster
+
+GOLDEN_SETTINGS = """
+limits.run_gap_min = "0s"
+features.cross_namespace_commands = false
+"""
+LOW_LIMITS = """
+[limits]
+blob_bytes = 1000
+memo_bytes = 500
+pending_activities = 3
+pending_children = 2
+pending_signals = 2
+pending_cancels = 2
+signals = 8
+buffered_events = 3
+buffered_bytes = 1500
+history_events = 60
+history_bytes = 12000
+suggest_continue_events = 20
+suggest_continue_bytes = 3000
+updates_in_flight = 2
+updates_total = 3
+workflow_task_heartbeat = "4s"
+"""
+
+
+def workflows(cluster: Cluster, release: argparse.Namespace) -> None:
+    """The golden scenarios about workflows."""
+    cluster.found(1, GOLDEN_SETTINGS)
+    play(target(cluster.api[1]), r"(workflow|task|activity|timer|chain|child|update|list|namespace)\.|nexus\.http_")
+
+
+def entities(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Schedules, standalone activities and batch operations, and the deletion of their namespace."""
+    cluster.found(1, GOLDEN_SETTINGS + "batches.running_per_namespace = 100")
+    server = target(cluster.api[1])
+    play(server, r"(schedule|standalone|jobs)\.(?!corner)")
+    outages.delete_namespace(session(server, "deletion"))
+
+
+def rules(cluster: Cluster, release: argparse.Namespace) -> None:
+    """The rules that differ between formats, random calls, and workers under load. Then timeouts and retention."""
+    cluster.found(1)
+    server = target(cluster.api[1])
+    play(server, r"rules\.|resets\.|random_calls\.")
+    backlog(cluster)
+    outages.change_retention(session(server, "retention"), 2 * outages.DAY)
+    outages.pass_days(cluster, 1.5, 4)
+
+
+def backlog(cluster: Cluster) -> None:
+    """Tasks wait for few workers, so that entries of other ops start them."""
+    load = ["--backlog", "12", "--rate", "2", "--duration", "2", "--warm-up", "0", "--payload", "8"]
+    pollers = ["--workflow-pollers", "2", "--activity-pollers", "2"]
+    cluster.run("bench", "--address", cluster.api[1], "--namespace", "golden-ns", *load, *pollers)
+
+
+def limits(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Low limits, and the deletion of a namespace with open runs."""
+    cluster.found(1, LOW_LIMITS)
+    server = target(cluster.api[1])
+    play(server, r"limits\.|random_calls\.walk_0")
+    outages.delete_namespace(session(server, "deletion"))
+
+
+def corners(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Rare branches. Then the retention of one namespace ends, and another is deleted with all that is in it."""
+    cluster.found(1, 'limits.run_gap_min = "0s"')
+    server, doomed = target(cluster.api[1]), target(cluster.api[1], "doomed")
+    play(server, r"corners\." + (r"|jobs\.(corner|control|batches)" if release.format >= 2 else ""))
+    outages.fill_namespace(session(doomed, "doomed"), release.format)
+    outages.delete_namespace(session(doomed, "deletion"))
+    outages.pass_days(cluster, 1.5, 9)
+
+
+def calendar(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Cron workflows and schedules over a year, with outages that end at clock changes."""
+    cluster.set_clock(outages.MOMENTS[0])
+    cluster.found(1)
+    s = session(target(cluster.api[1]), "calendar")
+    outages.start_cron_children(s)
+    if release.format >= 2:
+        outages.create_schedules(s)
+    for number, moment in enumerate(outages.MOMENTS[1:]):
+        cluster.stop(1)
+        cluster.set_clock(moment)
+        cluster.start(1)
+        outages.start_cron_workflows(s, number)
+        outages.work(s)
+
+
+def three_nodes(cluster: Cluster) -> None:
+    """Starts nodes whose clocks differ a little, so that messages between shards seem to come from the future."""
+    for node in (1, 2, 3):
+        cluster.set_clock_ahead(node, 0.3 * node)
+    cluster.found(3)
+
+
+def members(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Three nodes: tasks whose pollers leave, all commands of operators, and the recovery from the last node."""
+    three_nodes(cluster)
+    server = target(cluster.api[1])
+    races.spread_leaders(cluster)
+    play(server, r"child\.(signal_another|cancel_another|result_reaches|parent_completes)")
+    races.return_tasks(cluster, session(server, "returned"), release.format)
+    cluster.operate("cluster", "drain", "2")
+    cluster.operate("cluster", "drain", "2", "--undo")
+    cluster.join(4)
+    cluster.operate("cluster", "remove", "3")
+    cluster.join(5)
+    cluster.stop(2)
+    cluster.operate("cluster", "replace", "2", "5")
+    if release.format >= 2:
+        races.keys_and_limits(cluster, session(server, "limited", 20))
+        races.recover(cluster)
+        play(server, r"child\.failure_reaches")
+
+
+def restore(cluster: Cluster, release: argparse.Namespace) -> None:
+    """A cluster that begins with the backup of another one."""
+    (cluster.folder / "source").mkdir()
+    source, storage = Cluster(cluster.folder / "source", cluster.program), str(cluster.folder / "backup")
+    with source.recorded(release.observer, Path(os.devnull)):
+        source.found(1)
+        races.open_family(session(target(source.api[1]), "family"))
+        source.operate("backup", "create", "--storage", storage)
+    cluster.configure(1, "")
+    cluster.run("backup", "restore", "--storage", storage, "--config", cluster.config(1))
+    cluster.start(1)
+    races.close_family(session(target(cluster.api[1]), "family", 20))
+
+
+def upgrade(cluster: Cluster, release: argparse.Namespace) -> None:
+    """The release takes over from the previous one, runs in its format, and switches while workflows are active."""
+    program, cluster.program = cluster.program, release.previous
+    three_nodes(cluster)
+    server = target(cluster.api[1])
+    races.open_family(session(server, "family"))
+    cluster.program = program
+    for node in (3, 2, 1):
+        cluster.stop(node)
+        cluster.start(node)
+    races.spread_leaders(cluster)
+    play(server, r"rules\.|child\.(signal_another|cancel_another|result_reaches|parent_completes)")
+    with races.after(30, lambda: cluster.operate("cluster", "upgrade")):
+        play(server, r"random_calls\.walk_1")
+    races.close_family(session(server, "family", 20))
+
+
+# Each recording with the first format that it applies to.
+RECORDINGS = {
+    workflows: 1,
+    rules: 1,
+    limits: 1,
+    corners: 1,
+    calendar: 1,
+    members: 1,
+    entities: 2,
+    restore: 2,
+    upgrade: 2,
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("version", help="version of the release, which names the folder in logs")
+    parser.add_argument("--program", required=True)
+    parser.add_argument("--format", required=True, type=int, help="newest format of the release")
+    parser.add_argument("--previous", help="program of the release before it")
+    parser.add_argument("--observer", required=True, help="the program `observe`")
+    parser.add_argument("--only", nargs="+", choices=[recording.__name__ for recording in RECORDINGS])
+    release = parser.parse_args()
+    if release.format > 1 and not release.previous:
+        parser.error("--previous is needed to record the switch of format")
+    logs = HERE.parent / "logs" / release.version
+    logs.mkdir(parents=True, exist_ok=True)
+    for recording, first_format in RECORDINGS.items():
+        if release.format < first_format or (release.only and recording.__name__ not in release.only):
+            continue
+        output, began = logs / f"{recording.__name__}.xz", time.monotonic()
+        with tempfile.TemporaryDirectory() as folder:
+            cluster = Cluster(Path(folder), release.program)
+            with cluster.recorded(release.observer, output):
+                recording(cluster, release)
+        print(f"{output.name}: {output.stat().st_size // 1000} kB in {time.monotonic() - began:.0f} s", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,88 @@
+//! Names the kinds of ops as the `.proto` files do, and checks that the logs of a release have all of its kinds.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use formats::Entry;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
+
+/// The versions after the first, each with the kinds that it added. A kind includes those nested in it. The last one is
+/// the version in development, whose ops no recording has yet.
+const ADDED: &[(&str, &[&str])] = &[
+    (
+        "0.2.0",
+        &[
+            "ask_child",
+            "batch",
+            "key",
+            "make_postings",
+            "recover_cluster",
+            "schedule",
+            "set_namespace_limits",
+            "standalone",
+            "switch_format",
+        ],
+    ),
+    ("0.3.0", &[]),
+];
+
+/// Kinds that no release writes to a log.
+const NEVER_LOGGED: &[&str] = &[
+    // `backup restore` applies it straight to the rows, so no other version ever applies the same op.
+    "restore_cluster",
+];
+
+static DESCRIPTORS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::ALL_DESCRIPTORS).expect("generated descriptors decode"));
+
+pub fn descriptor(name: &str) -> MessageDescriptor {
+    DESCRIPTORS.get_message_by_name(name).unwrap_or_else(|| panic!("there is no message {name}"))
+}
+
+/// Requires that the kinds in the logs of a release are exactly those that the release has.
+pub fn assert_complete(release: &str, found: &BTreeSet<String>) {
+    let later = ADDED.iter().rev().take_while(|(version, _)| *version != release);
+    let newer: Vec<&str> = later.flat_map(|(_, kinds)| kinds.iter().copied()).collect();
+    let mut expected = all_in(&descriptor("everstep.op.v1.Op"));
+    for name in [&newer, NEVER_LOGGED].concat() {
+        let count = expected.len();
+        expected.retain(|kind| kind != name && !kind.starts_with(&format!("{name}.")));
+        assert!(expected.len() < count, "{name} is listed here, but is no kind of op");
+    }
+    let missing: Vec<_> = expected.difference(found).collect();
+    assert!(missing.is_empty(), "no log of {release} has an accepted op of {missing:?}; list new kinds in ADDED");
+    let early: Vec<_> = found.difference(&expected).collect();
+    assert!(early.is_empty(), "{release} wrote {early:?}, which is listed as newer or as never logged");
+}
+
+/// Returns the kinds of an `Op` message. Those of a nested one have a prefix: `schedule.create`.
+fn all_in(op: &MessageDescriptor) -> BTreeSet<String> {
+    let mut kinds = BTreeSet::new();
+    for field in op.fields() {
+        match field.kind().as_message().filter(|message| message.name() == "Op") {
+            Some(nested) => kinds.extend(all_in(nested).iter().map(|kind| format!("{}.{kind}", field.name()))),
+            None => kinds.extend([field.name().to_owned()]),
+        }
+    }
+    kinds
+}
+
+/// Returns the kind of an entry's op. For a delivery, the kind of its message follows.
+pub fn of(entry: &Entry) -> Vec<String> {
+    let proposal = DynamicMessage::decode(descriptor("everstep.op.v1.Proposal"), entry.proposal.as_slice()).ok();
+    let op = proposal.as_ref().and_then(|proposal| proposal.get_field_by_name("op"));
+    op.as_ref().and_then(|op| op.as_message()).and_then(of_op).unwrap_or_default()
+}
+
+fn of_op(op: &DynamicMessage) -> Option<Vec<String>> {
+    let (field, body) = op.fields().next()?;
+    let (name, body) = (field.name().to_owned(), body.as_message()?);
+    match body.descriptor().name() {
+        "Op" => Some(of_op(body)?.iter().map(|kind| format!("{name}.{kind}")).collect()),
+        "Deliver" => {
+            let message = DynamicMessage::decode(op.descriptor(), body.get_field_by_name("op")?.as_bytes()?.clone());
+            Some([vec![name], of_op(&message.ok()?)?].concat())
+        }
+        _ => Some(vec![name]),
+    }
+}

@@ -1,0 +1,133 @@
+//! Applies the logs that released versions wrote with today's core, and requires the rows that those versions had
+//! (README.md).
+
+mod kinds;
+mod report;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufReader, Read};
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
+
+use formats::{Change, Entry, Recording, Shard};
+use prost::Message;
+use statemachine::op::{answer, Proposal};
+use statemachine::{apply, MemoryKv, Txn};
+
+#[test]
+fn logs_of_0_1_0_give_the_same_rows() {
+    replay_release("0.1.0");
+}
+
+#[test]
+fn logs_of_0_2_0_give_the_same_rows() {
+    replay_release("0.2.0");
+}
+
+/// Replays every recording of a release, and checks that together they have every kind of op.
+fn replay_release(release: &str) {
+    let mut accepted = BTreeSet::new();
+    let mut differences = Vec::new();
+    for path in recordings(release) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        for shard in read(&path).shards {
+            let number = shard.number;
+            if let Err(difference) = replay_shard(shard, &mut accepted) {
+                differences.push(format!("{release}/{name}, shard {number}: {difference}"));
+            }
+        }
+    }
+    assert!(differences.is_empty(), "today's core differs from {release}:\n\n{}", differences.join("\n\n"));
+    kinds::assert_complete(release, &accepted);
+}
+
+fn recordings(release: &str) -> BTreeSet<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("logs").join(release);
+    let files = fs_err::read_dir(folder).expect("the release has logs");
+    files.map(|file| file.expect("the folder can be read").path()).collect()
+}
+
+fn read(path: &Path) -> Recording {
+    let file = BufReader::new(fs_err::File::open(path).expect("a recording can be read"));
+    let mut bytes = Vec::new();
+    lzma_rust2::XzReader::new(file, false).read_to_end(&mut bytes).expect("a recording is compressed with xz");
+    Recording::decode(bytes.as_slice()).expect("a recording decodes")
+}
+
+/// Describes the first moment at which the rows differ. Adds the kinds of the ops that were not refused to `accepted`.
+fn replay_shard(shard: Shard, accepted: &mut BTreeSet<String>) -> Result<(), String> {
+    let mut released = MemoryKv::default();
+    released.write(shard.initial_rows.into_iter().map(|Change { key, value }| (key, value)));
+    let mut today = released.clone();
+    for stretch in shard.stretches {
+        // All rows were equal before the stretch, so only those that either side has written can differ after it.
+        let mut last_writers: BTreeMap<Vec<u8>, Option<&Entry>> = BTreeMap::new();
+        for Change { key, value } in stretch.changes {
+            last_writers.insert(key.clone(), None);
+            released.write([(key, value)]);
+        }
+        for entry in &stretch.entries {
+            let keys = apply_entry(&mut today, entry, accepted)?;
+            last_writers.extend(keys.into_iter().map(|key| (key, Some(entry))));
+        }
+        last_writers.retain(|key, _| released.rows.get(key) != today.rows.get(key));
+        if !last_writers.is_empty() {
+            return Err(report::rows_differ(&stretch.entries, &last_writers, &released, &today));
+        }
+    }
+    assert!(released == today, "a difference was overlooked");
+    Ok(())
+}
+
+/// Applies an entry and returns the keys that it wrote.
+fn apply_entry(rows: &mut MemoryKv, entry: &Entry, accepted: &mut BTreeSet<String>) -> Result<Vec<Vec<u8>>, String> {
+    let failed = |why: &dyn std::fmt::Display| format!("{} fails: {why}", report::entry(entry));
+    let proposal = Proposal::decode(entry.proposal.as_slice()).map_err(|error| failed(&error))?;
+    let mut txn = Txn::new(rows);
+    let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut txn, &proposal))).map_err(|_| failed(&"it panics"))?;
+    let outcome = applied.map_err(|fault| failed(&fault))?;
+    if !matches!(outcome.answer.kind, Some(answer::Kind::Reject(_))) {
+        accepted.extend(kinds::of(entry));
+    }
+    let writes = txn.into_writes();
+    let keys = writes.keys().cloned().collect();
+    rows.write(writes);
+    Ok(keys)
+}
+
+/// Returns a recorded system shard in which `change` has falsified the first row of a namespace.
+fn with_changed_namespace(change: impl FnOnce(&mut Vec<Change>, usize)) -> Shard {
+    let path = recordings("0.1.0").into_iter().find(|path| path.ends_with("members.xz")).expect("it was recorded");
+    let mut shard = read(&path).shards.swap_remove(0);
+    let is_namespace = |change: &Change| change.key.get(2) == Some(&(statemachine::tables::Table::Namespace as u8));
+    let mut stretches = shard.stretches.iter_mut();
+    let found = stretches.find_map(|stretch| Some((stretch.changes.iter().position(is_namespace)?, stretch)));
+    let (at, stretch) = found.expect("the system shard has a namespace");
+    change(&mut stretch.changes, at);
+    shard
+}
+
+#[test]
+fn a_changed_field_is_reported_with_its_entry() {
+    let shard = with_changed_namespace(|changes, at| {
+        let row = changes[at].value.as_mut().expect("it was written");
+        let name = row.windows(15).position(|bytes| bytes == b"temporal-system").expect("the row has the name");
+        row[name] = b'T';
+    });
+    let report = replay_shard(shard, &mut BTreeSet::new()).expect_err("the rows differ");
+    assert!(report.contains("table Namespace") && report.contains("(init_cluster)"), "{report}");
+    assert!(report.contains(r#".info.name: released "Temporal-system", today "temporal-system""#), "{report}");
+}
+
+#[test]
+fn a_row_that_only_one_side_has_is_reported() {
+    let extra = with_changed_namespace(|changes, at| drop(changes.remove(at)));
+    let report = replay_shard(extra, &mut BTreeSet::new()).expect_err("the rows differ");
+    assert!(report.contains("released nothing, today {"), "{report}");
+
+    let missing = with_changed_namespace(|changes, at| {
+        changes.push(Change { key: [changes[at].key.as_slice(), b"more"].concat(), value: changes[at].value.clone() });
+    });
+    let report = replay_shard(missing, &mut BTreeSet::new()).expect_err("the rows differ");
+    assert!(report.contains("today nothing"), "{report}");
+}
