@@ -5,8 +5,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from chain import answer, start_child, workflow
-from golden import complete_workflow, schedule_activity, start_timer
+from chain import answer, begin, start_child, workflow
+from child import cancel_external, signal_external
+from golden import b64, complete_workflow, schedule_activity, start_timer
+from rules import INLINE
 
 from cluster import FLUSH_SECONDS
 
@@ -27,11 +29,35 @@ def spread_leaders(cluster):
         cluster.operate("cluster", "transfer", shard, shard)
 
 
-def return_tasks(cluster, s, data_format):
-    """Polls end while their tasks are being started. One activity is paused before its task comes back."""
+@contextmanager
+def led_by_node_1(cluster):
+    """While the other nodes are frozen, node 1 can then append entries that wait for their commit."""
     for shard in ("0", *DATA_SHARDS):
         cluster.operate("cluster", "transfer", shard, "1")
     time.sleep(3)
+    yield
+    for shard in ("0", *DATA_SHARDS):
+        cluster.operate("cluster", "transfer", shard, "any")
+
+
+def overtake_messages(cluster, s):
+    """A reset, or a termination, comes right after the task that sends messages to other workflows."""
+    begin(s, "other")
+    calls = {"ResetWorkflowExecution": {"workflow_task_finish_event_id": 9}, "TerminateWorkflowExecution": {}}
+    for method, request in calls.items():
+        begin(s, method)
+        task = s.poll(method)
+        commands = [signal_external(s, "other"), cancel_external(s, "other"), start_child(s, f"{method}-child")]
+        completion = {"task_token": b64(task.task_token), "commands": commands, **INLINE}
+        with cluster.frozen(2, 3):
+            completed = s.background("RespondWorkflowTaskCompleted", completion)
+            ended = s.background(method, {"workflow_execution": s.execution(method), **request})
+        assert s.join(completed).ok and s.join(ended).ok, s.entries[-2:]
+        time.sleep(FLUSH_SECONDS)
+
+
+def return_tasks(cluster, s, data_format):
+    """Polls end while their tasks are being started. One activity is paused before its task comes back."""
     for name in ("plain", "paused"):
         workflow(s, schedule_activity(s, queue=name, start_to_close_timeout="600s"), name=name)
     s.start(queue="first")
@@ -51,8 +77,6 @@ def return_tasks(cluster, s, data_format):
     assert s.join(pause).ok
     time.sleep(2 * FLUSH_SECONDS)
     s.complete_activity(s.poll_activity("plain"))
-    for shard in ("0", *DATA_SHARDS):
-        cluster.operate("cluster", "transfer", shard, "any")
 
 
 def keys_and_limits(cluster, s):

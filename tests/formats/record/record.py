@@ -121,7 +121,9 @@ def members(cluster: Cluster, release: argparse.Namespace) -> None:
     server = target(cluster.api[1])
     races.spread_leaders(cluster)
     play(server, r"child\.(signal_another|cancel_another|result_reaches|parent_completes)")
-    races.return_tasks(cluster, session(server, "returned"), release.format)
+    with races.led_by_node_1(cluster):
+        races.return_tasks(cluster, session(server, "returned"), release.format)
+        races.overtake_messages(cluster, session(server, "overtaken"))
     cluster.operate("cluster", "drain", "2")
     cluster.operate("cluster", "drain", "2", "--undo")
     cluster.join(4)
