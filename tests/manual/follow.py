@@ -1,4 +1,7 @@
-"""Follows the manual for operators with the program in argv[1]: each command is looked up in its page and run as it is written there."""
+"""Follows the manual for operators with the program in argv[1].
+
+Each command is looked up in its page and run as it is written there.
+"""
 
 import asyncio
 import datetime
@@ -45,7 +48,9 @@ class Manual:
         return next(block for language, block in self.blocks[page] if language == "toml" and containing in block)
 
     def not_run(self):
-        return [c for c in self.commands() if c not in self.ran and not any(c[1].startswith(known) for known in ELSEWHERE)]
+        return [
+            c for c in self.commands() if c not in self.ran and not any(c[1].startswith(known) for known in ELSEWHERE)
+        ]
 
 
 async def start(address, workflow_id):
@@ -103,7 +108,12 @@ class Journey:
 
     def maintain(self):
         assert "equal on the nodes 1, 2, 3" in self.run(1, "repair.md", "everstep cluster scrub")
-        for command in ("everstep cluster drain 2", "everstep cluster drain 2 --undo", "everstep cluster transfer 1 3", "everstep cluster transfer 1 any"):
+        for command in (
+            "everstep cluster drain 2",
+            "everstep cluster drain 2 --undo",
+            "everstep cluster transfer 1 3",
+            "everstep cluster transfer 1 any",
+        ):
             self.run(1, "membership.md", command)
         self.machines[1].run("everstep cluster upgrade")
 
@@ -128,7 +138,7 @@ class Journey:
         self.run(1, "repair.md", "everstep inspect /var/lib/everstep --help")
         self.run(1, "membership.md", "everstep cluster recover", answer="yes\n")
         example = self.manual.configuration("config.md", "peers = [")
-        self.machines[1].configure(re.sub(r'  \{ id = [23].*\n', "", example), 1)
+        self.machines[1].configure(re.sub(r"  \{ id = [23].*\n", "", example), 1)
         self.machines[1].start("everstep server --config everstep.toml")
         self.machines[1].await_start()
         assert asyncio.run(exists(self.machines[1].address, "before")).count == 1

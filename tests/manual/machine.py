@@ -7,7 +7,7 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "scripts"))
-from everstep_cluster import await_serving  # noqa: E402
+from everstep_cluster import await_serving
 
 NETWORK = "127.77.0"
 # Commands that ask the node on the same machine, if no address is given.
@@ -23,7 +23,10 @@ class Machine:
         for folder in ("bin", "etc/everstep", "var/lib"):
             (self.folder / folder).mkdir(parents=True)
         (self.folder / "bin/everstep").symlink_to(program)
-        self.environment = os.environ | {"PATH": f"{self.folder}/bin:{os.environ['PATH']}", "EVERSTEP_BACKUP": f"{root}/backups/orders"}
+        self.environment = os.environ | {
+            "PATH": f"{self.folder}/bin:{os.environ['PATH']}",
+            "EVERSTEP_BACKUP": f"{root}/backups/orders",
+        }
 
     def own(self, text):
         """Translates the manual's addresses and folders to those of this machine."""
@@ -50,7 +53,14 @@ class Machine:
         if asks and "--address" not in command and not any(command.startswith(f"everstep {verb}") for verb in ALONE):
             command += f" --address {self.address}:7234"
         done = subprocess.run(
-            ["bash", "-ec", command], cwd=self.folder, env=self.environment, input=answer, capture_output=True, text=True, timeout=120
+            ["bash", "-ec", command],
+            check=False,
+            cwd=self.folder,
+            env=self.environment,
+            input=answer,
+            capture_output=True,
+            text=True,
+            timeout=120,
         )
         print(f"{self.address}$ {command}\n{done.stdout}{done.stderr}", flush=True)
         if succeeds != (done.returncode == 0):
@@ -59,7 +69,9 @@ class Machine:
 
     def start(self, command):
         log = (self.folder / "log").open("ab")
-        self.process = subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=self.folder, env=self.environment, stdout=log, stderr=log)
+        self.process = subprocess.Popen(
+            ["bash", "-c", f"exec {command}"], cwd=self.folder, env=self.environment, stdout=log, stderr=log
+        )
 
     def await_start(self):
         if not await_serving(f"{self.address}:7233", self.process.pid, 60):

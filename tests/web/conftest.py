@@ -16,7 +16,13 @@ from temporalio.client import Client
 
 FOLDER = pathlib.Path(__file__).parent
 # A browser without these asks its makers' servers for updates.
-FLAGS = ["--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync", "--no-first-run"]
+FLAGS = [
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-quic",
+    "--disable-sync",
+    "--no-first-run",
+]
 
 
 class Cluster:

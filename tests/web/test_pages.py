@@ -52,11 +52,23 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster):
     page.goto(link(HOSTILE))
     run = page.url.removeprefix(os.environ["EVERSTEP_WEB"])
     hostile = quote(HOSTILE, safe="")
-    views = ["schedules", "schedules/+new", f"schedules/{hostile}", f"schedules/{hostile}/edit", "batches", "activities",
-             "task-queues", f"task-queues/{hostile}", "workers", "settings"]
+    views = [
+        "schedules",
+        "schedules/+new",
+        f"schedules/{hostile}",
+        f"schedules/{hostile}/edit",
+        "batches",
+        "activities",
+        "task-queues",
+        f"task-queues/{hostile}",
+        "workers",
+        "settings",
+    ]
     pages = ["/", "/cluster", "/open", WORKFLOWS, f"{WORKFLOWS}/+start", run, *(link(name) for name in NAMES)]
     pages += [f"/namespaces/default/{view}" for view in views]
-    pages += [f"{run}/{view}" for view in ("history?form=full", "history?form=json", "timeline", "queries", "state?event=1")]
+    pages += [
+        f"{run}/{view}" for view in ("history?form=full", "history?form=json", "timeline", "queries", "state?event=1")
+    ]
     shots = os.environ.get("PAGES_SHOTS")
     for scheme, width in (("light", 1280), ("dark", 390)):
         page.emulate_media(color_scheme=scheme)
@@ -181,7 +193,15 @@ def test_columns_are_chosen_and_sorted_and_a_view_is_saved(page, cluster):
 
 def test_a_leader_dies_between_click_and_answer(page, cluster):
     script = pathlib.Path(__file__).parents[2] / "scripts/everstep_cluster.py"
-    kill = [sys.executable, script, "kill-leader", "--db", os.environ["EVERSTEP_DB"], "--everstep", os.environ["EVERSTEP"]]
+    kill = [
+        sys.executable,
+        script,
+        "kill-leader",
+        "--db",
+        os.environ["EVERSTEP_DB"],
+        "--everstep",
+        os.environ["EVERSTEP"],
+    ]
     for _ in range(3):
         name = new_id("killed")
         handle = cluster.start(Order.run, False, name)
@@ -223,8 +243,16 @@ def test_schedules_are_created_changed_and_paused_together(page, cluster):
     page.goto("/namespaces/default/schedules")
     page.get_by_role("link", name="Create a schedule").click()
     form = page.locator("form.fields").first
-    values = {"id": name, "type": "Order", "workflow": "night", "queue": "orders", "input": "false", "cron": "0 2 * * *",
-              "zone": "Europe/Berlin", "jitter": "90s"}
+    values = {
+        "id": name,
+        "type": "Order",
+        "workflow": "night",
+        "queue": "orders",
+        "input": "false",
+        "cron": "0 2 * * *",
+        "zone": "Europe/Berlin",
+        "jitter": "90s",
+    }
     for field, value in values.items():
         form.locator(f"[name={field}]").fill(value)
     form.locator("button.main").click()
