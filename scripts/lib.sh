@@ -58,9 +58,12 @@ python_environment() {
   [ -x "$PYTHON" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$wanted" ] && return
   say "Creating a Python environment with the official Temporal SDK in $EVERSTEP_CACHE/venv"
   python3 -m venv --clear "$EVERSTEP_CACHE/venv"
-  "$PYTHON" -m pip -q --disable-pip-version-check install -r "$ROOT/scripts/requirements.txt"
+  install_python_packages "$ROOT/scripts/requirements.txt"
   printf '%s\n' "$wanted" >"$stamp"
 }
+
+# Adds the packages of a requirements file to that environment.
+install_python_packages() { "$PYTHON" -m pip -q --disable-pip-version-check install -r "$1"; }
 
 # Installs the packages of package-lock.json in the current folder, once. `npm ci` fails if the registry lacks packages for other
 # platforms; `npm install` then installs the same versions.

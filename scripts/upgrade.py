@@ -1,4 +1,4 @@
-"""Switches three nodes from one program to another and back while clients and workers are active (see scripts/upgrade)."""
+"""Switches three nodes under load from one program to another and back (see scripts/upgrade)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ import subprocess
 import sys
 import time
 import uuid
+from collections.abc import Iterator
 from datetime import timedelta
+from typing import Any
 
 from everstep_cluster import await_serving
 from failover import Writer
@@ -22,6 +24,7 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 NODES = (1, 2, 3)
+SHARDS = 4  # with the system shard
 STARTS_WITHIN = 30.0  # seconds
 CALM = 3.0  # seconds of load after each restart
 QUEUE = "upgrade"
@@ -33,18 +36,29 @@ async def double(number: int) -> int:
 
 
 @workflow.defn
+class Step:
+    """A child, whose start and result are messages between shards."""
+
+    @workflow.run
+    async def run(self) -> int:
+        return await workflow.execute_activity(double, 1, start_to_close_timeout=timedelta(seconds=10)) // 2
+
+
+@workflow.defn
 class Steps:
-    """Repeats an activity and a timer, across every restart."""
+    """Repeats a child workflow and a timer, across every restart."""
 
     def __init__(self) -> None:
         self.ended = False
 
     @workflow.run
-    async def run(self) -> int:
-        steps = 0
+    async def run(self, steps: int) -> int:
         while not self.ended:
-            steps += await workflow.execute_activity(double, 1, start_to_close_timeout=timedelta(seconds=10)) // 2
+            steps += await workflow.execute_child_workflow(Step.run)
             await workflow.sleep(0.2)
+            # On a busy machine, the replay of a long history takes longer than the task's timeout.
+            if steps % 10 == 0 and not self.ended:
+                workflow.continue_as_new(steps)
         return steps
 
     @workflow.signal
@@ -52,10 +66,18 @@ class Steps:
         self.ended = True
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+StepsHandle = WorkflowHandle[Any, int]
+
+
+def free_addresses() -> Iterator[str]:
+    """Yields ports below the ephemeral range, which no outgoing connection takes while a node restarts."""
+    for port in random.sample(range(20000, 32000), 1000):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield f"127.0.0.1:{port}"
 
 
 class Cluster:
@@ -63,8 +85,9 @@ class Cluster:
 
     def __init__(self, folder: pathlib.Path) -> None:
         self.folder = folder
-        self.api = {node: f"127.0.0.1:{free_port()}" for node in NODES}
-        self.peer = {node: f"127.0.0.1:{free_port()}" for node in NODES}
+        addresses = free_addresses()
+        self.api = {node: next(addresses) for node in NODES}
+        self.peer = {node: next(addresses) for node in NODES}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.programs: dict[int, str] = {}
         peers = ", ".join(f'{{ id = {node}, address = "{address}" }}' for node, address in self.peer.items())
@@ -110,9 +133,25 @@ def run(command: list[str]) -> str:
     return done.stdout.strip() or done.stderr.strip()
 
 
-def status(program: str, address: str) -> dict[str, object]:
-    command = [program, "cluster", "status", "--json", "--address", address]
-    return json.loads(run(command))
+def data_format(program: str, address: str) -> int:
+    return int(json.loads(run([program, "cluster", "status", "--json", "--address", address]))["format"])
+
+
+def can_scrub(program: str) -> bool:
+    """Version 0.1.0 cannot compare replicas."""
+    return "scrub" in run([program, "cluster", "--help"])
+
+
+def scrub(cluster: Cluster, label: str) -> None:
+    """Compares the digests of all replicas. Fails unless every shard is equal on every node."""
+    if not all(can_scrub(program) for program in cluster.programs.values()):
+        print(f"{label}: replicas are not compared, because a node's version cannot", flush=True)
+        return
+    command = [cluster.programs[1], "cluster", "scrub", "--address", cluster.peer[1]]
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
+    if done.returncode != 0 or done.stdout.count("equal on the nodes 1, 2, 3") != SHARDS:
+        raise RuntimeError(f"{label}: the replicas are not all equal:\n{done.stdout}{done.stderr}")
+    print(f"{label}: the replicas of all {SHARDS} shards are equal", flush=True)
 
 
 async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
@@ -124,6 +163,8 @@ async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
         await asyncio.to_thread(cluster.await_start, node)
         print(f"{label}: node {node} serves again after {time.monotonic() - began:.1f} s", flush=True)
         await asyncio.sleep(CALM)
+        if len(set(cluster.programs.values())) > 1:
+            await asyncio.to_thread(scrub, cluster, label)
         if kills:
             victim = random.choice([other for other in NODES if other != node])
             await asyncio.to_thread(cluster.kill, victim)
@@ -131,33 +172,33 @@ async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
             await asyncio.sleep(CALM)
 
 
-async def load(cluster: Cluster, stop: asyncio.Event) -> tuple[list[Writer], list[WorkflowHandle]]:
+async def load(cluster: Cluster, stop: asyncio.Event) -> tuple[list[Writer], list[StepsHandle]]:
     """Sends signals through every node, and runs workflows with workers connected to every node."""
     clients = [await Client.connect(address) for address in cluster.api.values()]
     writers = [Writer(client, f"upgrade-{uuid.uuid4().hex}") for client in clients for _ in range(3)]
     for writer in writers:
         await writer.client.start_workflow("never-run", id=writer.workflow_id, task_queue="nobody-polls")
     steps = [
-        await clients[n % len(clients)].start_workflow(Steps.run, id=f"steps-{uuid.uuid4().hex}", task_queue=QUEUE)
+        await clients[n % len(clients)].start_workflow(Steps.run, 0, id=f"steps-{uuid.uuid4().hex}", task_queue=QUEUE)
         for n in range(6)
     ]
-    async with asyncio.TaskGroup() as tasks:
-        for writer in writers:
-            tasks.create_task(writer.run(stop))
-        for client in clients:
-            tasks.create_task(work(client, stop))
+    await asyncio.gather(*(writer.run(stop) for writer in writers), *(work(client, stop) for client in clients))
     return writers, steps
 
 
-async def work(client: Client, stop: asyncio.Event) -> None:
+def worker(client: Client) -> Worker:
     runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=QUEUE, workflows=[Steps], activities=[double], workflow_runner=runner):
+    return Worker(client, task_queue=QUEUE, workflows=[Steps, Step], activities=[double], workflow_runner=runner)
+
+
+async def work(client: Client, stop: asyncio.Event) -> None:
+    async with worker(client):
         await stop.wait()
         # Let the workflows end before the worker stops.
         await asyncio.sleep(CALM)
 
 
-async def end(steps: list[WorkflowHandle]) -> list[int]:
+async def end(steps: list[StepsHandle]) -> list[int]:
     for handle in steps:
         await handle.signal(Steps.end)
     return [await asyncio.wait_for(handle.result(), 60) for handle in steps]
@@ -208,17 +249,14 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> int:
     await roll(cluster, old, "back", kills)
     await roll(cluster, new, "upgrade again", kills)
     address = cluster.peer[1]
-    before = status(new, address)["format"]
+    before = data_format(new, address)
     print(await asyncio.to_thread(run, [new, "cluster", "upgrade", "--address", address]))
-    after = status(new, address)["format"]
+    after = data_format(new, address)
     await asyncio.sleep(CALM)
+    await asyncio.to_thread(scrub, cluster, "after the switch")
     stop.set()
     writers, steps = await loaded
-    client = await Client.connect(cluster.api[1])
-    worker = Worker(
-        client, task_queue=QUEUE, workflows=[Steps], activities=[double], workflow_runner=UnsandboxedWorkflowRunner()
-    )
-    async with worker:
+    async with worker(await Client.connect(cluster.api[1])):
         results = await end(steps)
     missing = doubled = acknowledged = 0
     for writer in writers:
@@ -232,8 +270,8 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> int:
     print(f"steps of the workflows: {results}; histories that differ between nodes: {len(different)}")
     for line in failed[:10]:
         print(f"failed: {line}")
-    good = missing == doubled == 0 and not failed and not different and min(results) > 0 and before != after and bool(refused)
-    return 0 if good else 1
+    is_intact = missing == doubled == 0 and not failed and not different and min(results) > 0
+    return 0 if is_intact and before < after and refused else 1
 
 
 if __name__ == "__main__":
