@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import pathlib
 import random
 import signal
@@ -12,6 +13,7 @@ import socket
 import subprocess
 import sys
 import time
+import traceback
 import uuid
 from collections.abc import Iterator
 from datetime import timedelta
@@ -26,6 +28,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 NODES = (1, 2, 3)
 SHARDS = 4  # with the system shard
 STARTS_WITHIN = 30.0  # seconds
+ENDS_WITHIN = 900.0  # seconds
 CALM = 3.0  # seconds of load after each restart
 QUEUE = "upgrade"
 
@@ -232,7 +235,12 @@ async def main() -> int:
     args = parser.parse_args()
     cluster = Cluster(args.folder)
     try:
-        return await upgrade(cluster, args.old, args.new, args.kills)
+        return await asyncio.wait_for(upgrade(cluster, args.old, args.new, args.kills), ENDS_WITHIN)
+    except Exception:
+        cluster.kill_all()
+        traceback.print_exc()
+        # A normal exit would wait for the workers, which never stop without their nodes.
+        os._exit(1)
     finally:
         cluster.kill_all()
 
