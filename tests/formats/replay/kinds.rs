@@ -23,7 +23,7 @@ const ADDED: &[(&str, &[&str])] = &[
             "switch_format",
         ],
     ),
-    ("0.3.0", &[]),
+    ("0.3.0", &["release", "resync", "schedule.ask"]),
 ];
 
 /// Kinds that no release writes to a log.
