@@ -48,7 +48,7 @@ mod round_trips;
 mod router;
 mod row_versions;
 mod service;
-mod sessions;
+pub mod sessions;
 mod slots;
 mod status;
 mod target;

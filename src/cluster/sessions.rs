@@ -12,7 +12,7 @@ const SESSION: &str = "everstep-session";
 
 /// One stream of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Session {
+pub struct Session {
     /// Random number of the node's process.
     pub incarnation: u64,
     /// Sequence number of the stream within the process.
@@ -20,14 +20,14 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn put(self, metadata: &mut MetadataMap) {
+    pub fn put(self, metadata: &mut MetadataMap) {
         let text = format!("{:x}.{}", self.incarnation, self.number);
         if let Ok(value) = MetadataValue::<Ascii>::try_from(text) {
             metadata.insert(SESSION, value);
         }
     }
 
-    pub(super) fn of(metadata: &MetadataMap) -> Option<Self> {
+    pub fn of(metadata: &MetadataMap) -> Option<Self> {
         let (incarnation, number) = metadata.get(SESSION)?.to_str().ok()?.split_once('.')?;
         Some(Self { incarnation: u64::from_str_radix(incarnation, 16).ok()?, number: number.parse().ok()? })
     }

@@ -34,7 +34,7 @@
 
 mod applier;
 mod captures;
-mod codec;
+pub mod codec;
 mod copy;
 mod deferred_commit;
 mod early_election;
