@@ -14,7 +14,7 @@
 
 mod admission;
 mod authorization;
-mod call;
+pub mod call;
 mod compression;
 mod connections;
 mod errors;
@@ -26,15 +26,15 @@ mod interceptor;
 mod operator_service;
 mod prefix_first;
 mod quotas;
-mod search_attributes;
+pub mod search_attributes;
 mod searches;
 mod serve;
 mod server;
 mod stored_usage;
-mod token;
-mod validate;
-mod versions;
-mod workflow_service;
+pub mod token;
+pub mod validate;
+pub mod versions;
+pub mod workflow_service;
 
 pub use frontend::{ApiParts, Frontend};
 pub use operator_service::OperatorService;

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 16 << 20;
 const READ_BYTES_MAX: u64 = 128 << 20;
 
 /// A piece that is being written.
-pub(super) struct PieceWriter {
+pub struct PieceWriter {
     encoder: GzEncoder<Vec<u8>>,
     bytes: usize,
     first: u64,
@@ -24,12 +24,12 @@ pub(super) struct PieceWriter {
 }
 
 impl PieceWriter {
-    pub(super) fn new(first: u64) -> Self {
+    pub fn new(first: u64) -> Self {
         Self { encoder: GzEncoder::new(Vec::new(), Compression::fast()), bytes: 0, first, last: first - 1 }
     }
 
     /// Adds the next entries.
-    pub(super) fn add(&mut self, entries: &[Entry]) -> anyhow::Result<()> {
+    pub fn add(&mut self, entries: &[Entry]) -> anyhow::Result<()> {
         for entry in entries {
             ensure!(entry.index == self.last + 1, "the node sent entry {} after {}", entry.index, self.last);
             let encoded = entry.encode_length_delimited_to_vec();
@@ -49,13 +49,13 @@ impl PieceWriter {
     }
 
     /// Returns the first and the last entry, and the object's content.
-    pub(super) fn finish(self) -> anyhow::Result<(u64, u64, Bytes)> {
+    pub fn finish(self) -> anyhow::Result<(u64, u64, Bytes)> {
         Ok((self.first, self.last, self.encoder.finish()?.into()))
     }
 }
 
 /// Reads the entries of a piece.
-pub(super) fn read(object: &Bytes) -> anyhow::Result<Vec<Entry>> {
+pub fn read(object: &Bytes) -> anyhow::Result<Vec<Entry>> {
     let mut data = Vec::new();
     GzDecoder::new(object.as_ref()).take(READ_BYTES_MAX).read_to_end(&mut data).context("damaged")?;
     let (mut data, mut entries) = (Bytes::from(data), Vec::new());

@@ -14,8 +14,8 @@
 mod archiver;
 mod copies;
 mod http;
-mod log_piece;
-mod objects;
+pub mod log_piece;
+pub mod objects;
 mod pace;
 mod prune;
 mod restore;

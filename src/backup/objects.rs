@@ -34,26 +34,26 @@ impl Description {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SnapshotName {
-    pub(super) index: u64,
-    pub(super) time: i64,
+pub struct SnapshotName {
+    pub index: u64,
+    pub time: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LogName {
-    pub(super) first: u64,
-    pub(super) last: u64,
-    pub(super) time: i64,
+pub struct LogName {
+    pub first: u64,
+    pub last: u64,
+    pub time: i64,
 }
 
 impl SnapshotName {
-    pub(super) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("snapshots/{:020}-{:020}", self.index, self.time)
     }
 }
 
 impl LogName {
-    pub(super) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("log/{:020}-{:020}-{:020}", self.first, self.last, self.time)
     }
 }
@@ -72,9 +72,9 @@ pub struct TimeRange {
 
 /// Objects of one shard, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ShardObjects {
-    pub(super) snapshots: Vec<SnapshotName>,
-    pub(super) log: Vec<LogName>,
+pub struct ShardObjects {
+    pub snapshots: Vec<SnapshotName>,
+    pub log: Vec<LogName>,
     /// Sizes of the files, by path.
     pub(super) files: BTreeMap<String, u64>,
 }
@@ -89,7 +89,7 @@ impl ShardObjects {
         Ok(objects)
     }
 
-    fn add(&mut self, path: &str, bytes: u64) {
+    pub fn add(&mut self, path: &str, bytes: u64) {
         let Some((kind, name)) = path.split_once('/') else { return };
         let numbers: Vec<u64> = name.split('-').filter_map(|number| number.parse().ok()).collect();
         let time = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
@@ -103,13 +103,13 @@ impl ShardObjects {
         }
     }
 
-    pub(super) fn sort(&mut self) {
+    pub fn sort(&mut self) {
         self.snapshots.sort_unstable();
         self.log.sort_unstable();
     }
 
     /// Returns the log that follows an entry without a gap.
-    pub(super) fn log_after(&self, index: u64) -> Vec<LogName> {
+    pub fn log_after(&self, index: u64) -> Vec<LogName> {
         let mut found: Vec<LogName> = Vec::new();
         for piece in &self.log {
             let next = found.last().map_or(index, |last| last.last) + 1;
@@ -134,7 +134,7 @@ impl ShardObjects {
     }
 
     /// Returns the newest snapshot from which a time can be restored.
-    pub(super) fn snapshot_for(&self, time: i64) -> Option<SnapshotName> {
+    pub fn snapshot_for(&self, time: i64) -> Option<SnapshotName> {
         let covers = |snapshot: &&SnapshotName| {
             self.range_of(snapshot).is_some_and(|range| (range.from..=range.until).contains(&time))
         };

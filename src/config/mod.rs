@@ -23,7 +23,7 @@ mod backup;
 pub mod callbacks;
 pub mod document;
 pub mod dynamic;
-mod file;
+pub mod file;
 pub mod limits;
 mod login;
 pub mod sections;

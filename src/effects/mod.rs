@@ -19,7 +19,7 @@
 //! whose Effect was lost. This folder never writes state except by proposing an op.
 
 mod backlog;
-mod callbacks;
+pub mod callbacks;
 mod deadlines;
 mod dispatcher;
 pub mod json;

@@ -17,6 +17,7 @@ mod tests;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use channel::{open_tcp, tcp, Channel, Open, Settings};
+pub use connection::Connection;
 pub use server::serve;
 
 /// First line of both sides.

@@ -25,7 +25,7 @@ enum Action {
     Delay,
 }
 
-struct Point {
+pub struct Point {
     action: Action,
     number: u64,
     hits: u64,
@@ -89,7 +89,7 @@ fn hit_slow(name: &'static str) -> std::io::Result<()> {
     }
 }
 
-fn parse(text: &str) -> BTreeMap<String, Point> {
+pub fn parse(text: &str) -> BTreeMap<String, Point> {
     let mut points = BTreeMap::new();
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         match parse_point(part) {

@@ -74,7 +74,7 @@ pub(super) fn write_note(directory: &Path, name: &str, text: &str) -> Result<(),
     fs_err::rename(&temporary, directory.join(name)).and_then(|()| sync_dir(directory)).map_err(failed)
 }
 
-fn read(text: &str, node_id: u64) -> Result<Vec<u8>, StoreError> {
+pub fn read(text: &str, node_id: u64) -> Result<Vec<u8>, StoreError> {
     let damaged = || StoreError::corrupt("data directory", "its file `identity` is damaged");
     let (owner, incarnation) = text.split_once(' ').ok_or_else(damaged)?;
     let owner: u64 = owner.parse().map_err(|_| damaged())?;

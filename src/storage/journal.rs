@@ -48,7 +48,7 @@ fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Returns the end of the last complete write, if only damaged bytes follow it and no other write begins among them.
-fn end_before_damage(journal: &[u8]) -> Option<usize> {
+pub fn end_before_damage(journal: &[u8]) -> Option<usize> {
     let (mut at, mut end) = (0, 0);
     while at < journal.len() {
         let left_in_block = BLOCK - at % BLOCK;

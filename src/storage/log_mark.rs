@@ -66,11 +66,11 @@ fn certain(log: &ShardLog, applied: Option<LogId>) -> Option<u64> {
 }
 
 /// Encodes the index twice, with a fixed length, so that a partly written note is recognised as invalid.
-fn encode(index: u64) -> String {
+pub fn encode(index: u64) -> String {
     format!("{index:020} {index:020}\n")
 }
 
-fn decode(text: &str) -> Option<u64> {
+pub fn decode(text: &str) -> Option<u64> {
     let (first, second) = text.strip_suffix('\n')?.split_once(' ')?;
     let index = first.parse().ok()?;
     (first == second && text == encode(index)).then_some(index)

@@ -33,21 +33,21 @@ pub(super) enum Field {
 
 /// A decoded row of `entries`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct EntryRow {
-    pub(super) id: LogId,
-    pub(super) kind: u8,
-    pub(super) payload: Payload,
+pub struct EntryRow {
+    pub id: LogId,
+    pub kind: u8,
+    pub payload: Payload,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Payload {
+pub enum Payload {
     InRow(Bytes),
     InFile(Location),
 }
 
 /// The entry that a shard has appended last to a payload file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FileUse {
+pub struct FileUse {
     pub(super) last_index: u64,
     /// Offset after its payload.
     pub(super) end: u64,
@@ -57,7 +57,7 @@ pub(super) fn family<'d>(db: &'d DB, name: &'static str) -> Result<&'d rocksdb::
     db.cf_handle(name).ok_or_else(|| StoreError::corrupt("log database", format!("no column family {name}")))
 }
 
-pub(super) fn entry_key(shard: u32, index: u64) -> [u8; 12] {
+pub fn entry_key(shard: u32, index: u64) -> [u8; 12] {
     let mut key = [0; 12];
     key[..4].copy_from_slice(&shard.to_be_bytes());
     key[4..].copy_from_slice(&index.to_be_bytes());
@@ -71,21 +71,21 @@ pub(super) fn meta_key(shard: u32, field: Field) -> [u8; 5] {
     key
 }
 
-pub(super) fn file_key(shard: u32, file: u64) -> Vec<u8> {
+pub fn file_key(shard: u32, file: u64) -> Vec<u8> {
     [meta_key(shard, Field::File).as_slice(), &file.to_be_bytes()].concat()
 }
 
 /// Returns the shard and the file; `None` for other keys of `meta`.
-pub(super) fn decode_file_key(key: &[u8]) -> Option<(u32, u64)> {
+pub fn decode_file_key(key: &[u8]) -> Option<(u32, u64)> {
     let (shard, rest) = key.split_first_chunk()?;
     Some((u32::from_be_bytes(*shard), number(rest.strip_prefix(&[Field::File as u8])?)?))
 }
 
-pub(super) fn encode_entry(entry: &LogEntry) -> BytesMut {
+pub fn encode_entry(entry: &LogEntry) -> BytesMut {
     with_header(VERSION, entry, &entry.payload)
 }
 
-pub(super) fn encode_large_entry(entry: &LogEntry, location: Location) -> BytesMut {
+pub fn encode_large_entry(entry: &LogEntry, location: Location) -> BytesMut {
     let Location { file, offset, length, checksum } = location;
     with_header(VERSION_IN_FILE, entry, &encode_numbers(&[file, offset, length, checksum]))
 }
@@ -99,7 +99,7 @@ fn with_header(version: u8, entry: &LogEntry, rest: &[u8]) -> BytesMut {
     value
 }
 
-pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<EntryRow, StoreError> {
+pub fn decode_entry(key: &[u8], value: &[u8]) -> Result<EntryRow, StoreError> {
     let corrupt = || StoreError::corrupt("log entry", format!("key {key:?}, {} bytes", value.len()));
     let field = |bytes: Option<&[u8]>| bytes.and_then(number).ok_or_else(corrupt);
     let id = LogId { term: field(value.get(2..10))?, leader: field(value.get(10..18))?, index: field(key.get(4..12))? };
@@ -114,29 +114,29 @@ pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<EntryRow, StoreEr
     Ok(EntryRow { id, kind: value[1], payload })
 }
 
-pub(super) fn encode_file_use(used: FileUse) -> Vec<u8> {
+pub fn encode_file_use(used: FileUse) -> Vec<u8> {
     encode_numbers(&[used.last_index, used.end])
 }
 
-pub(super) fn decode_file_use(value: &[u8]) -> Result<FileUse, StoreError> {
+pub fn decode_file_use(value: &[u8]) -> Result<FileUse, StoreError> {
     let [last_index, end] = decode_numbers("row of a payload file", value)?;
     Ok(FileUse { last_index, end })
 }
 
-pub(super) fn encode_vote(vote: Vote) -> Vec<u8> {
+pub fn encode_vote(vote: Vote) -> Vec<u8> {
     encode_numbers(&[vote.term, vote.node, u64::from(vote.committed)])
 }
 
-pub(super) fn decode_vote(value: &[u8]) -> Result<Vote, StoreError> {
+pub fn decode_vote(value: &[u8]) -> Result<Vote, StoreError> {
     let [term, node, committed] = decode_numbers("vote", value)?;
     Ok(Vote { term, node, committed: committed != 0 })
 }
 
-pub(super) fn encode_log_id(id: LogId) -> Vec<u8> {
+pub fn encode_log_id(id: LogId) -> Vec<u8> {
     encode_numbers(&[id.term, id.leader, id.index])
 }
 
-pub(super) fn decode_log_id(value: &[u8]) -> Result<LogId, StoreError> {
+pub fn decode_log_id(value: &[u8]) -> Result<LogId, StoreError> {
     let [term, leader, index] = decode_numbers("log id", value)?;
     Ok(LogId { term, leader, index })
 }

@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 256 * BLOCK;
 
 /// Where a payload is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Location {
+pub struct Location {
     pub(super) file: u64,
     pub(super) offset: u64,
     pub(super) length: u64,

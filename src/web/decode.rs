@@ -15,7 +15,7 @@ const ENCODED: &str = "\u{0}payload";
 const DESCRIPTION: &str = "\u{0}description";
 
 /// Converts a message. A type missing in the descriptor pool becomes `null`.
-pub(super) fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
+pub fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
     readable(json::to_json(message))
 }
 
@@ -74,7 +74,7 @@ fn payload(fields: &Map<String, Value>) -> Option<Value> {
 }
 
 /// Formats a value as one line of JSON, without markup.
-pub(super) fn one_line(value: &Value) -> String {
+pub fn one_line(value: &Value) -> String {
     match value {
         Value::Object(fields) => match fields.get(DESCRIPTION).and_then(Value::as_str) {
             Some(description) => description.to_owned(),
@@ -90,7 +90,7 @@ pub(super) fn one_line(value: &Value) -> String {
 }
 
 /// Formats a value as indented `name: value` lines. Null becomes an empty text.
-pub(super) fn lines(value: &Value) -> Markup {
+pub fn lines(value: &Value) -> Markup {
     let mut text = String::new();
     if !value.is_null() {
         write_value(value, 0, &mut text);

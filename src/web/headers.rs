@@ -23,9 +23,9 @@ const FIXED: [(&str, &str); 5] = [
 const PRIVATE_NAMES: [&str; 6] = [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
 #[derive(Clone)]
-pub(super) struct Guard {
-    pub(super) settings: Arc<Web>,
-    pub(super) needs_login: bool,
+pub struct Guard {
+    pub settings: Arc<Web>,
+    pub needs_login: bool,
 }
 
 /// Refuses changes that another site asks for, and adds the headers to every response.
@@ -59,7 +59,7 @@ impl Guard {
 
     /// Returns true if no foreign site can have the name by which the browser found this server. Otherwise a page of such a site could
     /// lead its own name here and act as the user.
-    fn knows_host(&self, headers: &HeaderMap) -> bool {
+    pub fn knows_host(&self, headers: &HeaderMap) -> bool {
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let name = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((address, _)) => address,
@@ -74,14 +74,14 @@ impl Guard {
 }
 
 /// Returns the value of a cookie.
-pub(super) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
 /// Returns true if the browser says that another site sent a request. Old browsers say nothing.
-fn is_from_another_site(headers: &HeaderMap) -> bool {
+pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let is_foreign = header("sec-fetch-site").is_some_and(|site| !["same-origin", "none"].contains(&site));
     let host = header(HOST.as_str()).unwrap_or_default();

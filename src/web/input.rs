@@ -12,15 +12,15 @@ use crate::config::duration;
 use crate::effects::json;
 
 /// Fields of a submitted form.
-pub(super) struct Fields(Vec<(String, String)>);
+pub struct Fields(Vec<(String, String)>);
 
 impl Fields {
-    pub(super) fn parse(body: &str) -> Self {
+    pub fn parse(body: &str) -> Self {
         Self(form_urlencoded::parse(body.as_bytes()).into_owned().collect())
     }
 
     /// Returns the text of a field without spaces around it; empty if it is missing.
-    pub(super) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.0.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value.trim())
     }
 
@@ -41,7 +41,7 @@ impl Fields {
 
     /// Returns the arguments in a field: JSON values, one after the other. If it is empty, those in the field `NAME_encoded`, which are
     /// already payloads: the page's script makes them with the codec server, or they were there before. `None` means no arguments.
-    pub(super) fn payloads(&self, name: &str) -> Result<Option<Payloads>, Status> {
+    pub fn payloads(&self, name: &str) -> Result<Option<Payloads>, Status> {
         match (self.get(name), self.get(&format!("{name}_encoded"))) {
             ("", "") => Ok(None),
             ("", encoded) => json::from_json(encoded).map(Some).map_err(|error| {
@@ -79,7 +79,7 @@ pub(super) fn payload(value: &Value) -> Payload {
 }
 
 /// Reads a duration such as `30s`; a number alone means seconds.
-pub(super) fn duration(name: &str, text: &str) -> Result<Option<Duration>, Status> {
+pub fn duration(name: &str, text: &str) -> Result<Option<Duration>, Status> {
     if text.trim().is_empty() {
         return Ok(None);
     }
@@ -88,7 +88,7 @@ pub(super) fn duration(name: &str, text: &str) -> Result<Option<Duration>, Statu
 }
 
 /// Formats a duration exactly, as [`duration`] reads it.
-pub(super) fn duration_text(duration: Option<&Duration>) -> String {
+pub fn duration_text(duration: Option<&Duration>) -> String {
     match duration {
         None => String::new(),
         Some(Duration { seconds, nanos: 0 }) if *seconds > 0 && seconds % 86_400 == 0 => {
@@ -101,7 +101,7 @@ pub(super) fn duration_text(duration: Option<&Duration>) -> String {
 }
 
 /// Reads a time such as `2026-03-01 09:30`, in UTC if it has no zone.
-pub(super) fn time(name: &str, text: &str) -> Result<Option<Timestamp>, Status> {
+pub fn time(name: &str, text: &str) -> Result<Option<Timestamp>, Status> {
     let text = text.trim().replacen(' ', "T", 1);
     if text.is_empty() {
         return Ok(None);

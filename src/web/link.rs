@@ -69,7 +69,7 @@ impl fmt::Display for Link {
 
 /// Percent-encodes everything except letters, digits and `-_~`. Dots are encoded too, because a segment `..` would leave its
 /// folder.
-pub(super) fn encode(text: &str, into: &mut String) {
+pub fn encode(text: &str, into: &mut String) {
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'~') {
             into.push(char::from(byte));

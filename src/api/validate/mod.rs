@@ -13,7 +13,7 @@ mod retry;
 pub mod schedule;
 mod start;
 mod timeout;
-mod url;
+pub mod url;
 
 use proto::temporal::api::common::v1::{Priority, WorkflowExecution};
 use proto::temporal::api::enums::v1::TaskQueueKind;

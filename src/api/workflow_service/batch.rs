@@ -186,7 +186,7 @@ fn named(request: &service::StartBatchOperationRequest) -> &[WorkflowExecution] 
     &request.executions
 }
 
-fn check_required(request: &service::StartBatchOperationRequest) -> Checked {
+pub fn check_required(request: &service::StartBatchOperationRequest) -> Checked {
     let has_targets = !named(request).is_empty() || !request.target_executions.is_empty();
     if request.operation.is_none() || request.reason.is_empty() || !has_targets && request.visibility_query.is_empty() {
         return Err(refuse("must provide required parameters: BatchType/Reason/Namespace/Query/Executions"));
@@ -198,7 +198,7 @@ fn check_required(request: &service::StartBatchOperationRequest) -> Checked {
     Ok(())
 }
 
-fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
+pub fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
     let (expected, why) = match batches::list(request) {
         List::Activities => (ExecutionType::Activity, "this operation applies to activities only"),
         _ => (ExecutionType::Workflow, "this operation applies to workflows only"),
@@ -220,7 +220,7 @@ fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
 }
 
 /// Checks an operation like a single call that does the same.
-fn check_operation(operation: &mut Operation, limits: &Limits) -> Checked {
+pub fn check_operation(operation: &mut Operation, limits: &Limits) -> Checked {
     validate::length("Identity", identity(operation))?;
     match operation {
         Operation::TerminationOperation(operation) => validate::blob(operation.details.as_ref(), limits),

@@ -2,9 +2,9 @@
 //! the request, and then proposes an op or reads; it decides nothing that depends on stored state. Calls missing in the table
 //! below answer Unimplemented (`interceptor` adds their name).
 
-mod activity_control;
+pub mod activity_control;
 mod assemble;
-mod batch;
+pub mod batch;
 mod control;
 mod describe;
 mod history;
@@ -13,21 +13,21 @@ mod namespace;
 mod pause;
 mod poll;
 mod query;
-mod reset;
+pub mod reset;
 mod respond_activity;
 mod respond_workflow_task;
 mod schedule;
 mod schedule_actions;
 mod signal;
-mod standalone;
+pub mod standalone;
 mod start;
 mod system;
 mod task_queue;
-mod task_queue_config;
-mod update;
+pub mod task_queue_config;
+pub mod update;
 mod visibility;
 mod worker;
-mod workflow_options;
+pub mod workflow_options;
 
 use std::sync::Arc;
 

@@ -84,7 +84,7 @@ pub async fn start(
     }
 }
 
-fn check_start(
+pub fn check_start(
     request: &mut service::StartActivityExecutionRequest,
     limits: &Limits,
     facts: &NamespaceFacts,

@@ -31,7 +31,7 @@ pub async fn update(
     }
 }
 
-fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
+pub fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     if request.task_queue.is_empty() {
         return Err(Reject::invalid_argument("missing task queue name"));
     }

@@ -81,7 +81,7 @@ pub async fn poll(
 }
 
 /// Checks an update and fills in defaults. Returns the stage to wait for.
-pub(super) fn prepare(request: &mut UpdateWorkflowExecutionRequest, limits: &Limits) -> Result<Stage, Reject> {
+pub fn prepare(request: &mut UpdateWorkflowExecutionRequest, limits: &Limits) -> Result<Stage, Reject> {
     validate::execution(request.workflow_execution.as_ref())?;
     let update = request.request.get_or_insert_default();
     let unset = |what: &str| Reject::invalid_argument(format!("{what} is not set on request."));

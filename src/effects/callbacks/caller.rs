@@ -209,7 +209,7 @@ impl Permit {
     }
 }
 
-fn request(completion: &Completion) -> Result<Request<Full<Bytes>>, String> {
+pub fn request(completion: &Completion) -> Result<Request<Full<Bytes>>, String> {
     let mut headers = completion.headers.clone()?;
     let (url, user) = without_user(completion.url.split('#').next().unwrap_or_default());
     if let Some(user) = user.filter(|_| !headers.contains_key(AUTHORIZATION)) {
@@ -259,7 +259,7 @@ fn unescaped(user: &str) -> Vec<u8> {
 }
 
 /// Converts an unsuccessful answer to the error of a Nexus handler, using its body or else its status.
-fn failure_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Outcome {
+pub fn failure_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Outcome {
     let answer = headers
         .get(http::header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())

@@ -6,8 +6,8 @@
 //!   CallbackReady ─► table, some of each destination ─► Caller: permit ─► POST ─► propose SettleCallback
 //! ```
 
-mod caller;
-mod completion;
+pub mod caller;
+pub mod completion;
 mod failure;
 
 use std::collections::HashSet;

@@ -6,7 +6,7 @@ use statemachine::time::{DAY, HOUR, MINUTE, SECOND};
 
 /// Parses an execution duration: a number of nanoseconds, a Go duration with days (`1d12h`, `-1.5h`, `300ms`) or `hh:mm:ss`. The
 /// errors are Temporal's.
-pub(super) fn duration_nanos(text: &str) -> Result<i64, &'static str> {
+pub fn duration_nanos(text: &str) -> Result<i64, &'static str> {
     if let Ok(nanos) = text.parse::<i64>() {
         return Ok(nanos);
     }
