@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 /// Parses a duration on the command line, where a number alone means seconds.
 pub fn parse_argument(text: &str) -> Result<Duration, String> {
     match text.trim().parse::<f64>().map(Duration::try_from_secs_f64) {
-        Ok(Ok(seconds)) => Ok(seconds),
+        Ok(Ok(seconds)) if seconds <= Duration::from_nanos(u64::MAX) => Ok(seconds),
         _ => parse(text),
     }
 }
@@ -53,13 +53,11 @@ fn sum(text: &str) -> Option<Duration> {
 /// Multiplies a decimal `number` by `size`, with integers only, so that "0.1s" is exactly 100 ms.
 fn scaled(number: &str, size: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let mut nanos = whole.parse::<u128>().ok()?.checked_mul(size)?;
-    let mut place = size;
-    for digit in fraction.chars() {
-        place /= 10;
-        nanos += u128::from(digit.to_digit(10)?) * place;
+    let mut part = 0;
+    for digit in fraction.chars().rev() {
+        part = (part + u128::from(digit.to_digit(10)?) * size) / 10;
     }
-    Some(nanos)
+    whole.parse::<u128>().ok()?.checked_mul(size)?.checked_add(part)
 }
 
 /// Formats a duration in the largest unit that needs no fraction.
