@@ -11,11 +11,17 @@ pub fn to_frame(map: &HeaderMap) -> Headers {
     Headers { headers: map.iter().map(header).collect() }
 }
 
-/// Skips headers that HTTP does not allow.
+/// Skips headers that HTTP does not allow, and those beyond what a map holds.
 pub fn from_frame(headers: Headers) -> HeaderMap {
     let header = |header: Header| {
         let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
         Some((name, HeaderValue::from_maybe_shared(header.value).ok()?))
     };
-    headers.headers.into_iter().filter_map(header).collect()
+    let mut map = HeaderMap::new();
+    for (name, value) in headers.headers.into_iter().filter_map(header) {
+        if map.try_append(name, value).is_err() {
+            break;
+        }
+    }
+    map
 }
