@@ -112,7 +112,7 @@ impl ShardObjects {
     pub fn log_after(&self, index: u64) -> Vec<LogName> {
         let mut found: Vec<LogName> = Vec::new();
         for piece in &self.log {
-            let next = found.last().map_or(index, |last| last.last) + 1;
+            let Some(next) = found.last().map_or(index, |last| last.last).checked_add(1) else { break };
             if piece.first > next {
                 break;
             }
