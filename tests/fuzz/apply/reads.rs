@@ -1,0 +1,66 @@
+//! Checks that everything the ops have stored can be read, and agrees with the histories.
+
+use everstep::reads::visibility::{self, PageRequest};
+use everstep::reads::{activities, describe, schedules, Decided, Stop};
+use proto::everstep::schedule::v1::Schedule;
+use proto::everstep::standalone::v1::Execution;
+use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::state::{Namespace, Run};
+use statemachine::tables::{self, List, Table};
+use statemachine::testing::{fold, postings};
+use statemachine::MemoryKv;
+
+use super::known::{key_of, rows, runs};
+use super::world::World;
+
+pub fn check(world: &World) {
+    let kv = &world.data.kv;
+    for run in runs(world) {
+        no_fault(describe::describe(kv, &run.namespace_id, &run.workflow_id, &run.run_id, world.now));
+        let ids = events_of(kv, &run).into_iter().map(|event| event.event_id);
+        assert!(ids.eq(1..run.next_event_id), "the history of {} has a gap", run.run_id);
+        if let Err(shown) = fold::check_run(kv, &run) {
+            // A state with NaN is not equal to itself, but is shown alike.
+            let (folded, stored) = shown.split_once("\nand stored is\n").unwrap_or_default();
+            assert!(!stored.is_empty() && folded.ends_with(stored), "{shown}");
+        }
+    }
+    for facts in &world.namespaces {
+        for schedule in rows::<Schedule>(kv, Table::Schedule, &[]) {
+            no_fault(schedules::describe(kv, &facts.id, &schedule.schedule_id, world.now));
+        }
+        for execution in rows::<Execution>(kv, Table::Standalone, &[0]) {
+            let found = activities::resolve(kv, &facts.id, &execution.activity_id, &execution.run_id);
+            no_fault(found.and_then(|found| activities::describe(kv, found, &Default::default())));
+        }
+        let search_attributes = facts.search_attributes.clone();
+        let namespace = Namespace { id: facts.id.clone(), search_attributes, ..Default::default() };
+        for list in [List::Workflows, List::Schedules, List::Batches, List::Activities] {
+            no_fault(visibility::list(
+                &[kv],
+                (&namespace, list),
+                "",
+                &PageRequest { size: 0, after: &[], in_time: &|| true },
+            ));
+        }
+    }
+    assert_eq!(postings::check(kv, true), Ok(()));
+}
+
+#[track_caller]
+fn no_fault<T>(read: Decided<T>) {
+    if let Err(Stop::Fault(fault)) = read {
+        panic!("a Fault in a read: {fault}");
+    }
+}
+
+pub fn events_of(kv: &MemoryKv, run: &Run) -> Vec<HistoryEvent> {
+    let batches = tables::read_batches(kv, key_of(run), 1, i64::MAX, usize::MAX).expect("no fault");
+    batches.iter().flat_map(|batch| batch.events().expect("a stored batch decodes")).collect()
+}
+
+/// Returns the events of all runs.
+#[cfg(test)]
+pub fn events(world: &World) -> Vec<HistoryEvent> {
+    runs(world).iter().flat_map(|run| events_of(&world.data.kv, run)).collect()
+}

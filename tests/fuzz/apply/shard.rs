@@ -1,0 +1,75 @@
+//! One shard, and the properties that every entry must have.
+
+use prost::Message;
+use statemachine::op::{answer, op::Kind, Answer, Proposal};
+use statemachine::{apply, op_facts, MemoryKv, Outcome, Txn};
+
+use crate::messages::show;
+
+#[derive(Default)]
+pub struct Shard {
+    pub kv: MemoryKv,
+    pub log: Vec<(Proposal, Outcome)>,
+}
+
+impl Shard {
+    /// Applies an entry in a batch of its own.
+    pub fn apply(&mut self, proposal: &Proposal) -> Answer {
+        let proposal = Proposal::decode(proposal.encode_to_vec().as_slice()).expect("the log can hold the entry");
+        show("everstep.op.v1.Proposal", &proposal);
+        let op = proposal.op.as_ref().expect("it has an op");
+        // What a leader asks about an op before it proposes it.
+        std::hint::black_box((op_facts::completed_run(op), op_facts::purpose(op), op_facts::task_hints(op)));
+        let mut txn = Txn::new(&self.kv);
+        let outcome = apply(&mut txn, &proposal).unwrap_or_else(|fault| panic!("a Fault: {fault}"));
+        show("everstep.op.v1.Answer", &outcome.answer);
+        let writes = txn.into_writes();
+        if let Some(answer::Kind::Reject(reject)) = &outcome.answer.kind {
+            assert!(!matches!(op.kind, Some(Kind::Tick(_))), "a refused tick would come again: {reject:?}");
+            if !may_record_refusal(&proposal, &outcome.answer, &reject.message) {
+                assert!(writes.is_empty() && outcome.effects.is_empty(), "{reject:?} leaves writes or effects");
+            }
+        }
+        self.kv.write(writes);
+        self.log.push((proposal, outcome.clone()));
+        outcome.answer
+    }
+
+    /// Applies the log to an empty store in batches, which must give the same answers, effects and rows.
+    pub fn check_batches_of(&self, entries: usize) {
+        let mut kv = MemoryKv::default();
+        for batch in self.log.chunks(entries) {
+            let mut txn = Txn::new(&kv);
+            for (proposal, alone) in batch {
+                let outcome = apply(&mut txn, proposal).unwrap_or_else(|fault| panic!("a Fault in a batch: {fault}"));
+                // NaN is not equal to itself.
+                if outcome != *alone {
+                    assert_eq!(format!("{outcome:?}"), format!("{alone:?}"), "the outcome depends on the batch");
+                }
+            }
+            let writes = txn.into_writes();
+            kv.write(writes);
+        }
+        assert!(kv == self.kv, "the rows depend on the batches");
+    }
+}
+
+/// Returns true for the refusals that are no rollback (ARCHITECTURE.md), and if a waiting task has started whatever
+/// became of the op.
+fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str) -> bool {
+    let is_over_limit = message.starts_with("Workflow history ") && message.ends_with(" exceeds limit.");
+    let is_recorded = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+        // Invalid commands, and too many heartbeats. The message of the former begins with the name of its cause.
+        Some(Kind::CompleteWorkflowTask(_)) => is_task_failure(message),
+        // The Started event may exceed the limit of the history, which terminates the run.
+        Some(Kind::StartTask(_)) => proposal.limits.is_some() && message == "workflow execution already completed",
+        _ => false,
+    };
+    let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
+    is_over_limit || is_recorded || !answer.reserved.is_empty() || has_waiting_task && proposal.limits.is_some()
+}
+
+fn is_task_failure(message: &str) -> bool {
+    let cause = message.split(':').next().unwrap_or_default();
+    cause.starts_with(char::is_uppercase) && !cause.contains(' ') || message == "workflow task heartbeat timeout"
+}

@@ -1,0 +1,46 @@
+//! The names of a backup's objects, and its pieces of the log.
+
+use std::io::Write;
+
+use everstep::backup::log_piece::{read, PieceWriter};
+use everstep::backup::objects::ShardObjects;
+use flate2::write::GzEncoder;
+use flate2::Compression;
+
+use crate::input::{parts, text, Choices};
+
+/// Input: each part is a name. Names are written as they are read, and the log after a snapshot has no gap.
+pub fn names(input: &[u8]) {
+    let (mut objects, mut again) = (ShardObjects::default(), ShardObjects::default());
+    parts(input).for_each(|name| objects.add(&text(name), 1));
+    objects.sort();
+    objects.snapshots.iter().for_each(|name| again.add(&name.path(), 1));
+    objects.log.iter().for_each(|name| again.add(&name.path(), 1));
+    assert_eq!((&again.snapshots, &again.log), (&objects.snapshots, &objects.log));
+    for snapshot in &objects.snapshots {
+        let mut last = snapshot.index;
+        for piece in objects.log_after(snapshot.index) {
+            assert!(piece.first.saturating_sub(1) <= last && last < piece.last, "{piece:?} after entry {last}");
+            last = piece.last;
+        }
+        assert!(objects.snapshot_for(snapshot.time).is_none_or(|found| found.time <= snapshot.time));
+    }
+}
+
+/// Input: a piece, or its content. Entries are read as they were written, and damage never gives other entries.
+pub fn log_piece(input: &[u8]) {
+    read(&input.to_vec().into()).ok();
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
+    encoder.write_all(input).expect("a vector has room");
+    let Ok(mut entries) = read(&encoder.finish().expect("a vector has room").into()) else { return };
+    entries.iter_mut().zip(1..).for_each(|(entry, index)| entry.index = index);
+    let mut writer = PieceWriter::new(1);
+    writer.add(&entries).expect("the indexes have no gap");
+    let (_, _, object) = writer.finish().expect("a vector has room");
+    assert_eq!(read(&object).ok().as_ref(), Some(&entries));
+    let (mut choices, mut damaged) = (Choices(&input[input.len().saturating_sub(2)..]), object.to_vec());
+    damaged[choices.below(object.len())] ^= choices.byte().max(1);
+    for damaged in [damaged.into(), object.slice(..object.len() - 1)] {
+        assert!(read(&damaged).ok().is_none_or(|read| read == entries));
+    }
+}

@@ -1,0 +1,54 @@
+//! The two protobuf messages that are written by hand.
+
+use prost::Message;
+use prost_reflect::DynamicMessage;
+use proto::failure::{Failure, CAUSES_KEPT};
+use proto::history::History;
+use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::tables::HistoryBatch;
+
+use crate::input::Choices;
+use crate::messages::{descriptor, put, Generator, Known};
+
+/// Input: an encoded message, and also choices that generate one. It is encoded as prost-reflect reads it from the
+/// .proto files, and a chain of causes of any length can be read again.
+pub fn history_and_failure(input: &[u8]) {
+    let (mut choices, known) = (Choices(input), Known::default());
+    let levels = choices.of(&[0, 1, CAUSES_KEPT, 150]);
+    let mut generator = Generator::new(&mut choices, &known);
+    let (failure, event): (Failure, HistoryEvent) = (generator.message(), generator.message());
+    for mut encoded in [input.to_vec(), failure.encode_to_vec()] {
+        for _ in 0..levels {
+            // As the field `cause`.
+            put(4, &std::mem::take(&mut encoded), &mut encoded);
+        }
+        if let Some(failure) = check::<Failure>("temporal.api.failure.v1.Failure", &encoded) {
+            assert!(std::iter::successors(failure.cause.as_ref(), |cause| cause.cause.as_ref()).count() <= CAUSES_KEPT);
+        }
+    }
+    for encoded in [input.to_vec(), History::from(vec![event]).encode_to_vec()] {
+        HistoryBatch { first_event_id: 1, bytes: encoded.clone() }.end_event_id().ok();
+        let Some(history) = check::<History>("temporal.api.history.v1.History", &encoded) else { continue };
+        let batch = HistoryBatch { first_event_id: 1, bytes: history.encode_to_vec() };
+        assert_eq!(batch.end_event_id().ok(), Some(1 + history.events.len() as i64));
+        let passed_on = History { encoded: vec![batch.bytes.clone()], events: history.events };
+        assert_eq!(
+            History::from(passed_on.into_events().expect("it was just encoded")).encode_to_vec(),
+            batch.bytes.repeat(2)
+        );
+    }
+}
+
+fn check<M: Message + Default>(name: &str, encoded: &[u8]) -> Option<M> {
+    let message = M::decode(encoded).ok()?;
+    let written = message.encode_to_vec();
+    assert_eq!(written.len(), message.encoded_len());
+    assert_eq!(M::decode(written.as_slice()).expect("it can be read again").encode_to_vec(), written);
+    let dynamic = DynamicMessage::decode(descriptor(name), written.as_slice()).expect("other decoders read it");
+    assert_eq!(dynamic.unknown_fields().count(), 0);
+    assert_eq!(
+        M::decode(dynamic.encode_to_vec().as_slice()).expect("it reads other encoders").encode_to_vec(),
+        written
+    );
+    Some(message)
+}

@@ -1,0 +1,109 @@
+//! Cron schedules of workflows, and specifications of schedules with their calendars and time zones.
+
+use chrono::{DateTime, Datelike, NaiveDateTime, Timelike};
+use chrono_tz::Tz;
+use proto::temporal::api::schedule::v1::{CalendarSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+use statemachine::schedule::spec::{canonical, Times};
+use statemachine::testing::harness::START;
+use statemachine::time::{nanos_of_timestamp, nanos_or_zero, DAY, HOUR, SECOND};
+use statemachine::workflow::cron;
+use statemachine::Format;
+
+use crate::input::{texts, Choices};
+use crate::messages::{show, Generator, Known, ZONE_DATA};
+
+/// A new year, and the moments before Europe's clocks are set forward and back.
+const MOMENTS: [i64; 3] = [START, START + 87 * DAY + HOUR - 1, START + 297 * DAY + HOUR - 1];
+
+/// A workflow's next time is in the future and the first one. What an old format accepts, the later ones do too.
+pub fn cron(input: &[u8]) {
+    let [text] = texts(input);
+    let accepted = Format::ALL.map(|format| cron::check(&text, format) != Err("invalid CronSchedule."));
+    assert!(accepted.is_sorted(), "accepted in the formats: {accepted:?}");
+    for now in MOMENTS {
+        assert!(cron::wait(&text, 0, now, Format::OLDEST).is_none_or(|wait| wait > 0));
+        let Some(wait) = cron::wait(&text, 0, now, Format::NEWEST) else { continue };
+        assert!(wait > 0);
+        assert_eq!(cron::wait(&text, 0, now + wait / 2, Format::NEWEST), Some(wait - wait / 2), "a time was skipped");
+        // Schedules mean something else by two conditions on the day, and count intervals from the epoch.
+        let fields: Vec<_> = text.split_whitespace().collect();
+        let spec = canonical(&ScheduleSpec { cron_string: vec![text.to_string()], ..Default::default() });
+        if let (Ok(spec), [.., _, _, _, _, "*"]) = (spec, fields.as_slice()) {
+            let next = Times::new(&spec, "").expect("it is canonical").next(now);
+            assert_eq!(next.map(|time| time.nominal), Some(now + wait), "the two parsers disagree");
+        }
+    }
+}
+
+/// Input: a cron string, and the seven fields of a calendar that is excluded.
+#[expect(deprecated, reason = "clients still send exclude_calendar")]
+pub fn schedule_text(input: &[u8]) {
+    let [cron, second, minute, hour, day_of_month, month, day_of_week, year] = texts(input).map(String::from);
+    let calendar =
+        CalendarSpec { second, minute, hour, day_of_month, month, year, day_of_week, comment: String::new() };
+    check(&ScheduleSpec { calendar: vec![calendar.clone()], ..Default::default() });
+    check(&ScheduleSpec { cron_string: vec![cron], exclude_calendar: vec![calendar], ..Default::default() });
+}
+
+/// Input: choices that generate a whole specification.
+pub fn schedule_spec(input: &[u8]) {
+    let known = Known { now: START / SECOND, ..Default::default() };
+    check(&Generator::new(&mut Choices(input), &known).message());
+}
+
+/// Input: `name=` and the name of a zone, a TZif file, or the rule at the end of one.
+pub fn time_zone(input: &[u8]) {
+    let spec = ScheduleSpec { cron_string: vec!["30 2 * * *".into()], ..Default::default() };
+    let head = ZONE_DATA.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+    for data in [input.to_vec(), [head, input, b"\n"].concat()] {
+        check(&ScheduleSpec { timezone_data: data.into(), ..spec.clone() });
+    }
+    // With a prefix, because an unknown name is compared with all names, which is slow.
+    if let Some(name) = texts::<1>(input)[0].strip_prefix("name=") {
+        check(&ScheduleSpec { timezone_name: name.into(), ..spec });
+    }
+}
+
+/// The canonical form is its own canonical form. Its next time is within its bounds, is in a calendar or an interval and
+/// in no exclusion, and is the first such time.
+fn check(spec: &ScheduleSpec) {
+    let Ok(spec) = canonical(spec) else { return };
+    show("temporal.api.schedule.v1.ScheduleSpec", &spec);
+    assert_eq!(canonical(&spec).as_ref(), Ok(&spec));
+    let times = Times::new(&spec, "seed").expect("it is canonical");
+    for after in MOMENTS {
+        let Some(time) = times.next(after) else { return };
+        assert!(after < time.nominal && time.nominal <= time.due, "{time:?} after {after}");
+        assert!(spec.start_time.is_none_or(|start| nanos_of_timestamp(&start) <= time.nominal));
+        assert!(spec.end_time.is_none_or(|end| time.nominal <= nanos_of_timestamp(&end)));
+        assert_eq!(times.next(after + (time.nominal - after) / 2), Some(time), "a time was skipped");
+        assert!(!spec.timezone_data.is_empty() || has(&spec, time.nominal / SECOND), "{time:?} is not specified");
+    }
+}
+
+/// Tests a second against the specification, as plainly as possible.
+fn has(spec: &ScheduleSpec, second: i64) -> bool {
+    let zone: Tz = spec.timezone_name.parse().unwrap_or(Tz::UTC);
+    let local =
+        DateTime::from_timestamp(second, 0).expect("it has 64 bits of nanoseconds").with_timezone(&zone).naive_local();
+    let in_interval = spec.interval.iter().any(|interval| {
+        let [every, phase] = [interval.interval, interval.phase].map(|part| nanos_or_zero(part.as_ref()) / SECOND);
+        (second - phase) % every == 0
+    });
+    let in_any = |calendars: &[StructuredCalendarSpec]| calendars.iter().any(|calendar| in_calendar(calendar, local));
+    (in_interval || in_any(&spec.structured_calendar)) && !in_any(&spec.exclude_structured_calendar)
+}
+
+fn in_calendar(calendar: &StructuredCalendarSpec, local: NaiveDateTime) -> bool {
+    let has = |ranges: &[Range], value: u32| {
+        let value = value as i32;
+        ranges.iter().any(|range| (range.start..=range.end).contains(&value) && (value - range.start) % range.step == 0)
+    };
+    has(&calendar.second, local.second())
+        && has(&calendar.minute, local.minute())
+        && has(&calendar.hour, local.hour())
+        && has(&calendar.day_of_month, local.day())
+        && has(&calendar.month, local.month())
+        && has(&calendar.day_of_week, local.weekday().num_days_from_sunday())
+        && (calendar.year.is_empty() || has(&calendar.year, local.year() as u32))
+}

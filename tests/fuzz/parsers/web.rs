@@ -1,0 +1,67 @@
+//! What browsers send, and the decoding of payloads and events for pages.
+
+use std::sync::Arc;
+
+use everstep::effects::json::from_json;
+use everstep::web::headers::{cookie, is_from_another_site, Guard};
+use everstep::web::input::Fields;
+use everstep::web::{decode, format, history_text, link};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::percent_decode_str;
+use proto::temporal::api::common::v1::Payload;
+use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::text::hex;
+
+use crate::input::{parts, text, texts, Choices};
+use crate::messages::{Generator, Known};
+
+/// Input: a field of a form, which is also the header `host`; then `origin` and `cookie`. A text survives the way
+/// through a link or a form, and a request from another origin is recognised.
+pub fn input(input: &[u8]) {
+    let [entered, origin, _] = texts(input);
+    let mut encoded = String::new();
+    link::encode(&entered, &mut encoded);
+    assert_eq!(percent_decode_str(&encoded).decode_utf8().as_ref(), Ok(&entered));
+    assert!(!encoded.contains(['/', '.', '?', '#', '&', '+', '"', '<']));
+    let fields = Fields::parse(&format!("a={encoded}&b_encoded={encoded}"));
+    assert_eq!(fields.get("a"), entered.trim());
+    fields.payloads("b").ok();
+    for payload in fields.payloads("a").ok().flatten().unwrap_or_default().payloads {
+        assert!(payload.data.is_empty() || serde_json::from_slice::<serde_json::Value>(&payload.data).is_ok());
+    }
+    if let Some(bytes) = format::from_hex(&entered) {
+        assert_eq!(hex(&bytes), entered.to_lowercase());
+    }
+
+    let named = ["host", "origin", "cookie"].map(HeaderName::from_static).into_iter().zip(parts(input));
+    let headers: HeaderMap =
+        named.filter_map(|(name, value)| Some((name, HeaderValue::from_bytes(value).ok()?))).collect();
+    let is_sent = |name| headers.get(name).is_some_and(|value| value.to_str().is_ok());
+    if is_sent("host") && is_sent("origin") && !is_from_another_site(&headers) {
+        assert!(origin.ends_with(&format!("://{entered}")));
+    }
+    std::hint::black_box(Guard { settings: Arc::default(), needs_login: false }.knows_host(&headers));
+    assert!(cookie(&headers, "a").is_none_or(|value| !value.contains(';')));
+}
+
+/// Input: the data of a payload, an event of an exported history, and also choices that generate an event. No text of a
+/// workflow becomes markup.
+pub fn output(input: &[u8]) {
+    for encoding in [b"json/plain", input] {
+        let metadata = [("encoding".to_owned(), encoding.to_vec().into())].into();
+        let value = decode::to_json(&Payload { metadata, data: input.to_vec().into(), ..Default::default() });
+        check_markup(&decode::lines(&value).into_string());
+        std::hint::black_box(decode::one_line(&value));
+    }
+    let generated: HistoryEvent = Generator::new(&mut Choices(input), &Known::default()).message();
+    for event in from_json(&text(input)).into_iter().chain([generated]) {
+        check_markup(&history_text::event(&event).details().into_string());
+    }
+}
+
+/// The only element is the one around an encoded payload.
+fn check_markup(markup: &str) {
+    let elements = markup.matches("<span data-payload=\"").count();
+    let counts = ['<', '>', '"'].map(|sign| markup.matches(sign).count());
+    assert_eq!(counts, [2 * elements; 3], "{markup}");
+}

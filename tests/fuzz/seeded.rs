@@ -1,0 +1,42 @@
+//! Runs every target on its seeds and on a fixed series of generated inputs.
+
+use std::collections::BTreeSet;
+use std::panic;
+
+use crate::seeds;
+use crate::targets::{Target, TARGETS};
+
+pub fn run(name: &str) {
+    let target: &Target = TARGETS.iter().find(|target| target.name == name).expect("the table names it");
+    for input in seeds::of(target).into_iter().chain(seeds::generated(target, 1).take(target.rounds)) {
+        let is_passed = panic::catch_unwind(|| (target.check)(&input)).is_ok();
+        assert!(is_passed, "{name} fails on this line of seeds:\n{}", seeds::line(&input));
+    }
+}
+
+/// scripts/fuzz finds the targets by these files.
+#[test]
+fn the_files_of_seeds_are_those_of_the_targets() {
+    let files = fs_err::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/seeds")).expect("the folder exists");
+    let files: BTreeSet<_> = files.map(|file| file.expect("it can be read").file_name()).collect();
+    assert_eq!(files, TARGETS.iter().map(|target| format!("{}.txt", target.name).into()).collect());
+}
+
+#[test]
+fn a_printed_line_is_read_as_the_same_input() {
+    let input: Vec<u8> = b"#%41".iter().copied().chain(0..=u8::MAX).collect();
+    let target = Target { seeds: seeds::line(&input).leak(), ..TARGETS[0] };
+    assert_eq!(seeds::of(&target), [input]);
+}
+
+#[test]
+fn new_steps_follow_whole_old_ones() {
+    let old = [b"ab\xff".repeat(10), vec![0; 70]].concat();
+    let changed = (0..20).filter_map(|seed| {
+        let mut buffer = old.clone();
+        let length = seeds::continue_steps(&TARGETS[0], &mut buffer, 30, seed)?;
+        Some(buffer[..length].to_vec())
+    });
+    let kept: BTreeSet<_> = changed.map(|new| new.chunks(3).take_while(|step| *step == b"ab\xff").count()).collect();
+    assert!(kept.len() > 3, "{kept:?}");
+}
