@@ -1,11 +1,13 @@
 //! Steps that a shard's leader takes by itself. Their ops come from the rows, not from a client.
 
 use proto::everstep::batch::v1 as batch;
+use proto::everstep::quarantine::v1::Release;
 use statemachine::op::op::Kind;
 use statemachine::op::{
-    answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, ReturnTask, SettleCallback, StartTask,
-    TaskRef, Tick, UnqueueTask,
+    answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Resync, ReturnTask, SettleCallback,
+    StartTask, TaskRef, Tick, UnqueueTask,
 };
+use statemachine::quarantine::{Subject, SubjectKind};
 use statemachine::state::ReadyTask;
 use statemachine::tables::{self, DeadlineKey, ReadyKey, RunKey, Table};
 use statemachine::testing::harness::START;
@@ -26,7 +28,8 @@ pub fn tick(world: &mut World, choices: &mut Choices<'_>) {
         Some(due) if !choices.one_in(3) => due.max(world.now),
         _ => END.min(world.now + choices.of(&[SECOND, 11 * SECOND, 31 * MINUTE, 25 * HOUR, 400 * DAY])),
     };
-    world.propose(Kind::Tick(Tick { max: choices.of(&[16, 1, 256]) }));
+    let refused_entries = tables::quarantine_totals(&world.data.kv).expect("no fault").refused_entries;
+    world.propose(Kind::Tick(Tick { max: choices.of(&[16, 1, 256]), refused_entries }));
 }
 
 /// Delivers some messages, in any order. An acknowledgement may be lost.
@@ -134,5 +137,28 @@ pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
                 world.cursor = page.next;
             }
         }
+    }
+}
+
+/// Puts something in quarantine or releases it, or makes everything ask again for what it waits for.
+pub fn recover(world: &mut World, choices: &mut Choices<'_>) {
+    if !world.format.has(Rule::Quarantine) {
+        return;
+    }
+    let quarantined = tables::quarantines(&world.data.kv, None, 8).expect("no fault");
+    if choices.one_in(4) {
+        world.propose(Kind::Resync(Resync {}));
+    } else if let Some(row) = choices.any(&quarantined).filter(|_| !choices.one_in(4)) {
+        world.propose(Kind::Release(Release { subject: row.subject.clone(), discard_messages: choices.one_in(4) }));
+    } else {
+        let runs = known::runs(world);
+        let (kind, namespace_id, id) = match choices.any(&runs).filter(|_| !choices.one_in(3)) {
+            Some(run) => (SubjectKind::Workflow, run.namespace_id.clone(), run.workflow_id.clone()),
+            None => {
+                let kind = choices.of(&[SubjectKind::Schedule, SubjectKind::Activity, SubjectKind::Batch]);
+                (kind, world.namespaces[0].id.clone(), "a".into())
+            }
+        };
+        world.refuse_tick(Subject { kind: kind as i32, namespace_id, id });
     }
 }

@@ -24,7 +24,7 @@ const STEPS_MAX: usize = 100;
 type Step = fn(&mut World, &mut Choices<'_>);
 
 /// Steps that move workflows on come several times.
-const STEPS: [Step; 32] = [
+const STEPS: [Step; 33] = [
     calls::start,
     calls::workflow_task,
     calls::activity_task,
@@ -45,6 +45,7 @@ const STEPS: [Step; 32] = [
     leader::advance_batch,
     leader::settle_callback,
     leader::sweep,
+    leader::recover,
     World::propose_again,
     World::change_settings,
     calls::start,

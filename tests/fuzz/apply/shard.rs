@@ -2,7 +2,7 @@
 
 use prost::Message;
 use statemachine::op::{answer, op::Kind, Answer, Proposal};
-use statemachine::{apply, op_facts, MemoryKv, Outcome, Txn};
+use statemachine::{apply, op_facts, Effect, MemoryKv, Outcome, Txn};
 
 use crate::messages::show;
 
@@ -25,9 +25,14 @@ impl Shard {
         show("everstep.op.v1.Answer", &outcome.answer);
         let writes = txn.into_writes();
         if let Some(answer::Kind::Reject(reject)) = &outcome.answer.kind {
-            assert!(!matches!(op.kind, Some(Kind::Tick(_))), "a refused tick would come again: {reject:?}");
-            if !may_record_refusal(&proposal, &outcome.answer, &reject.message) {
-                assert!(writes.is_empty() && outcome.effects.is_empty(), "{reject:?} leaves writes or effects");
+            let quarantines = outcome.effects.iter().any(|effect| matches!(effect, Effect::Quarantined(_)));
+            if !quarantines && !outcome.answer.entry_refused {
+                assert!(!matches!(op.kind, Some(Kind::Tick(_))), "a refused tick would come again: {reject:?}");
+                let is_rollback = !may_record_refusal(&proposal, &outcome.answer, &reject.message);
+                assert!(
+                    !is_rollback || writes.is_empty() && outcome.effects.is_empty(),
+                    "{reject:?} leaves writes or effects"
+                );
             }
         }
         self.kv.write(writes);

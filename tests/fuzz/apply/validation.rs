@@ -143,6 +143,8 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::UnqueueTask(_)
         | Kind::ReturnTask(_)
         | Kind::Tick(_)
+        | Kind::Release(_)
+        | Kind::Resync(_)
         | Kind::ChangeRetention(_)
         | Kind::DropNamespace(_)
         | Kind::MakePostings(_)
@@ -216,7 +218,7 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, facts: &NamespaceFacts) -> Che
             validate::schedule::patch(request.patch.as_ref()).and(request_id(&request.request_id))
         }
         Kind::Delete(_) => Ok(()),
-        Kind::Start(_) | Kind::Stop(_) | Kind::ReportStart(_) | Kind::ReportClose(_) => require(false),
+        Kind::Start(_) | Kind::Stop(_) | Kind::ReportStart(_) | Kind::ReportClose(_) | Kind::Ask(_) => require(false),
     }
 }
 

@@ -9,6 +9,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::{
     answer, Answer, InitCluster, NamespaceFacts, Op, Poller, Proposal, Reservation, Stamp, TaskRef,
 };
+use statemachine::quarantine::{Refusal, Subject};
 use statemachine::state::{Cluster, Node};
 use statemachine::testing::harness::START;
 use statemachine::time::{duration, DAY, MILLISECOND, SECOND};
@@ -18,6 +19,8 @@ use statemachine::Format;
 use super::leader;
 use super::shard::Shard;
 use crate::input::Choices;
+
+const REPEATS_MAX: usize = 4;
 
 pub struct World {
     /// Holds all slots, so messages between workflows return to it.
@@ -78,16 +81,20 @@ impl World {
         Some(Poller { identity: "worker".into(), request_id: self.new_id(), ..Default::default() })
     }
 
-    fn proposal(&mut self, kind: Kind) -> Proposal {
+    fn stamp(&mut self) -> Option<Stamp> {
         self.proposals += 1;
         self.now += MILLISECOND;
+        Some(Stamp { now: self.now, seed: u128::from(self.proposals).to_be_bytes().to_vec().into() })
+    }
+
+    fn proposal(&mut self, kind: Kind) -> Proposal {
         Proposal {
-            stamp: Some(Stamp { now: self.now, seed: u128::from(self.proposals).to_be_bytes().to_vec().into() }),
+            stamp: self.stamp(),
             op: Some(Op { kind: Some(kind) }),
             op_id: self.proposals.to_be_bytes().to_vec().into(),
             limits: self.limits.as_ref().map(Limits::to_proposal),
-            reservations: Vec::new(),
             format: self.format.number(),
+            ..Default::default()
         }
     }
 
@@ -125,9 +132,25 @@ impl World {
         self.commit(&proposal);
     }
 
+    /// Commits a tick that the replicas have agreed to refuse, which puts its subject in quarantine.
+    pub fn refuse_tick(&mut self, subject: Subject) {
+        let index = self.data.log.len() as u64;
+        let refusal = Refusal { index, op: "Tick".into(), reason: "planted".into(), subject: Some(subject) };
+        let proposal = Proposal { refusal: Some(refusal.into()), ..self.proposal(Kind::Tick(Default::default())) };
+        self.data.apply(&proposal);
+    }
+
+    /// Commits an entry, and again while its op is unfinished, as the router does. After some entries the caller leaves.
     fn commit(&mut self, proposal: &Proposal) -> Answer {
-        let answer = self.data.apply(proposal);
-        self.tokens.splice(..0, started_tasks(&answer));
+        let mut answer = self.data.apply(proposal);
+        for _ in 0..REPEATS_MAX {
+            self.tokens.splice(..0, started_tasks(&answer));
+            if !answer.repeat {
+                break;
+            }
+            let stamp = self.stamp();
+            answer = self.data.apply(&Proposal { stamp, reservations: Vec::new(), ..proposal.clone() });
+        }
         answer
     }
 
@@ -144,7 +167,7 @@ impl World {
     /// Lowers a limit so far that a few steps reach it.
     pub fn tighten_limits(&mut self, choices: &mut Choices<'_>) {
         let (limits, few) = (self.limits.get_or_insert_default(), choices.of(&[1_u8, 2, 5]));
-        match choices.below(10) {
+        match choices.below(14) {
             0 => limits.history_events = 4 * i64::from(few),
             1 => limits.history_bytes = 500 * i64::from(few),
             2 => (limits.blob_bytes, limits.memo_bytes) = (20 * usize::from(few), 20 * usize::from(few)),
@@ -156,7 +179,10 @@ impl World {
             6 => (limits.updates_in_flight, limits.updates_total) = (1, few.into()),
             7 => (limits.suggest_continue_events, limits.suggest_continue_bytes) = (few.into(), few.into()),
             8 => (limits.run_gap_min, limits.workflow_task_heartbeat) = (-1, few.into()),
-            _ => (limits.eager_activities, limits.cross_namespace_commands) = (false, false),
+            9 => (limits.eager_activities, limits.cross_namespace_commands) = (false, false),
+            // Far less than a node accepts, so that small ops are split, refused or quarantined.
+            10 => limits.entry_bytes = 100_000 * u64::from(few),
+            _ => limits.entry_steps = 2000 * u64::from(few),
         }
     }
 }

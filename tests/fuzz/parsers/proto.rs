@@ -1,10 +1,11 @@
-//! The two protobuf messages that are written by hand.
+//! What reads protobuf by hand: two messages, and the weighing of all.
 
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use proto::failure::{Failure, CAUSES_KEPT};
 use proto::history::History;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::weight::Shape;
 use statemachine::tables::HistoryBatch;
 
 use crate::input::Choices;
@@ -13,6 +14,8 @@ use crate::messages::{descriptor, put, Generator, Known};
 /// Input: an encoded message, and also choices that generate one. It is encoded as prost-reflect reads it from the
 /// .proto files, and a chain of causes of any length can be read again.
 pub fn history_and_failure(input: &[u8]) {
+    // The check of a request's weight skips short ones for this reason.
+    assert!([Shape::OP, Shape::HISTORY].iter().all(|shape| shape.weigh(input) <= 3 * input.len() as u64));
     let (mut choices, known) = (Choices(input), Known::default());
     let levels = choices.of(&[0, 1, CAUSES_KEPT, 150]);
     let mut generator = Generator::new(&mut choices, &known);

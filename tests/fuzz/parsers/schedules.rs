@@ -3,7 +3,7 @@
 use chrono::{DateTime, Datelike, NaiveDateTime, Timelike};
 use chrono_tz::Tz;
 use proto::temporal::api::schedule::v1::{CalendarSpec, Range, ScheduleSpec, StructuredCalendarSpec};
-use statemachine::schedule::spec::{canonical, Times};
+use statemachine::schedule::spec::{canonical, Next, Times};
 use statemachine::testing::harness::START;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, DAY, HOUR, SECOND};
 use statemachine::workflow::cron;
@@ -14,6 +14,8 @@ use crate::messages::{show, Generator, Known, ZONE_DATA};
 
 /// A new year, and the moments before Europe's clocks are set forward and back.
 const MOMENTS: [i64; 3] = [START, START + 87 * DAY + HOUR - 1, START + 297 * DAY + HOUR - 1];
+/// A search may take as long as its caller lets it.
+const CANDIDATES_MAX: usize = 1000;
 
 /// A workflow's next time is in the future and the first one. What an old format accepts, the later ones do too.
 pub fn cron(input: &[u8]) {
@@ -29,8 +31,12 @@ pub fn cron(input: &[u8]) {
         let fields: Vec<_> = text.split_whitespace().collect();
         let spec = canonical(&ScheduleSpec { cron_string: vec![text.to_string()], ..Default::default() });
         if let (Ok(spec), [.., _, _, _, _, "*"]) = (spec, fields.as_slice()) {
-            let next = Times::new(&spec, "").expect("it is canonical").next(now);
-            assert_eq!(next.map(|time| time.nominal), Some(now + wait), "the two parsers disagree");
+            let next = Times::new(&spec, "").expect("it is canonical").search(now, &mut |_| true);
+            assert!(
+                matches!(next, Next::Time(time) if time.nominal == now + wait),
+                "{next:?} instead of {}",
+                now + wait
+            );
         }
     }
 }
@@ -72,13 +78,27 @@ fn check(spec: &ScheduleSpec) {
     assert_eq!(canonical(&spec).as_ref(), Ok(&spec));
     let times = Times::new(&spec, "seed").expect("it is canonical");
     for after in MOMENTS {
-        let Some(time) = times.next(after) else { return };
+        let time = match search(&times, after, CANDIDATES_MAX) {
+            Next::Time(time) => time,
+            Next::NoneUntil(until) => return assert!(until > after, "the search makes no progress"),
+            Next::Never => return,
+        };
         assert!(after < time.nominal && time.nominal <= time.due, "{time:?} after {after}");
         assert!(spec.start_time.is_none_or(|start| nanos_of_timestamp(&start) <= time.nominal));
         assert!(spec.end_time.is_none_or(|end| time.nominal <= nanos_of_timestamp(&end)));
-        assert_eq!(times.next(after + (time.nominal - after) / 2), Some(time), "a time was skipped");
+        // A search that begins later, or is interrupted, finds the same time.
+        let mut next = Next::NoneUntil(after + (time.nominal - after) / 2);
+        while let Next::NoneUntil(until) = next {
+            next = search(&times, until, 3);
+        }
+        assert_eq!(next, Next::Time(time), "a time was skipped");
         assert!(!spec.timezone_data.is_empty() || has(&spec, time.nominal / SECOND), "{time:?} is not specified");
     }
+}
+
+fn search(times: &Times, after: i64, candidates_max: usize) -> Next {
+    let mut candidates = 1..candidates_max;
+    times.search(after, &mut |_| candidates.next().is_some())
 }
 
 /// Tests a second against the specification, as plainly as possible.
