@@ -1,14 +1,16 @@
 //! The program `sim`: runs several seeds in parallel, and prints the shortest list of steps that leads to the first violation. See
 //! README.md.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use sim::coverage::Coverage;
+use sim::ops::OpName;
 use sim::{shrink, Trial};
+use statemachine::Format;
 
 #[derive(Parser)]
 #[command(about = "Deterministic simulation of the core")]
@@ -47,13 +49,17 @@ struct Total {
     seeds: u64,
     ops: u64,
     violations: u64,
-    kinds: BTreeMap<String, (u64, u64)>,
+    coverage: Coverage,
 }
 
 impl Total {
     fn print(&self, took: Duration) {
-        for (kind, (applied, refused)) in &self.kinds {
-            println!("{kind:<24} {applied:>10} applied, {refused:>9} refused");
+        let heads = Format::ALL.map(|format| format!("{:>20}", format!("format {}", format.number())));
+        println!("{:<24}{}", "accepted / refused", heads.concat());
+        for &op in OpName::ALL {
+            let counts = Format::ALL.map(|format| self.coverage.count(op, format));
+            let cells = counts.map(|count| format!("{:>20}", format!("{} / {}", count.accepted, count.refused)));
+            println!("{:<24}{}", format!("{op:?}"), cells.concat());
         }
         let rate = self.ops as f64 / took.as_secs_f64() * 60.0;
         let (seeds, ops, seconds) = (self.seeds, self.ops, took.as_secs_f64());
@@ -134,9 +140,6 @@ impl Run {
         total.seeds += 1;
         total.ops += verdict.ops;
         total.violations += u64::from(wrong);
-        for (kind, counts) in &verdict.kinds {
-            let sum = total.kinds.entry(kind.clone()).or_default();
-            *sum = (sum.0 + counts.0, sum.1 + counts.1);
-        }
+        total.coverage.add(&verdict.coverage);
     }
 }

@@ -8,6 +8,12 @@ use statemachine::tables::{id_text, RunKey};
 pub struct Ledger {
     /// Names of acknowledged signals, by run id.
     pub signals: BTreeMap<String, BTreeSet<String>>,
+    /// Names of signals whose calls were repeated later.
+    pub repeated_signals: BTreeSet<String>,
+    /// First run ids of the chains that a known fault may have cut off from their parents or children.
+    pub cut_off: BTreeSet<String>,
+    /// Runs whose deletion cuts their chain off from its children, by the chain's first run id.
+    pub reset_bases: BTreeMap<String, BTreeSet<String>>,
     /// Messages that have taken effect, by source shard and id.
     pub delivered: BTreeSet<(u32, u64)>,
     /// Hash of each batch of history that was seen, by shard, run and first event.
@@ -16,11 +22,20 @@ pub struct Ledger {
     pub verified: BTreeMap<(usize, RunKey), u64>,
     /// Time of each shard's last op.
     pub times: BTreeMap<usize, i64>,
-    /// For each kind of op, how often it was applied and how often it was rejected.
-    pub kinds: BTreeMap<String, (u64, u64)>,
+    /// Hash of the end of each closed standalone activity and batch operation, by run id.
+    pub outcomes: BTreeMap<String, u64>,
+    /// Nodes that were seen as removed.
+    pub removed_nodes: BTreeSet<u64>,
+    /// The longest retention that an operator has asked for, in ns.
+    pub retention_max: i64,
 }
 
 impl Ledger {
+    /// Remembers an acknowledged signal, which must then be in the run exactly once.
+    pub fn remember_signal(&mut self, run_id: String, name: String) {
+        self.signals.entry(run_id).or_default().insert(name);
+    }
+
     /// Forgets the facts about deleted runs; `left` has the others.
     pub fn forget_runs_but<T>(&mut self, shard: usize, left: &BTreeMap<RunKey, T>) {
         let signals = &mut self.signals;

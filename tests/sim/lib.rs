@@ -10,15 +10,24 @@
 //! A step is a kind of action and a random number that determines its details. Any part of a list of steps is therefore a valid list, too,
 //! which lets `shrink` reduce a failing one. Nothing here uses a clock, a thread or a hash map.
 
+pub mod api;
+mod config;
+pub mod coverage;
 pub mod digest;
 pub mod invariants;
+pub mod known_faults;
 pub mod ledger;
+pub mod namespaces;
+pub mod ops;
 pub mod random;
 pub mod settings;
 pub mod shard;
 pub mod shrink;
 pub mod steps;
+pub mod targets;
+pub mod trace;
 pub mod trial;
+pub mod values;
 pub mod view;
 pub mod workers;
 pub mod world;
@@ -37,11 +46,21 @@ pub struct Violation {
 
 impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.invariant, self.what)
+        write!(f, "{}: {}", self.invariant, trace::shorten(&self.what))
     }
 }
 
 pub type Checked<T = ()> = Result<T, Violation>;
+
+/// Returns true if two values are equal. Unlike `==`, it takes NaN for equal to itself.
+pub fn is_same<T: PartialEq + std::fmt::Debug>(left: &T, right: &T) -> bool {
+    left == right || format!("{left:?}") == format!("{right:?}")
+}
+
+/// Turns a fault of the core into a violation.
+pub fn sound<T>(result: Result<T, statemachine::Fault>) -> Checked<T> {
+    result.map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })
+}
 
 /// Returns a violation of `invariant` unless `holds` is true.
 pub fn require(holds: bool, invariant: &'static str, what: impl FnOnce() -> String) -> Checked {

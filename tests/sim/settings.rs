@@ -1,23 +1,39 @@
 //! Settings of a simulated world, derived from its seed: its size, the probabilities of events, and its limits.
 
-use proto::temporal::api::enums::v1::IndexedValueType;
-use statemachine::limits::Limits;
-use statemachine::op::NamespaceFacts;
-use statemachine::time::{HOUR, MILLISECOND, MINUTE, SECOND};
+use std::collections::BTreeMap;
 
-use crate::steps::{StepKind, STEP_KINDS};
+use statemachine::limits::Limits;
+use statemachine::time::{HOUR, MILLISECOND, MINUTE, SECOND};
+use statemachine::Format;
+
+use crate::steps::{StepKind, Theme, STEP_KINDS};
+use crate::values::texts::pool;
 use crate::Random;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
+    /// Number of data shards.
     pub shards: usize,
     /// Number of followers per shard.
     pub followers: usize,
-    /// Number of workflow ids. Small, so that calls often concern the same workflow.
-    pub workflow_ids: usize,
-    pub queues: usize,
-    pub namespaces: Vec<NamespaceFacts>,
+    /// The format that the cluster begins in.
+    pub first_format: Format,
+    /// The newest format that it may switch to.
+    pub last_format: Format,
+    /// Ids of workflows, schedules, batch operations and standalone activities. Few, so that calls often concern the same one.
+    pub workflow_ids: Vec<String>,
+    /// Ids of activities, timers and updates within a workflow.
+    pub inner_ids: Vec<String>,
+    pub queues: Vec<String>,
+    /// Names of the namespaces that clients use.
+    pub namespaces: Vec<String>,
+    /// Retention of a new namespace, in ns.
+    pub retention: i64,
     pub limits: Limits,
+    /// Odd values in a thousand; see `values`.
+    pub odd: u64,
+    /// Wrong values in a thousand.
+    pub wrong: u64,
     /// Percentage of effects that are lost.
     pub lost_effects: u64,
     /// Percentage of proposals that are repeated immediately.
@@ -34,19 +50,31 @@ pub struct Settings {
 impl Settings {
     pub fn of_seed(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x5e77_1265);
-        let retention = random.one_of([10 * SECOND, 5 * MINUTE, 2 * HOUR]);
+        // Consecutive seeds begin in consecutive formats.
+        let formats = &Format::ALL[(seed % Format::ALL.len() as u64) as usize..];
+        let odd = random.one_of([0, 20, 60, 150]);
+        let mut names = |head: &str, counts: [usize; 3]| {
+            let count = random.one_of(counts);
+            pool(&mut random, head, count, odd / 3)
+        };
         Self {
+            workflow_ids: names("w", [2, 5, 12]),
+            inner_ids: names("a", [5, 5, 12]),
+            queues: names("q", [1, 2, 2]),
+            namespaces: names("namespace-", [1, 2, 2]),
             shards: random.between(1, 3) as usize,
             followers: random.between(1, 2) as usize,
-            workflow_ids: random.one_of([2, 5, 12]),
-            queues: random.between(1, 2) as usize,
-            namespaces: (1..=random.between(1, 2)).map(|number| namespace(number, retention)).collect(),
+            first_format: formats[0],
+            last_format: if random.percent(50) { Format::NEWEST } else { formats[random.index(formats.len())] },
+            retention: random.one_of([10 * SECOND, 5 * MINUTE, 2 * HOUR]),
             limits: limits(&mut random),
+            odd,
+            wrong: if odd == 0 { 0 } else { random.one_of([2, 5, 15]) },
             lost_effects: random.one_of([0, 5, 40, 100]),
             doubled: random.one_of([0, 5, 30]),
             lost_polls: random.one_of([0, 5, 20]),
             skew: random.one_of([0, 3 * SECOND]),
-            time_step_max: random.one_of([MILLISECOND, 200 * MILLISECOND, 2 * SECOND]),
+            time_step_max: random.one_of([MILLISECOND, 20 * MILLISECOND, 200 * MILLISECOND, 2 * SECOND]),
             weights: weights(&mut random),
         }
     }
@@ -65,32 +93,20 @@ impl Settings {
     }
 }
 
-/// Makes some kinds of steps rare or impossible in a seed and others frequent, to find bugs that need one kind much more often than
+/// Makes some themes and kinds of steps rare or impossible in a seed and others frequent, to find bugs that need one kind much more often than
 /// another.
 fn weights(random: &mut Random) -> Vec<u64> {
+    let mut themes = BTreeMap::from([(Theme::Vital, 4)]);
     let scale = |kind: &StepKind| {
-        let base = kind.weight();
-        match random.below(8) {
-            0 if !kind.is_vital() => 0,
+        let base = kind.weight() * *themes.entry(kind.theme()).or_insert_with(|| random.one_of([0, 0, 1, 4, 4, 12]));
+        match random.below(12) {
+            0 if kind.theme() != Theme::Vital => 0,
             1 => base * 4,
             2 => base.div_ceil(4),
             _ => base,
         }
     };
     STEP_KINDS.iter().map(scale).collect()
-}
-
-fn namespace(number: i64, retention: i64) -> NamespaceFacts {
-    NamespaceFacts {
-        id: format!("aaaaaaaa-0000-4000-8000-{number:012}"),
-        name: format!("namespace-{number}"),
-        retention,
-        search_attributes: [
-            ("Word".to_owned(), IndexedValueType::Keyword as i32),
-            ("Number".to_owned(), IndexedValueType::Int as i32),
-        ]
-        .into(),
-    }
 }
 
 /// Returns the world's limits. They are low in half of the worlds, so that they are reached.
@@ -111,8 +127,8 @@ fn limits(random: &mut Random) -> Limits {
         limits.pending_cancels = random.between(1, 3) as i32;
         limits.updates_in_flight = random.between(1, 4);
         limits.updates_total = random.between(2, 20);
-        limits.blob_bytes = random.one_of([40, 2 << 20]);
-        limits.memo_bytes = random.one_of([60, 2 << 20]);
+        limits.blob_bytes = random.one_of([40, 1000, 2 << 20]);
+        limits.memo_bytes = random.one_of([60, 1000, 2 << 20]);
         limits.eager_activities = random.percent(70);
         limits.cross_namespace_commands = random.percent(70);
     }

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use statemachine::op::Proposal;
-use statemachine::{apply, MemoryKv, Outcome, Txn};
+use statemachine::{apply, tables, Format, MemoryKv, Outcome, Txn};
 
-use crate::{require, Checked, Random, Violation};
+use crate::{is_same, require, Checked, Random, Violation};
 
 /// Rows changed by a batch; `None` for deleted ones.
 pub type Writes = std::collections::BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -40,6 +40,9 @@ pub struct Shard {
     pub kv: MemoryKv,
     /// Error of the leader's clock, in ns.
     pub skew: i64,
+    /// The cluster's format as the leader's node knows it.
+    pub leader_format: Format,
+    first_format: Format,
     log: VecDeque<Entry>,
     /// Index of the first entry in `log`.
     first: u64,
@@ -47,8 +50,14 @@ pub struct Shard {
 }
 
 impl Shard {
-    pub fn new(followers: usize) -> Self {
-        Self { followers: vec![Follower::default(); followers], ..Self::default() }
+    pub fn new(followers: usize, format: Format) -> Self {
+        let followers = vec![Follower::default(); followers];
+        Self { followers, leader_format: format, first_format: format, ..Self::default() }
+    }
+
+    /// Returns the format that the shard has reached. No later entry is applied by an older one.
+    pub fn format(&self) -> Format {
+        tables::shard_row(&self.kv).expect("the shard's row decodes").format.max(self.first_format)
     }
 
     /// Applies a proposal at the leader. Returns its outcome and the changed rows, which `write` stores.
@@ -100,7 +109,7 @@ impl Shard {
                 let entry = &self.log[(index - self.first) as usize];
                 let outcome = apply(&mut txn, &entry.proposal)
                     .map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })?;
-                require(outcome == *entry.outcome, "replicas_equal", || {
+                require(is_same(&outcome, &entry.outcome), "replicas_equal", || {
                     format!("entry {index}: the leader's outcome is {:?}, a follower's {outcome:?}", entry.outcome)
                 })?;
             }

@@ -3,8 +3,9 @@
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
+use crate::coverage::Coverage;
 use crate::invariants;
-use crate::steps::{self, Step};
+use crate::steps::{self, Step, StepKind};
 use crate::{Checked, Random, Settings, Violation, World};
 
 /// Number of steps between two checks of all invariants.
@@ -26,7 +27,7 @@ pub struct Verdict {
     /// Number of steps executed.
     pub steps: usize,
     pub ops: u64,
-    pub kinds: std::collections::BTreeMap<String, (u64, u64)>,
+    pub coverage: Coverage,
     pub trace: Vec<String>,
 }
 
@@ -34,7 +35,13 @@ impl Trial {
     pub fn of_seed(seed: u64, count: usize) -> Self {
         let settings = Settings::of_seed(seed);
         let mut random = Random::new(seed);
-        let steps = (0..count).map(|_| Step { kind: settings.draw(&mut random), entropy: random.word() }).collect();
+        let step = |_| Step { kind: settings.draw(&mut random), entropy: random.word() };
+        let mut steps: Vec<_> = (0..count).map(step).collect();
+        for _ in settings.first_format.number()..settings.last_format.number() {
+            if let Some(step) = steps.get_mut(count / 5 + random.index(count * 3 / 5)) {
+                step.kind = StepKind::Upgrade;
+            }
+        }
         Self { seed, steps, check_every: CHECK_INTERVAL }
     }
 
@@ -57,12 +64,13 @@ impl Trial {
             result: result.map(|()| world.final_digest()),
             steps: done,
             ops: world.ops,
-            kinds: std::mem::take(&mut world.ledger.kinds),
+            coverage: std::mem::take(&mut world.coverage),
             trace: world.trace.take().unwrap_or_default(),
         }
     }
 
     fn carry_out(&self, world: &mut World, done: &mut usize) -> Checked {
+        steps::members::bootstrap(world, &mut Random::new(self.seed))?;
         for step in &self.steps {
             *done += 1;
             steps::carry_out(world, step)?;

@@ -1,14 +1,18 @@
-//! A shard's rows, decoded and grouped by run, for checking invariants.
+//! A shard's rows, decoded and grouped by execution, for checking invariants.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
+use proto::everstep::batch::v1::{Job, Target};
+use proto::everstep::schedule::v1::Schedule;
+use proto::everstep::standalone::v1::{Execution, Latest};
+use proto::temporal::api::enums::v1::ActivityExecutionStatus;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use statemachine::slot::SHARD_WIDE;
 use statemachine::state::{
-    Activity, BufferedEvent, Child, Current, External, Outbox, ReadyTask, Run, Timer, Update, Visible,
+    Activity, BufferedEvent, Callback, Child, Current, External, Outbox, ReadyTask, Run, Timer, Update, Visible,
 };
-use statemachine::tables::{DeadlineKey, KeyReader, ReadyKey, RunKey, Table, VisibleKey};
+use statemachine::tables::{self, CallbackKey, KeyReader, ReadyKey, RunKey, RunningBatch, Table, VisibleKey};
 use statemachine::{Fault, MemoryKv};
 
 use crate::{Checked, Violation};
@@ -17,6 +21,8 @@ use crate::{Checked, Violation};
 #[derive(Debug, Default)]
 pub struct RunRows<'k> {
     pub key: Option<RunKey>,
+    /// Number of rows.
+    pub count: usize,
     pub row: Option<Run>,
     /// The run's row as it is stored.
     pub bytes: &'k [u8],
@@ -28,6 +34,7 @@ pub struct RunRows<'k> {
     pub externals: Vec<External>,
     pub updates: Vec<Update>,
     pub buffered: Vec<BufferedEvent>,
+    pub callbacks: Vec<Callback>,
     pub signal_ids: usize,
 }
 
@@ -45,6 +52,34 @@ impl RunRows<'_> {
     }
 }
 
+/// All rows of one standalone activity.
+#[derive(Debug, Default)]
+pub struct StandaloneRows {
+    pub row: Execution,
+    pub has_definition: bool,
+    pub activities: Vec<Activity>,
+}
+
+impl StandaloneRows {
+    pub fn is_open(&self) -> bool {
+        matches!(self.row.status(), ActivityExecutionStatus::Running | ActivityExecutionStatus::Paused)
+    }
+}
+
+/// All rows of one batch operation.
+#[derive(Debug, Default)]
+pub struct BatchRows {
+    pub job: Option<Job>,
+    pub has_start: bool,
+    pub targets: Vec<Target>,
+}
+
+/// The key of a deadline, with the number of its kind.
+pub type Deadline = (i64, u8, RunKey, i64, u64);
+
+/// The key of a row that finds an execution by its name: namespace id and name.
+pub type Name = ([u8; 16], String);
+
 #[derive(Debug, Default)]
 pub struct ShardView<'k> {
     pub by_run: BTreeMap<RunKey, RunRows<'k>>,
@@ -52,7 +87,15 @@ pub struct ShardView<'k> {
     pub runs: Vec<Run>,
     /// The current runs: namespace id, workflow id and row.
     pub currents: Vec<([u8; 16], String, Current)>,
-    pub deadlines: Vec<(DeadlineKey, String)>,
+    pub schedules: BTreeMap<RunKey, Schedule>,
+    pub schedule_ids: BTreeMap<Name, RunKey>,
+    pub batches: BTreeMap<RunKey, BatchRows>,
+    pub batch_ids: BTreeMap<Name, RunKey>,
+    pub running_batches: Vec<RunningBatch>,
+    pub standalones: BTreeMap<RunKey, StandaloneRows>,
+    pub standalone_ids: BTreeMap<Name, Latest>,
+    pub ready_callbacks: Vec<CallbackKey>,
+    pub deadlines: Vec<Deadline>,
     pub ready: Vec<(ReadyKey, ReadyTask)>,
     pub visible: Vec<(VisibleKey, Visible)>,
     pub outbox: Vec<Outbox>,
@@ -67,8 +110,27 @@ pub fn decode<M: Message + Default>(bytes: &[u8]) -> Checked<M> {
     M::decode(bytes).map_err(|error| Violation { invariant: "rows_decode", what: error.to_string() })
 }
 
+/// Returns the history of a run.
+pub fn events(kv: &MemoryKv, key: RunKey) -> Checked<Vec<HistoryEvent>> {
+    let mut events = Vec::new();
+    for batch in tables::read_batches(kv, key, 1, i64::MAX, usize::MAX).map_err(fault)? {
+        events.extend(batch.events().map_err(fault)?);
+    }
+    Ok(events)
+}
+
+pub fn name(namespace_id: &str, id: &str) -> Name {
+    (tables::id_bytes(namespace_id).unwrap_or_default(), id.to_owned())
+}
+
 fn fault(fault: Fault) -> Violation {
     Violation { invariant: "rows_decode", what: fault.to_string() }
+}
+
+/// Decodes the key of a deadline. The core's scans never reach those at the end of time.
+fn deadline(key: &[u8]) -> Result<Deadline, Fault> {
+    let mut key = KeyReader::new(key)?;
+    Ok((key.i64()?, key.u8()?, RunKey { slot: key.u16()?, run: key.id()? }, key.i64()?, key.u64()?))
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -86,8 +148,17 @@ impl<'k> ShardView<'k> {
                 view.slot_row(slot, key[2], &key[3..], value)?;
             }
         }
-        view.deadlines = DeadlineKey::due(kv, i64::MAX - 1, usize::MAX).map_err(fault)?;
-        view.time = statemachine::tables::shard_time(kv).map_err(fault)?;
+        for (key, rows) in &mut view.standalones {
+            let Some(of_run) = view.by_run.get_mut(key) else { continue };
+            rows.activities = std::mem::take(&mut of_run.activities);
+            // Any other row with the key is left, as an orphan.
+            if of_run.count == rows.activities.len() {
+                view.by_run.remove(key);
+            }
+        }
+        view.running_batches = RunningBatch::first(kv, usize::MAX).map_err(fault)?;
+        view.ready_callbacks = CallbackKey::page(kv, None, usize::MAX, usize::MAX).map_err(fault)?.ready;
+        view.time = tables::shard_time(kv).map_err(fault)?;
         Ok(view)
     }
 
@@ -95,6 +166,8 @@ impl<'k> ShardView<'k> {
         let rest = &key[3..];
         if table == Table::Ready as u8 || table == Table::Lane as u8 {
             self.ready.push((ReadyKey::decode(key).map_err(fault)?, decode(value)?));
+        } else if table == Table::Deadline as u8 {
+            self.deadlines.push(deadline(key).map_err(fault)?);
         } else if table == Table::Visible as u8 {
             self.visible.push((VisibleKey::decode(key).map_err(fault)?, decode(value)?));
         } else if table == Table::Outbox as u8 && rest.is_empty() {
@@ -117,14 +190,40 @@ impl<'k> ShardView<'k> {
         let (id, entity) = rest.split_at(16);
         let mut run = [0; 16];
         run.copy_from_slice(id);
-        if table == Table::Current as u8 {
-            self.currents.push((run, String::from_utf8_lossy(entity).into_owned(), decode(value)?));
-            return Ok(());
+        let text = || String::from_utf8_lossy(entity).into_owned();
+        let (key, part) = (RunKey { slot, run }, entity.first().copied());
+        let named = || RunKey { slot, run: value.try_into().unwrap_or_default() };
+        match table {
+            t if t == Table::Current as u8 => self.currents.push((run, text(), decode(value)?)),
+            t if t == Table::Schedule as u8 => drop(self.schedules.insert(key, decode(value)?)),
+            t if t == Table::ScheduleId as u8 => drop(self.schedule_ids.insert((run, text()), named())),
+            t if t == Table::BatchId as u8 => drop(self.batch_ids.insert((run, text()), named())),
+            t if t == Table::StandaloneId as u8 => drop(self.standalone_ids.insert((run, text()), decode(value)?)),
+            t if t == Table::Batch as u8 => {
+                let rows = self.batches.entry(key).or_default();
+                match part {
+                    Some(0) => rows.job = Some(decode(value)?),
+                    Some(1) => rows.has_start = true,
+                    _ => rows.targets.push(decode(value)?),
+                }
+            }
+            t if t == Table::Standalone as u8 => {
+                let rows = self.standalones.entry(key).or_default();
+                match part {
+                    Some(0) => rows.row = decode(value)?,
+                    _ => rows.has_definition = true,
+                }
+            }
+            _ => self.run_row(key, table, rest, value)?,
         }
-        let key = RunKey { slot, run };
+        Ok(())
+    }
+
+    fn run_row(&mut self, key: RunKey, table: u8, rest: &'k [u8], value: &'k [u8]) -> Checked {
         let rows = self.by_run.entry(key).or_default();
         rows.key = Some(key);
-        let text = || String::from_utf8_lossy(entity).into_owned();
+        rows.count += 1;
+        let text = || String::from_utf8_lossy(&rest[16..]).into_owned();
         match table {
             t if t == Table::Run as u8 => {
                 rows.row = Some(decode(value)?);
@@ -142,8 +241,11 @@ impl<'k> ShardView<'k> {
             t if t == Table::External as u8 => rows.externals.push(decode(value)?),
             t if t == Table::Update as u8 => rows.updates.push(decode(value)?),
             t if t == Table::Buffered as u8 => rows.buffered.push(decode(value)?),
+            t if t == Table::Callback as u8 => rows.callbacks.push(decode(value)?),
             t if t == Table::SignalId as u8 => rows.signal_ids += 1,
-            _ => {}
+            _ => {
+                return Err(Violation { invariant: "rows_decode", what: format!("a row of the unknown table {table}") })
+            }
         }
         Ok(())
     }

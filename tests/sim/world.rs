@@ -1,21 +1,30 @@
 //! The simulated world. Proposals to its shards are the only way to change their state.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
-use std::fmt::Write;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
 use statemachine::op::{answer, op::Kind, Answer, NamespaceFacts, Op, Proposal, Reservation, Stamp};
-use statemachine::testing::{harness::START, leader_state::LeaderState, print};
-use statemachine::{slot_of, Outcome, TaskType, SLOTS};
+use statemachine::testing::{harness::START, leader_state::LeaderState};
+use statemachine::{op_facts, slot_of, Format, Outcome, TaskType, SLOTS};
 
+use crate::api::Api;
+use crate::coverage::Coverage;
 use crate::digest::Digest;
-use crate::invariants::doubled;
+use crate::invariants::{answered, doubled, formats};
 use crate::ledger::Ledger;
+use crate::namespaces::Namespaces;
+use crate::ops::{self, OpName};
 use crate::shard::Shard;
+use crate::steps::{sweeps, StepKind};
 use crate::workers::Workers;
-use crate::{Checked, Random, Settings, Violation};
+use crate::{sound, trace, Checked, Random, Settings};
+
+/// Number of the system shard. The data shards follow it.
+pub const SYSTEM: usize = 0;
 
 /// Number of recent calls that may be repeated later.
 const RECENT_MAX: usize = 24;
@@ -34,60 +43,93 @@ pub struct World {
     pub now: i64,
     pub shards: Vec<Shard>,
     pub leaders: Vec<LeaderState>,
+    pub namespaces: Namespaces,
+    /// The place that the leader of the system shard has reached in a sweep.
+    pub sweeping: Option<sweeps::Cursor>,
     pub workers: Workers,
     pub ledger: Ledger,
+    pub coverage: Coverage,
     pub recent: VecDeque<Call>,
     /// Deliveries that may be repeated after their acknowledgement.
     pub stragglers: VecDeque<Call>,
     pub ops: u64,
     pub digest: Digest,
-    /// True while the world is winding down: nothing is lost or repeated any more, and no polls wait.
+    /// The step that is being carried out.
+    pub step: Option<StepKind>,
+    /// True while the world is winding down: nothing is lost or repeated any more, no polls wait, and all values are plain.
     pub winding_down: bool,
     pub trace: Option<Vec<String>>,
-    calls: u64,
+    names: Cell<u64>,
 }
 
 impl World {
+    /// Creates a world without rows. `steps::members::bootstrap` creates its cluster.
     pub fn new(settings: Settings) -> Self {
-        let shards = (0..settings.shards).map(|_| Shard::new(settings.followers)).collect();
-        let leaders = vec![LeaderState::default(); settings.shards];
+        let shards = (0..=settings.shards).map(|_| Shard::new(settings.followers, settings.first_format)).collect();
+        let leaders = vec![LeaderState::default(); settings.shards + 1];
         Self {
             settings,
             now: START,
             shards,
             leaders,
+            namespaces: Namespaces::default(),
+            sweeping: None,
             workers: Workers::default(),
             ledger: Ledger::default(),
+            coverage: Coverage::default(),
             recent: VecDeque::new(),
             stragglers: VecDeque::new(),
             ops: 0,
             digest: Digest::default(),
+            step: None,
             winding_down: false,
             trace: None,
-            calls: 0,
+            names: Cell::new(0),
         }
     }
 
+    /// Returns the cluster's format. The leaders of data shards learn of it later.
+    pub fn format(&self) -> Format {
+        self.shards[SYSTEM].leader_format
+    }
+
+    /// Returns the oldest format by which any data shard may still apply an entry.
+    pub fn oldest_format(&self) -> Format {
+        self.shards[self.data_shards()].iter().map(Shard::format).min().unwrap_or_default()
+    }
+
+    pub fn data_shards(&self) -> Range<usize> {
+        SYSTEM + 1..self.shards.len()
+    }
+
+    pub fn data_shard(&self, random: &mut Random) -> usize {
+        SYSTEM + 1 + random.index(self.settings.shards)
+    }
+
     pub fn shard_of(&self, namespace_id: &str, workflow_id: &str) -> usize {
-        usize::from(slot_of(namespace_id, workflow_id)) * self.settings.shards / usize::from(SLOTS)
+        SYSTEM + 1 + usize::from(slot_of(namespace_id, workflow_id)) * self.settings.shards / usize::from(SLOTS)
     }
 
     pub fn namespace(&self, random: &mut Random) -> NamespaceFacts {
-        self.settings.namespaces[random.index(self.settings.namespaces.len())].clone()
+        self.namespaces.used[random.index(self.namespaces.used.len())].clone()
     }
 
     pub fn workflow_id(&self, random: &mut Random) -> String {
-        format!("w{}", random.index(self.settings.workflow_ids))
+        self.settings.workflow_ids[random.index(self.settings.workflow_ids.len())].clone()
     }
 
     pub fn queue(&self, random: &mut Random) -> String {
-        format!("q{}", random.index(self.settings.queues))
+        self.settings.queues[random.index(self.settings.queues.len())].clone()
     }
 
     /// Returns a new unique name.
-    pub fn fresh(&mut self, what: &str) -> String {
-        self.calls += 1;
-        format!("{what}-{}", self.calls)
+    pub fn fresh(&self, what: &str) -> String {
+        format!("{what}-{}", self.fresh_number())
+    }
+
+    fn fresh_number(&self) -> u64 {
+        self.names.set(self.names.get() + 1);
+        self.names.get()
     }
 
     /// Makes a new call to the shard of a workflow.
@@ -102,10 +144,12 @@ impl World {
         self.call(random, shard, kind)
     }
 
-    /// Makes a new call, and remembers it so that it may be repeated.
-    pub fn call(&mut self, random: &mut Random, shard: usize, kind: Kind) -> Checked<Answer> {
-        self.calls += 1;
-        let call = Call { shard, op_id: self.calls.to_be_bytes().to_vec().into(), kind };
+    /// Makes a new call, unless the API refuses it, and remembers it so that it may be repeated.
+    pub fn call(&mut self, random: &mut Random, shard: usize, mut kind: Kind) -> Checked<Answer> {
+        if let Err(reject) = Api::new(&self.settings.limits, self.format()).check(&mut kind) {
+            return Ok(Answer { kind: Some(answer::Kind::Reject(*reject.0)), reserved: Vec::new() });
+        }
+        let call = self.new_call(shard, kind);
         self.recent.push_back(call.clone());
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
@@ -113,8 +157,19 @@ impl World {
         self.attempt(random, &call)
     }
 
+    /// Makes a call that is repeated at once or never, because its caller waits for it before it does anything else.
+    pub fn call_in_turn(&mut self, random: &mut Random, shard: usize, kind: Kind) -> Checked<Answer> {
+        let call = self.new_call(shard, kind);
+        self.attempt(random, &call)
+    }
+
+    fn new_call(&self, shard: usize, kind: Kind) -> Call {
+        Call { shard, op_id: self.fresh_number().to_be_bytes().to_vec().into(), kind }
+    }
+
     /// Makes one attempt of a call.
     pub fn attempt(&mut self, random: &mut Random, call: &Call) -> Checked<Answer> {
+        answered::note_reset(self, call)?;
         let proposal = Rc::new(self.proposal(random, call));
         let outcome = self.commit(call.shard, proposal.clone())?;
         if !self.winding_down && random.percent(self.settings.doubled) {
@@ -132,13 +187,16 @@ impl World {
 
     pub fn proposal(&mut self, random: &mut Random, call: &Call) -> Proposal {
         let seed = [random.word().to_be_bytes(), random.word().to_be_bytes()].concat();
+        let op = Op { kind: Some(call.kind.clone()) };
+        let known = self.shards[call.shard].leader_format;
         Proposal {
-            format: statemachine::Format::NEWEST.number(),
+            format: op_facts::switched_format(&op).unwrap_or(known).max(known).number(),
             stamp: Some(Stamp { now: self.now + self.shards[call.shard].skew, seed: seed.into() }),
-            op: Some(Op { kind: Some(call.kind.clone()) }),
+            op: Some(op),
             op_id: call.op_id.clone(),
             limits: Some(self.settings.limits.to_proposal()),
             reservations: self.reservations(random, call.shard),
+            ..Default::default()
             ..Default::default()
         }
     }
@@ -146,7 +204,7 @@ impl World {
     /// Sometimes adds reservations to a proposal, as if pollers were waiting on the proposing node: for a task that its op
     /// creates, or for one that is waiting.
     fn reservations(&mut self, random: &mut Random, shard: usize) -> Vec<Reservation> {
-        if self.winding_down || !random.percent(15) {
+        if self.winding_down || shard == SYSTEM || !random.percent(15) {
             return Vec::new();
         }
         let count = random.between(1, 2);
@@ -171,30 +229,36 @@ impl World {
 
     /// Applies a proposal at the leader and appends it to the log.
     pub fn commit(&mut self, shard: usize, proposal: Rc<Proposal>) -> Checked<Rc<Outcome>> {
+        let before = self.shards[shard].format();
+        let format = sound(Format::from_number(proposal.format))?.max(before);
         let (outcome, writes) = self.shards[shard].apply(&proposal)?;
         let outcome = Rc::new(outcome);
         self.ops += 1;
         self.digest.add(&proposal.encode_to_vec());
         self.digest.add(&outcome.answer.encode_to_vec());
-        self.note(shard, &proposal, &outcome);
-        self.shards[shard].write(proposal, outcome.clone(), writes);
+        self.shards[shard].write(proposal.clone(), outcome.clone(), writes);
+        if let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+            self.note(shard, kind, format, &outcome)?;
+        }
+        formats::check_order(before, self.shards[shard].format())?;
         Ok(outcome)
     }
 
-    fn note(&mut self, shard: usize, proposal: &Proposal, outcome: &Outcome) {
-        let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else { return };
-        let counts = self.ledger.kinds.entry(name(kind)).or_default();
-        counts.0 += 1;
-        counts.1 += u64::from(is_reject(&outcome.answer));
-        if let Some(trace) = &mut self.trace {
+    fn note(&mut self, shard: usize, kind: &Kind, format: Format, outcome: &Outcome) -> Checked {
+        if let Some(lines) = &mut self.trace {
             let time = (self.now - START) as f64 / 1e9;
-            let effects = print::effects(&outcome.effects, self.now);
-            trace.push(format!(
-                "{time:>12.3}s shard {shard} {} -> {}; {effects}",
-                brief(kind),
-                print::answer(&outcome.answer)
-            ));
+            lines.push(format!("{time:>12.3}s shard {shard} {}", trace::line(kind, format, outcome, self.now)));
         }
+        let message = ops::message_of(kind);
+        for name in [Some(kind), message.as_ref()].into_iter().flatten().filter_map(OpName::of) {
+            if is_reject(&outcome.answer) {
+                self.coverage.refused(name, format);
+            } else {
+                self.coverage.accepted(name, format, self.step);
+                formats::check_accepted(name, format)?;
+            }
+        }
+        Ok(())
     }
 
     fn hand_out_reserved(&mut self, outcome: &Outcome) {
@@ -209,8 +273,10 @@ impl World {
 
     /// Rebuilds the leader's memory of a shard from the tables, as a new leader does.
     pub fn recover(&mut self, shard: usize) -> Checked {
-        self.leaders[shard] = LeaderState::recovered(&self.shards[shard].kv)
-            .map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })?;
+        self.leaders[shard] = sound(LeaderState::recovered(&self.shards[shard].kv))?;
+        if shard == SYSTEM {
+            self.sweeping = None;
+        }
         Ok(())
     }
 
@@ -226,42 +292,4 @@ impl World {
 
 pub fn is_reject(answer: &Answer) -> bool {
     matches!(answer.kind, Some(answer::Kind::Reject(_)))
-}
-
-/// Returns the name of an op, as in op.proto.
-pub fn name(kind: &Kind) -> String {
-    let mut head = Head(String::new());
-    // The error only ends the formatting once the name is complete.
-    let _ = write!(head, "{kind:?}");
-    head.0
-}
-
-/// Keeps the first word that is written to it.
-struct Head(String);
-
-impl Write for Head {
-    fn write_str(&mut self, text: &str) -> std::fmt::Result {
-        match text.find(['(', ' ', '{']) {
-            Some(end) => {
-                self.0.push_str(&text[..end]);
-                Err(std::fmt::Error)
-            }
-            None => {
-                self.0.push_str(text);
-                Ok(())
-            }
-        }
-    }
-}
-
-/// Formats an op without its empty fields.
-fn brief(kind: &Kind) -> String {
-    let mut text = format!("{kind:?}");
-    for nothing in ["None", "\"\"", "0", "false", "[]", "{}", "b\"\""] {
-        while let Some(at) = text.find(&format!(": {nothing},")) {
-            let start = text[..at].rfind([' ', '{', '(']).map_or(at, |start| start + 1);
-            text.replace_range(start..at + nothing.len() + 3, "");
-        }
-    }
-    text.chars().take(700).collect()
 }

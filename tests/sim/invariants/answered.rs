@@ -1,8 +1,16 @@
 //! Once all messages are delivered, every signal, cancel request and child start of an open run has an answer, and no parent waits for a
-//! child that has closed.
+//! child that has closed. Nor does a schedule wait for the start of a workflow, or for one that has closed.
 
+use statemachine::op::{op::Kind, ResetWorkflow};
+use statemachine::schedule::is_open;
+use statemachine::state::{Child, Run};
+use statemachine::workflow::run;
+
+use crate::known_faults::KnownFault;
+use crate::ledger::Ledger;
 use crate::view::ShardView;
-use crate::{require, Checked, World};
+use crate::world::Call;
+use crate::{require, sound, Checked, World};
 
 const NAME: &str = "answered";
 
@@ -12,14 +20,56 @@ pub fn check(world: &World) -> Checked {
     let undelivered: usize = views.iter().map(|view| view.outbox.len()).sum();
     require(undelivered == 0, NAME, || format!("{undelivered} messages are not delivered"))?;
     for rows in views.iter().flat_map(|view| view.by_run.values()).filter(|rows| rows.is_open()) {
-        let name = rows.row.as_ref().map(|row| row.workflow_id.as_str()).unwrap_or_default();
+        let Some(parent) = &rows.row else { continue };
+        let name = &parent.workflow_id;
         require(rows.externals.is_empty(), NAME, || format!("{name}: no answer to {:?}", rows.externals))?;
         for child in &rows.children {
             require(!child.run_id.is_empty(), NAME, || format!("{name}: no answer to {child:?}"))?;
             let chain = views.iter().flat_map(|view| &view.runs).filter(|run| run.first_run_id == child.run_id);
             let lives = chain.into_iter().any(|run| run.close_time == 0);
-            require(lives, NAME, || format!("{name} does not know that {child:?} has closed"))?;
+            let is_known = is_cut_off(&world.ledger, &views, parent, child);
+            require(lives || is_known, NAME, || format!("{name} does not know that {child:?} has closed"))?;
         }
+    }
+    for schedule in views.iter().flat_map(|view| view.schedules.values()) {
+        for action in schedule.actions.iter().filter(|action| is_open(action)) {
+            let mut chain = views.iter().flat_map(|view| &view.runs).filter(|run| run.first_run_id == action.run_id);
+            let lives = chain.any(|run| run.close_time == 0);
+            require(lives, NAME, || format!("the schedule {} waits for {action:?}", schedule.schedule_id))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a known fault of resets may have kept a child's end from its parent.
+fn is_cut_off(ledger: &Ledger, views: &[ShardView<'_>], parent: &Run, child: &Child) -> bool {
+    let is_deleted = |run_id: &String| !views.iter().flat_map(|view| &view.runs).any(|run| run.run_id == *run_id);
+    let mut bases = ledger.reset_bases.get(&parent.first_run_id).into_iter().flatten();
+    let is_taken_over = child.initiated_event_id <= parent.kept_event_id;
+    ledger.cut_off.contains(&child.run_id)
+        || is_taken_over && (ledger.cut_off.contains(&parent.first_run_id) || bases.any(is_deleted))
+}
+
+/// Remembers the chains that a call may cut off by a known fault of resets. Must be called before the call is applied.
+pub fn note_reset(world: &mut World, call: &Call) -> Checked {
+    let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request) }) = &call.kind else {
+        return Ok(());
+    };
+    let (shard, named) = (&world.shards[call.shard], request.workflow_execution.clone().unwrap_or_default());
+    let find = |run_id: &str| sound(run::find(&shard.kv, &namespace.id, &named.workflow_id, run_id));
+    let Some(base) = find(&named.run_id)? else { return Ok(()) };
+    if KnownFault::DeletedBaseLosesChild.is_in(world.oldest_format()) {
+        world.ledger.reset_bases.entry(base.row.first_run_id.clone()).or_default().insert(base.row.run_id.clone());
+    }
+    if base.is_open() {
+        return Ok(());
+    }
+    let other = find("")?.filter(|latest| latest.is_open() && latest.row.first_run_id != base.row.first_run_id);
+    if KnownFault::ResetEndsOtherChainSilently.is_in(shard.format()) {
+        world.ledger.cut_off.extend(other.map(|other| other.row.first_run_id));
+    }
+    if KnownFault::ResetOfClosedRunLosesChild.is_in(world.oldest_format()) {
+        world.ledger.cut_off.insert(base.row.first_run_id);
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use statemachine::op::{answer, Answer};
 use statemachine::reject::code;
 
 use super::doubled;
+use crate::ops::{self, OpName};
 use crate::world::Call;
 use crate::{require, Checked, Random, World};
 
@@ -22,7 +23,13 @@ pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u6
     let answer = world.attempt(random, call)?;
     match &answer.kind {
         Some(answer::Kind::Reject(reject)) => {
-            require(reject.code == code::RESOURCE_EXHAUSTED, NAME, || format!("{id:?} is refused: {reject:?}"))?;
+            // A shard that has not switched yet does not know the messages of a newer format.
+            let format = world.shards[call.shard].format();
+            let name = ops::message_of(&call.kind).as_ref().and_then(OpName::of);
+            let is_early = reject.code == code::UNIMPLEMENTED && name.is_some_and(|name| !name.is_in(format));
+            require(reject.code == code::RESOURCE_EXHAUSTED || is_early, NAME, || {
+                format!("{id:?} is refused: {reject:?}")
+            })?;
         }
         _ => {
             world.ledger.delivered.insert(id);

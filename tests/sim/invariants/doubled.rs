@@ -3,39 +3,65 @@
 use std::rc::Rc;
 
 use prost::Message;
-use statemachine::op::{op::Kind, Proposal};
+use statemachine::op::{answer, op::Kind, Proposal};
 use statemachine::state::Run;
 use statemachine::tables::Table;
-use statemachine::{MemoryKv, Outcome};
+use statemachine::{Effect, MemoryKv, Outcome};
 
+use crate::known_faults::KnownFault;
 use crate::shard::Writes;
-use crate::{require, Checked, World};
+use crate::world::is_reject;
+use crate::{is_same, require, Checked, World};
 
 const NAME: &str = "doubled";
 
 /// Applies the proposal a second time.
 pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outcome) -> Checked {
     let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
-    if matches!(kind, Some(Kind::Tick(_))) {
-        return Ok(()); // A second one processes the next due rows.
+    if matches!(kind, Some(Kind::Tick(_) | Kind::DropNamespace(_) | Kind::MakePostings(_))) {
+        return Ok(()); // A second one processes the next rows.
+    }
+    if is_reject(&first.answer) && !first.answer.reserved.is_empty() {
+        return Ok(()); // A refused op is decided again, and the tasks that started with it have changed the rows.
     }
     let mut again = proposal.clone();
     again.reservations.clear();
     let (second, writes) = world.shards[shard].apply(&again)?;
     let mut expected = first.answer.clone();
     expected.reserved.clear();
-    // The leader proposes the first three itself and ignores their answers. A deleted workflow cannot be found a second time.
+    // Leaders propose the first four themselves, and ignore their answers or read the rows again. A deleted workflow cannot be found a
+    // second time.
     let is_unheard = matches!(
         kind,
-        Some(Kind::UnqueueTask(_) | Kind::ReturnTask(_) | Kind::ChangeRetention(_) | Kind::DeleteWorkflow(_))
+        Some(
+            Kind::UnqueueTask(_)
+                | Kind::ReturnTask(_)
+                | Kind::ChangeRetention(_)
+                | Kind::PlaceShard(_)
+                | Kind::DeleteWorkflow(_)
+        )
     );
-    require(is_unheard || second.answer == expected, NAME, || {
+    let is_known = has_closed_at_start(first) && KnownFault::StartOverHistoryLimit.is_in(world.shards[shard].format());
+    require(is_unheard || is_known || is_same(&second.answer, &expected), NAME, || {
         format!("{again:?} was answered {:?}, and then {:?}", expected, second.answer)
     })?;
     let changed = changes(&world.shards[shard].kv, &writes);
     require(changed.is_empty(), NAME, || format!("applied a second time, {again:?} wrote {changed:?}"))?;
     world.commit(shard, Rc::new(again))?;
     Ok(())
+}
+
+/// Returns true if the run that an op has started was closed by the same op.
+fn has_closed_at_start(outcome: &Outcome) -> bool {
+    let start = match &outcome.answer.kind {
+        Some(answer::Kind::StartWorkflow(start)) => Some(start),
+        Some(answer::Kind::UpdateWithStart(both)) => both.start.as_ref(),
+        _ => None,
+    };
+    let Some(start) = start.filter(|start| start.started) else { return false };
+    let closes =
+        |effect: &Effect| matches!(effect, Effect::RunChanged { run_id, closed: true, .. } if *run_id == start.run_id);
+    outcome.effects.iter().any(closes)
 }
 
 /// Returns the keys of changed rows, except the records of earlier calls and the count of writes.
@@ -57,5 +83,5 @@ fn only_bookkeeping(key: &[u8], before: Option<&Vec<u8>>, after: Option<&Vec<u8>
         let row = Run::decode(bytes.as_slice()).unwrap_or_default();
         Run { recent_ops: Vec::new(), state_transitions: 0, ..row }
     };
-    plain(before) == plain(after)
+    is_same(&plain(before), &plain(after))
 }

@@ -4,7 +4,9 @@ pub mod activities_end_once;
 pub mod activity_ids;
 pub mod answered;
 pub mod append_only;
+pub mod batches;
 pub mod buffered;
+pub mod callbacks;
 pub mod chains;
 pub mod children_once;
 pub mod clock;
@@ -14,8 +16,12 @@ pub mod current_runs;
 pub mod deadlines_owned;
 pub mod delivered_once;
 pub mod doubled;
+pub mod ended_once;
 pub mod externals_end_once;
 pub mod folded;
+pub mod formats;
+pub mod members;
+pub mod namespaces;
 pub mod news_have_a_task;
 pub mod no_orphans;
 pub mod nothing_left;
@@ -25,8 +31,12 @@ pub mod pending_counts;
 pub mod postings;
 pub mod ready_rows;
 pub mod replicas_equal;
+pub mod resets;
+pub mod schedules;
 pub mod signals_once;
 pub mod stale_tasks;
+pub mod standalones;
+pub mod swept;
 pub mod timers_in_time;
 pub mod updates_once;
 pub mod visible_rows;
@@ -38,6 +48,7 @@ use statemachine::state::Run;
 use crate::digest::Digest;
 use crate::ledger::Ledger;
 use crate::view::{RunRows, ShardView};
+use crate::world::SYSTEM;
 use crate::{Checked, Random, World};
 
 /// A run with its history decoded.
@@ -70,11 +81,15 @@ const OF_RUNS: &[fn(&Subject<'_>) -> Checked] = &[
 ];
 
 const OF_SHARDS: &[fn(&ShardView<'_>) -> Checked] = &[
+    batches::check,
+    callbacks::check,
     current_runs::check,
     deadlines_owned::check,
     no_orphans::check,
     outbox_ids::check,
     ready_rows::check,
+    schedules::check,
+    standalones::check,
     visible_rows::check,
 ];
 
@@ -94,7 +109,9 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
     let views = world.shards.iter().map(|shard| ShardView::read(&shard.kv)).collect::<Checked<Vec<_>>>()?;
     for (at, view) in views.iter().enumerate() {
         clock::check(at, view, ledger)?;
-        postings::check(&world.shards[at].kv)?;
+        formats::check_rows(&world.shards[at])?;
+        postings::check(world, at)?;
+        ended_once::check(view, ledger)?;
         for check in OF_SHARDS {
             check(view)?;
         }
@@ -115,6 +132,8 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
         }
         ledger.forget_runs_but(at, &view.by_run);
     }
+    members::check(&world.shards[SYSTEM].kv, ledger)?;
+    namespaces::check(&world.shards[SYSTEM].kv)?;
     chains::check(&views)?;
     children_once::check(&views)
 }

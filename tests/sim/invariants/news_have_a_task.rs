@@ -2,6 +2,7 @@
 
 use proto::temporal::api::enums::v1::EventType as T;
 use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::state::update::Stage;
 
 use super::Subject;
 use crate::{require, Checked};
@@ -13,6 +14,7 @@ fn is_news(event: &HistoryEvent) -> bool {
         Ok(T::WorkflowExecutionStarted
             | T::WorkflowExecutionSignaled
             | T::WorkflowExecutionCancelRequested
+            | T::WorkflowExecutionUpdateAdmitted
             | T::ActivityTaskCompleted
             | T::ActivityTaskFailed
             | T::ActivityTaskTimedOut
@@ -43,7 +45,8 @@ pub fn check(run: &Subject<'_>) -> Checked {
     let heard = run.events.iter().rposition(|event| event.event_type == T::WorkflowTaskCompleted as i32);
     let news = run.events.iter().skip(heard.map_or(0, |at| at + 1)).find(|event| is_news(event));
     require(news.is_none(), "news_have_a_task", || format!("{}: no task for {news:?}", run.name()))?;
+    // An update that a reset has admitted is news by its event.
     let admitted =
-        run.rows.updates.iter().find(|update| update.stage() == statemachine::state::update::Stage::Admitted);
+        run.rows.updates.iter().find(|update| update.stage() == Stage::Admitted && update.admitted_event_id == 0);
     require(admitted.is_none(), "news_have_a_task", || format!("{}: no task for {admitted:?}", run.name()))
 }

@@ -1,9 +1,12 @@
-//! The visibility index agrees with the visibility rows.
+//! The visibility index agrees with the visibility rows. Rows from before the index may lack their postings until the leader has indexed
+//! them all.
 
-use statemachine::{testing, MemoryKv};
+use statemachine::{tables, testing, Rule};
 
-use crate::{Checked, Violation};
+use crate::{sound, Checked, Violation, World};
 
-pub fn check(kv: &MemoryKv) -> Checked {
-    testing::postings::check(kv, false).map_err(|what| Violation { invariant: "postings", what })
+pub fn check(world: &World, shard: usize) -> Checked {
+    let kv = &world.shards[shard].kv;
+    let may_lack_some = !world.settings.first_format.has(Rule::ListIndex) && !sound(tables::postings_made(kv))?.all;
+    testing::postings::check(kv, may_lack_some).map_err(|what| Violation { invariant: "postings", what })
 }

@@ -1,4 +1,5 @@
-//! Every task that waits for a worker has exactly one ready row, and every ready row has such a task, so no task is lost.
+//! Every task that waits for a worker has exactly one ready row, and every ready row has such a task, so no task is lost. The tasks
+//! of a paused workflow do not wait.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,14 @@ const NAME: &str = "ready_rows";
 /// Run, kind, scheduled event, stamp, queue.
 type Waiting = (RunKey, TaskType, i64, u64, String);
 
+/// The run or the standalone execution of an activity.
+struct Owner<'o> {
+    key: RunKey,
+    id: &'o str,
+    is_paused: bool,
+    deadline: i64,
+}
+
 pub fn check(view: &ShardView<'_>) -> Checked {
     let rows: BTreeSet<Waiting> = view
         .ready
@@ -26,8 +35,14 @@ pub fn check(view: &ShardView<'_>) -> Checked {
         let Some(row) = &run.row else { continue };
         of_workflow_task(&mut waiting, *key, row)?;
         for activity in &run.activities {
-            of_activity(&mut waiting, *key, row, activity)?;
+            let owner =
+                Owner { key: *key, id: &row.workflow_id, is_paused: row.pause.is_some(), deadline: row.run_deadline };
+            of_activity(&mut waiting, &owner, activity)?;
         }
+    }
+    for (key, rows) in view.standalones.iter().filter(|(_, rows)| rows.is_open()) {
+        let owner = Owner { key: *key, id: &rows.row.activity_id, is_paused: false, deadline: 0 };
+        rows.activities.iter().try_for_each(|activity| of_activity(&mut waiting, &owner, activity))?;
     }
     let lost = waiting.difference(&rows).next();
     require(lost.is_none(), NAME, || format!("no row for {lost:?}"))?;
@@ -37,20 +52,23 @@ pub fn check(view: &ShardView<'_>) -> Checked {
 
 fn of_workflow_task(waiting: &mut BTreeSet<Waiting>, key: RunKey, row: &Run) -> Checked {
     let Some(task) = row.task.as_ref().filter(|task| task.started_event_id == 0) else { return Ok(()) };
+    if row.pause.is_some() {
+        return require(!task.queued, NAME, || format!("{} is paused, but {task:?} has a row", row.workflow_id));
+    }
     require(task.queued, NAME, || format!("{}: {task:?} waits without a row", row.workflow_id))?;
     waiting.insert((key, TaskType::Workflow, task.scheduled_event_id, task.stamp, task.queue.clone()));
     Ok(())
 }
 
-fn of_activity(waiting: &mut BTreeSet<Waiting>, key: RunKey, row: &Run, activity: &Activity) -> Checked {
-    let waits = activity.started_time == 0 && activity.retry_due == 0 && activity.pause.is_none();
-    require(activity.queued == waits, NAME, || format!("{}: waits {waits}, {activity:?}", row.workflow_id))?;
+fn of_activity(waiting: &mut BTreeSet<Waiting>, owner: &Owner<'_>, activity: &Activity) -> Checked {
+    let waits = activity.started_time == 0 && activity.retry_due == 0 && activity.pause.is_none() && !owner.is_paused;
+    require(activity.queued == waits, NAME, || format!("{}: waits {waits}, {activity:?}", owner.id))?;
     let backs_off = activity.retry_due != 0 && activity.started_time == 0;
-    let comes_back = activity.deadline != 0 || row.run_deadline != 0;
-    require(!backs_off || comes_back, NAME, || format!("{}: never comes back: {activity:?}", row.workflow_id))?;
+    let comes_back = activity.deadline != 0 || owner.deadline != 0;
+    require(!backs_off || comes_back, NAME, || format!("{}: never comes back: {activity:?}", owner.id))?;
     if waits {
         let id = activity.scheduled_event_id;
-        waiting.insert((key, TaskType::Activity, id, activity.stamp, activity.task_queue.clone()));
+        waiting.insert((owner.key, TaskType::Activity, id, activity.stamp, activity.task_queue.clone()));
     }
     Ok(())
 }

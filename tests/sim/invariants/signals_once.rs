@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::op::op::Kind;
 
 use super::Subject;
 use crate::ledger::Ledger;
@@ -11,10 +12,22 @@ use crate::{require, Checked};
 
 const NAME: &str = "signals_once";
 
-fn name(event: &HistoryEvent) -> Option<&str> {
+/// Beginning of the names of signals from workflows. Only the others are unique.
+pub const EXTERNAL: &str = "external";
+
+pub fn name(event: &HistoryEvent) -> Option<&str> {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => Some(&a.signal_name),
         _ => None,
+    }
+}
+
+/// Remembers the signal of a call that is repeated after other calls.
+pub fn note_repeated(ledger: &mut Ledger, kind: &Kind) {
+    if let Kind::SignalWorkflow(op) = kind {
+        ledger.repeated_signals.extend(op.request.as_ref().map(|request| request.signal_name.clone()));
+    } else if let Kind::SignalWithStart(op) = kind {
+        ledger.repeated_signals.extend(op.request.as_ref().map(|request| request.signal_name.clone()));
     }
 }
 
@@ -24,7 +37,9 @@ pub fn check(run: &Subject<'_>, ledger: &Ledger) -> Checked {
     for name in run.events.iter().chain(held_back).filter_map(name) {
         *found.entry(name).or_default() += 1;
     }
-    let twice = found.iter().find(|(name, count)| **count > 1 && **name != "external");
+    // A call that is repeated much later may reach a second run of the chain, and a reset takes over the signals of both.
+    let is_merged = |name: &str| run.row.kept_event_id != 0 && ledger.repeated_signals.contains(name);
+    let twice = found.iter().find(|(name, count)| **count > 1 && !name.starts_with(EXTERNAL) && !is_merged(name));
     require(twice.is_none(), NAME, || format!("{}: {twice:?}", run.name()))?;
     let acknowledged = ledger.signals.get(&run.row.run_id);
     let lost = acknowledged.into_iter().flatten().find(|name| !found.contains_key(name.as_str()));

@@ -23,6 +23,10 @@ pub fn before(world: &World, held: &Held) -> bool {
     let shard = world.shard_of(&task.namespace_id, &task.workflow_id);
     let Some(key) = RunKey::new(&task.namespace_id, &task.workflow_id, &task.run_id) else { return false };
     let kv = &world.shards[shard].kv;
+    if task.standalone {
+        let is_open = tables::standalone(kv, key).ok().flatten().is_some_and(|row| row.close_time == 0);
+        return is_open && tables::activity(kv, key, 0).ok().flatten().is_some_and(|activity| runs(&activity, task));
+    }
     let run = tables::run(kv, key).ok().flatten().filter(|run| run.close_time == 0);
     let Some(run) = run else { return false };
     if task.task_type != TaskType::Activity as i32 {

@@ -16,7 +16,7 @@ pub fn check(run: &Subject<'_>) -> Checked {
         let time = event.event_time.as_ref().map(nanos_of_timestamp).unwrap_or_default();
         match &event.attributes {
             Some(A::TimerStartedEventAttributes(a)) => {
-                due.insert(event.event_id, time + nanos_or_zero(a.start_to_fire_timeout.as_ref()));
+                due.insert(event.event_id, time.saturating_add(nanos_or_zero(a.start_to_fire_timeout.as_ref())));
             }
             Some(A::TimerFiredEventAttributes(a)) => {
                 let in_time = due.remove(&a.started_event_id).is_some_and(|due| due <= time);

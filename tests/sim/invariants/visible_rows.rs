@@ -1,8 +1,10 @@
-//! Every run has exactly one visibility row, with the right key and status.
+//! Every execution has exactly one visibility row, with the right key and status.
 
 use std::collections::BTreeMap;
 
-use statemachine::tables::{List, RunKey};
+use statemachine::batch::is_running;
+use statemachine::standalone::activity_status;
+use statemachine::tables::{List, RunKey, VisibleKey};
 
 use crate::view::ShardView;
 use crate::{require, Checked};
@@ -10,6 +12,11 @@ use crate::{require, Checked};
 const NAME: &str = "visible_rows";
 
 pub fn check(view: &ShardView<'_>) -> Checked {
+    of_runs(view)?;
+    of_others(view)
+}
+
+fn of_runs(view: &ShardView<'_>) -> Checked {
     let mut seen: BTreeMap<RunKey, usize> = BTreeMap::new();
     let workflows = view.visible.iter().filter(|(key, _)| List::of(&key.list) == List::Workflows);
     for (key, visible) in workflows {
@@ -33,4 +40,38 @@ pub fn check(view: &ShardView<'_>) -> Checked {
     require(once && seen.len() == view.runs.len(), NAME, || {
         format!("{} rows for {} runs", view.visible.len(), view.runs.len())
     })
+}
+
+/// Checks the lists of schedules, batch operations and standalone activities.
+fn of_others(view: &ShardView<'_>) -> Checked {
+    let mut expected = Vec::new();
+    let mut expect = |list: List, namespace_id: &str, run: RunKey, (start, close): (i64, Option<i64>)| {
+        expected.push(VisibleKey {
+            list: list.id(namespace_id),
+            closed: close.is_some(),
+            time: close.unwrap_or(start),
+            run,
+        });
+    };
+    for (key, row) in view.schedules.iter().filter(|(_, row)| row.delete_time == 0) {
+        expect(List::Schedules, &row.namespace.clone().unwrap_or_default().id, *key, (row.create_time, None));
+    }
+    for (key, job) in view.batches.iter().filter_map(|(key, rows)| Some((key, rows.job.as_ref()?))) {
+        expect(List::Batches, &job.namespace_id, *key, (job.start_time, (!is_running(job)).then_some(job.close_time)));
+    }
+    for (key, rows) in view.standalones.iter().filter(|(_, rows)| !rows.row.deleted) {
+        let times = (rows.row.schedule_time, (!rows.is_open()).then_some(rows.row.close_time));
+        expect(List::Activities, &rows.row.namespace_id, *key, times);
+    }
+    expected.sort_by_key(VisibleKey::encode);
+    let others = || view.visible.iter().filter(|(key, _)| List::of(&key.list) != List::Workflows);
+    let found: Vec<_> = others().map(|(key, _)| *key).collect();
+    require(found == expected, NAME, || format!("expected {expected:?}, found {found:?}"))?;
+    for (key, visible) in others() {
+        let (Some(rows), Some(info)) = (view.standalones.get(&key.run), &visible.info) else { continue };
+        let has_queue = rows.activities.iter().all(|activity| activity.task_queue == info.task_queue);
+        let fits = has_queue && activity_status(info.status()) == rows.row.status();
+        require(fits, NAME, || format!("{info:?} of {rows:?}"))?;
+    }
+    Ok(())
 }

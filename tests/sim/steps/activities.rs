@@ -1,17 +1,19 @@
 //! Activity workers, which answer by task token or by activity id.
 
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
 use statemachine::op::{self, op::Kind, TaskRef};
-use statemachine::tables::{self, RunKey};
-use statemachine::time::{duration, SECOND};
+use statemachine::tables::{self, List, RunKey};
 use statemachine::TaskType;
 
 use super::{clients, tasks};
+use crate::coverage::Situation;
+use crate::targets::Target;
+use crate::values::Draw;
 use crate::workers::Held;
-use crate::{Checked, Random, World};
+use crate::world::is_reject;
+use crate::{sound, Checked, Random, World};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
-    tasks::poll_queue(world, random, TaskType::Activity).map(|_| ())
+    tasks::poll_queue(world, random, TaskType::Activity).map(drop)
 }
 
 fn take(world: &mut World, random: &mut Random) -> Option<Held> {
@@ -19,68 +21,57 @@ fn take(world: &mut World, random: &mut Random) -> Option<Held> {
     world.workers.activity_tasks.remove(at)
 }
 
-pub fn failure(random: &mut Random) -> Failure {
-    Failure {
-        message: random.one_of(["broken", "a much longer message that may be above the limit of one blob"]).into(),
-        failure_info: Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
-            non_retryable: random.percent(15),
-            r#type: random.one_of(["", "Fatal"]).into(),
-            next_retry_delay: random.percent(10).then(|| duration(SECOND)),
-            ..Default::default()
-        })),
-        ..Default::default()
-    }
+/// Makes the op of one kind of answer.
+type Answering = fn(&mut Draw<'_>, Option<TaskRef>) -> Kind;
+
+fn completion(draw: &mut Draw<'_>, task: Option<TaskRef>) -> Kind {
+    let (result, identity) = (draw.payloads(), draw.identity());
+    Kind::CompleteActivity(op::CompleteActivity { task, result, identity, ..Default::default() })
 }
 
-fn completion(random: &mut Random, task: Option<TaskRef>) -> Kind {
-    Kind::CompleteActivity(op::CompleteActivity {
-        task,
-        result: clients::payloads(random),
-        identity: "A".into(),
-        ..Default::default()
-    })
-}
-
-fn failing(random: &mut Random, task: Option<TaskRef>) -> Kind {
-    let with_details = random.percent(20);
+fn failing(draw: &mut Draw<'_>, task: Option<TaskRef>) -> Kind {
+    let details = draw.maybe(20, Draw::payloads);
     Kind::FailActivity(op::FailActivity {
         task,
-        failure: Some(failure(random)),
-        identity: "A".into(),
-        last_heartbeat_details: if with_details { clients::payloads(random) } else { None },
-        has_last_heartbeat_details: with_details,
+        failure: draw.required(Draw::application_failure),
+        identity: draw.identity(),
+        has_last_heartbeat_details: details.is_some(),
+        last_heartbeat_details: details.flatten(),
     })
 }
 
-fn cancelling(random: &mut Random, task: Option<TaskRef>) -> Kind {
-    Kind::CancelActivity(op::CancelActivity { task, details: clients::payloads(random), identity: "A".into() })
+fn cancelling(draw: &mut Draw<'_>, task: Option<TaskRef>) -> Kind {
+    Kind::CancelActivity(op::CancelActivity { task, details: draw.payloads(), identity: draw.identity() })
 }
 
-fn beating(random: &mut Random, task: Option<TaskRef>) -> Kind {
-    Kind::HeartbeatActivity(op::HeartbeatActivity { task, details: clients::payloads(random), identity: "A".into() })
+fn beating(draw: &mut Draw<'_>, task: Option<TaskRef>) -> Kind {
+    Kind::HeartbeatActivity(op::HeartbeatActivity { task, details: draw.payloads(), identity: draw.identity() })
+}
+
+fn answer(world: &World, random: &mut Random, task: &TaskRef, answering: Answering) -> Kind {
+    let namespace = world.namespaces.by_id(&task.namespace_id);
+    answering(&mut Draw::new(world, random, &namespace, &task.workflow_id), Some(task.clone()))
 }
 
 /// Returns one of the answers that a worker may give.
-pub fn any_answer(random: &mut Random, task: &TaskRef) -> Kind {
-    let task = Some(task.clone());
-    match random.below(4) {
-        0 => failing(random, task),
-        1 => cancelling(random, task),
-        2 => beating(random, task),
-        _ => completion(random, task),
-    }
+pub fn any_answer(world: &World, random: &mut Random, task: &TaskRef) -> Kind {
+    let answering = random.one_of([completion, failing, cancelling, beating]);
+    answer(world, random, task, answering)
 }
 
 pub fn complete(world: &mut World, random: &mut Random) -> Checked {
     let Some(held) = take(world, random) else { return Ok(()) };
-    let kind = completion(random, Some(held.task.clone()));
-    tasks::send(world, random, &held, kind).map(|_| ())
+    let gives_up = !world.winding_down && is_asked_to_cancel(world, &held.task) && random.percent(60);
+    let kind = answer(world, random, &held.task, if gives_up { cancelling } else { completion });
+    let is_accepted = !is_reject(&tasks::send(world, random, &held, kind)?);
+    world.coverage.note(Situation::StandaloneCompleted, is_accepted && held.task.standalone && !gives_up);
+    Ok(())
 }
 
 pub fn fail(world: &mut World, random: &mut Random) -> Checked {
     let Some(held) = take(world, random) else { return Ok(()) };
-    let kind = failing(random, Some(held.task.clone()));
-    tasks::send(world, random, &held, kind).map(|_| ())
+    let kind = answer(world, random, &held.task, failing);
+    tasks::send(world, random, &held, kind).map(drop)
 }
 
 /// Reports an activity as cancelled. This is refused unless the workflow has requested the cancellation, and then the worker continues.
@@ -92,9 +83,9 @@ pub fn cancel(world: &mut World, random: &mut Random) -> Checked {
         None => take(world, random),
     };
     let Some(held) = held else { return Ok(()) };
-    let kind = cancelling(random, Some(held.task.clone()));
+    let kind = answer(world, random, &held.task, cancelling);
     let answer = world.call_workflow(random, &held.task.namespace_id, &held.task.workflow_id, kind)?;
-    if crate::world::is_reject(&answer) {
+    if is_reject(&answer) {
         world.workers.activity_tasks.push_front(held);
     }
     Ok(())
@@ -112,28 +103,36 @@ pub fn heartbeat(world: &mut World, random: &mut Random) -> Checked {
     let at = random.index(world.workers.activity_tasks.len());
     let Some(held) = world.workers.activity_tasks.get(at).cloned() else { return Ok(()) };
     let superseded = world.workers.is_superseded(&held);
-    let kind = beating(random, Some(held.task.clone()));
+    let kind = answer(world, random, &held.task, beating);
     let answer = world.call_workflow(random, &held.task.namespace_id, &held.task.workflow_id, kind)?;
     crate::invariants::stale_tasks::check(&held, superseded, &answer)
 }
 
 /// Answers an activity by its id instead of its task token.
 pub fn by_id(world: &mut World, random: &mut Random) -> Checked {
-    let namespace = world.namespace(random);
-    let workflow_id = world.workflow_id(random);
-    let Some(run) = clients::current(world, &namespace, &workflow_id) else { return Ok(()) };
-    let shard = world.shard_of(&namespace.id, &workflow_id);
-    let Some(key) = RunKey::new(&namespace.id, &workflow_id, &run.run_id) else { return Ok(()) };
-    let pending = tables::activities(&world.shards[shard].kv, key).unwrap_or_default();
-    let Some(activity) = random.pick(&pending) else { return Ok(()) };
+    let standalone = Target::listed(world, random, List::Activities)?.filter(|_| random.percent(30));
+    let (target, activity_id, standalone) = match standalone {
+        Some(target) => {
+            let activity_id = target.id.clone();
+            (target, activity_id, true)
+        }
+        None => {
+            let target = clients::workflow(world, random)?;
+            let Some(run) = target.run(world)? else { return Ok(()) };
+            let pending = sound(tables::activities(target.rows(world), run.key))?;
+            let Some(activity) = random.pick(&pending) else { return Ok(()) };
+            (target, activity.activity_id.clone(), false)
+        }
+    };
     let task = TaskRef {
-        namespace_id: namespace.id.clone(),
-        workflow_id: workflow_id.clone(),
-        run_id: if random.percent(50) { run.run_id } else { String::new() },
+        namespace_id: target.namespace.id.clone(),
+        workflow_id: target.id.clone(),
+        run_id: target.run_id.clone(),
         task_type: TaskType::Activity as i32,
-        activity_id: activity.activity_id.clone(),
+        activity_id,
+        standalone,
         ..Default::default()
     };
-    let kind = any_answer(random, &task);
-    world.call_workflow(random, &namespace.id, &workflow_id, kind).map(|_| ())
+    let kind = any_answer(world, random, &task);
+    target.call(world, random, kind).map(drop)
 }

@@ -1,298 +1,301 @@
 //! Commands with which workers answer workflow tasks. Most of them fit the state of the run, some do not.
 
-use prost::Name;
-use proto::temporal::api::command::v1::{command::Attributes, *};
-use proto::temporal::api::common::v1::{
-    ActivityType, Memo, Payload, Priority, SearchAttributes, WorkflowExecution, WorkflowType,
+use proto::temporal::api::command::v1::{command::Attributes as A, *};
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::{
+    CommandType as Type, ContinueAsNewInitiator, ParentClosePolicy, WorkflowIdReusePolicy,
 };
-use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::protocol::v1::Message;
-use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::update::v1::{outcome, Acceptance, Meta, Outcome, Rejection, Response};
 use statemachine::op::TaskRef;
-use statemachine::state::update::Stage;
+use statemachine::state::{Activity, Child, Timer};
 use statemachine::tables::{self, RunKey};
-use statemachine::time::{duration, MILLISECOND, SECOND};
-use statemachine::MemoryKv;
+use statemachine::time::{MILLISECOND, SECOND};
 
-use super::activities::failure;
-use super::clients::{cron, payloads, retry_policy, some_duration};
-use crate::{Random, World};
+use super::updates;
+use crate::invariants::signals_once;
+use crate::values::Draw;
+use crate::{sound, Checked};
 
-/// Returns commands and messages for a task, based on the state of the run that its worker can know.
-pub fn of_task(world: &World, random: &mut Random, shard: usize, task: &TaskRef) -> (Vec<Command>, Vec<Message>) {
-    let mut commands = Vec::new();
-    let mut messages = Vec::new();
-    let key = RunKey::new(&task.namespace_id, &task.workflow_id, &task.run_id);
-    if let Some(key) = key {
-        updates(&world.shards[shard].kv, random, key, &mut commands, &mut messages);
-        for _ in 0..random.below(4) {
-            commands.extend(any(world, random, shard, key));
-        }
-    }
-    if random.percent(18) {
-        commands.extend(closing(world, random));
-    }
-    (commands, messages)
+/// The commands that do not close a run, each as often as it should be drawn.
+const USUAL: [Type; 14] = [
+    Type::ScheduleActivityTask,
+    Type::ScheduleActivityTask,
+    Type::ScheduleActivityTask,
+    Type::RequestCancelActivityTask,
+    Type::StartTimer,
+    Type::StartTimer,
+    Type::CancelTimer,
+    Type::RecordMarker,
+    Type::UpsertWorkflowSearchAttributes,
+    Type::ModifyWorkflowProperties,
+    Type::StartChildWorkflowExecution,
+    Type::StartChildWorkflowExecution,
+    Type::SignalExternalWorkflowExecution,
+    Type::RequestCancelExternalWorkflowExecution,
+];
+
+const CLOSING: [Type; 5] = [
+    Type::CompleteWorkflowExecution,
+    Type::FailWorkflowExecution,
+    Type::CancelWorkflowExecution,
+    Type::ContinueAsNewWorkflowExecution,
+    Type::ContinueAsNewWorkflowExecution,
+];
+
+/// What a worker knows about its run.
+struct Pending {
+    activities: Vec<Activity>,
+    timers: Vec<Timer>,
+    children: Vec<Child>,
 }
 
-fn command(kind: CommandType, attributes: Attributes) -> Command {
+/// Returns commands and messages for a task, based on the state of the run that its worker can know.
+pub fn of_task(draw: &mut Draw<'_>, task: &TaskRef) -> Checked<(Vec<Command>, Vec<Message>)> {
+    let kv = &draw.world.shards[draw.world.shard_of(&task.namespace_id, &task.workflow_id)].kv;
+    let key = RunKey::new(&task.namespace_id, &task.workflow_id, &task.run_id).expect("the core gave out the task");
+    let pending = Pending {
+        activities: sound(tables::activities(kv, key))?,
+        timers: sound(tables::timers(kv, key))?,
+        children: sound(tables::children(kv, key))?,
+    };
+    let (mut commands, messages) = updates::answers(draw, &sound(tables::updates(kv, key))?);
+    let count = if draw.is_odd() { 12 } else { draw.random.below(4) };
+    let mut types: Vec<Type> = draw.several(count, |draw| draw.random.one_of(USUAL));
+    if pending.activities.iter().any(can_be_asked) && draw.percent(40) {
+        types.push(Type::RequestCancelActivityTask);
+    }
+    types.extend(draw.maybe(14, |draw| draw.random.one_of(CLOSING)));
+    for kind in types {
+        commands.extend(
+            attributes(draw, kind, &pending)
+                .map(|attributes| Command { user_metadata: draw.user_metadata(), ..command(kind, attributes) }),
+        );
+    }
+    if draw.is_wrong() {
+        let at = draw.random.index(commands.len() + 1);
+        commands.insert(at, misplaced(draw, &pending));
+    }
+    Ok((commands, messages))
+}
+
+pub fn command(kind: Type, attributes: A) -> Command {
     Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() }
 }
 
-fn any(world: &World, random: &mut Random, shard: usize, key: RunKey) -> Option<Command> {
-    let kv = &world.shards[shard].kv;
-    Some(match random.below(13) {
-        0..=2 => schedule(world, random),
-        3 => cancel_activity(kv, random, key)?,
-        4 | 5 => start_timer(random),
-        6 => cancel_timer(kv, random, key),
-        7 => command(
-            CommandType::RecordMarker,
-            Attributes::RecordMarkerCommandAttributes(RecordMarkerCommandAttributes {
-                marker_name: "m".into(),
-                ..Default::default()
-            }),
-        ),
-        8 => attributes(random),
-        9 => memo(random),
-        10 => start_child(world, random),
-        11 => signal_external(world, random),
-        _ => cancel_external(world, random),
+pub fn complete_workflow() -> Command {
+    command(Type::CompleteWorkflowExecution, A::CompleteWorkflowExecutionCommandAttributes(Default::default()))
+}
+
+/// Returns a command of any type, known or not, with its own attributes, those of another type, or none.
+fn misplaced(draw: &mut Draw<'_>, pending: &Pending) -> Command {
+    let command_type = draw.variant::<Type>();
+    let of = if draw.percent(70) { command_type } else { draw.variant::<Type>() };
+    let attributes = attributes(draw, Type::try_from(of).unwrap_or_default(), pending).filter(|_| draw.percent(80));
+    Command { command_type, attributes, ..Default::default() }
+}
+
+/// Returns the attributes for a command of this type, or `None` if the run has nothing that it could be about.
+fn attributes(draw: &mut Draw<'_>, kind: Type, pending: &Pending) -> Option<A> {
+    Some(match kind {
+        Type::Unspecified => return None,
+        Type::ScheduleActivityTask => A::ScheduleActivityTaskCommandAttributes(schedule_activity(draw)),
+        Type::RequestCancelActivityTask => {
+            A::RequestCancelActivityTaskCommandAttributes(cancel_activity(draw, pending)?)
+        }
+        Type::StartTimer => A::StartTimerCommandAttributes(StartTimerCommandAttributes {
+            timer_id: free_id(draw),
+            start_to_fire_timeout: draw
+                .required(|draw| draw.duration_of([0, MILLISECOND, SECOND, 5 * SECOND, 100 * SECOND])),
+        }),
+        Type::CancelTimer => {
+            let known = draw.random.pick(&pending.timers).map(|timer| timer.timer_id.clone());
+            let timer_id = if draw.percent(10) { unchecked_id(draw) } else { known? };
+            A::CancelTimerCommandAttributes(CancelTimerCommandAttributes { timer_id })
+        }
+        Type::RecordMarker => A::RecordMarkerCommandAttributes(RecordMarkerCommandAttributes {
+            marker_name: unchecked_id(draw),
+            details: draw.payloads().map(|payloads| (draw.text("data"), payloads)).into_iter().collect(),
+            header: draw.header(),
+            failure: draw.rarely(Draw::failure),
+        }),
+        Type::UpsertWorkflowSearchAttributes => {
+            A::UpsertWorkflowSearchAttributesCommandAttributes(UpsertWorkflowSearchAttributesCommandAttributes {
+                search_attributes: draw.required(Draw::search_attributes),
+            })
+        }
+        Type::ModifyWorkflowProperties => {
+            let upserted_memo = draw.required(Draw::memo);
+            A::ModifyWorkflowPropertiesCommandAttributes(ModifyWorkflowPropertiesCommandAttributes { upserted_memo })
+        }
+        Type::StartChildWorkflowExecution => A::StartChildWorkflowExecutionCommandAttributes(start_child(draw)),
+        Type::SignalExternalWorkflowExecution => {
+            A::SignalExternalWorkflowExecutionCommandAttributes(signal_external(draw, pending))
+        }
+        Type::RequestCancelExternalWorkflowExecution => {
+            A::RequestCancelExternalWorkflowExecutionCommandAttributes(cancel_external(draw, pending))
+        }
+        Type::ProtocolMessage => {
+            A::ProtocolMessageCommandAttributes(ProtocolMessageCommandAttributes { message_id: draw.text("unknown") })
+        }
+        Type::CompleteWorkflowExecution => {
+            let result = draw.payloads();
+            A::CompleteWorkflowExecutionCommandAttributes(CompleteWorkflowExecutionCommandAttributes { result })
+        }
+        Type::FailWorkflowExecution => {
+            let failure = draw.required(Draw::failure);
+            A::FailWorkflowExecutionCommandAttributes(FailWorkflowExecutionCommandAttributes { failure })
+        }
+        Type::CancelWorkflowExecution => {
+            let details = draw.payloads();
+            A::CancelWorkflowExecutionCommandAttributes(CancelWorkflowExecutionCommandAttributes { details })
+        }
+        Type::ContinueAsNewWorkflowExecution => {
+            A::ContinueAsNewWorkflowExecutionCommandAttributes(continue_as_new(draw))
+        }
+        Type::ScheduleNexusOperation => A::ScheduleNexusOperationCommandAttributes(Default::default()),
+        Type::RequestCancelNexusOperation => A::RequestCancelNexusOperationCommandAttributes(Default::default()),
     })
 }
 
-fn schedule(world: &World, random: &mut Random) -> Command {
-    let attributes = ScheduleActivityTaskCommandAttributes {
-        activity_id: format!("a{}", random.below(5)),
-        activity_type: Some(ActivityType { name: "Act".into() }),
-        task_queue: Some(TaskQueue { name: world.queue(random), ..Default::default() }),
-        input: payloads(random),
-        schedule_to_close_timeout: some_duration(random, 30),
-        schedule_to_start_timeout: some_duration(random, 30),
-        start_to_close_timeout: Some(duration(random.one_of([SECOND, 20 * SECOND]))),
-        heartbeat_timeout: some_duration(random, 30),
-        retry_policy: random.percent(70).then(|| retry_policy(random)),
-        request_eager_execution: random.percent(20),
-        priority: random
-            .percent(15)
-            .then(|| Priority { priority_key: random.between(1, 5) as i32, ..Default::default() }),
-        ..Default::default()
-    };
-    command(CommandType::ScheduleActivityTask, Attributes::ScheduleActivityTaskCommandAttributes(attributes))
+fn unchecked_id(draw: &mut Draw<'_>) -> String {
+    let id = draw.inner_id();
+    draw.unchecked(id)
 }
 
-fn cancel_activity(kv: &MemoryKv, random: &mut Random, key: RunKey) -> Option<Command> {
-    let pending = tables::activities(kv, key).unwrap_or_default();
-    // In most cases an activity that a worker has and that has no cancel request yet.
-    let asked = pending.iter().find(|row| row.started_time != 0 && !row.cancel_requested);
-    let scheduled_event_id = asked.filter(|_| random.percent(80)).or(random.pick(&pending))?.scheduled_event_id;
-    Some(command(
-        CommandType::RequestCancelActivityTask,
-        Attributes::RequestCancelActivityTaskCommandAttributes(RequestCancelActivityTaskCommandAttributes {
-            scheduled_event_id,
-        }),
-    ))
-}
-
-fn timer_id(random: &mut Random) -> String {
-    format!("t{}", random.below(5))
-}
-
-fn start_timer(random: &mut Random) -> Command {
-    let after = random.one_of([0, MILLISECOND, SECOND, 5 * SECOND, 100 * SECOND]);
-    command(
-        CommandType::StartTimer,
-        Attributes::StartTimerCommandAttributes(StartTimerCommandAttributes {
-            timer_id: timer_id(random),
-            start_to_fire_timeout: Some(duration(after)),
-        }),
-    )
-}
-
-fn cancel_timer(kv: &MemoryKv, random: &mut Random, key: RunKey) -> Command {
-    let pending = tables::timers(kv, key).unwrap_or_default();
-    let known = random.pick(&pending).map(|timer| timer.timer_id.clone()).filter(|_| random.percent(90));
-    let timer_id = known.unwrap_or_else(|| timer_id(random));
-    command(
-        CommandType::CancelTimer,
-        Attributes::CancelTimerCommandAttributes(CancelTimerCommandAttributes { timer_id }),
-    )
-}
-
-fn word(text: &str) -> Payload {
-    Payload {
-        metadata: [("encoding".to_owned(), bytes::Bytes::from_static(b"json/plain"))].into(),
-        data: text.to_owned().into(),
-        ..Default::default()
+/// Returns an id that is not in use in most cases. One that is fails the task.
+fn free_id(draw: &mut Draw<'_>) -> String {
+    if draw.percent(50) {
+        draw.fresh("id")
+    } else {
+        unchecked_id(draw)
     }
 }
 
-fn attributes(random: &mut Random) -> Command {
-    let name = random.one_of(["Word", "Word", "Word", "Word", "Word", "Word", "Word", "Unknown"]).to_owned();
-    let fields = [(name, word(random.one_of(["\"x\"", "null", "\"y\""])))].into();
-    command(
-        CommandType::UpsertWorkflowSearchAttributes,
-        Attributes::UpsertWorkflowSearchAttributesCommandAttributes(UpsertWorkflowSearchAttributesCommandAttributes {
-            search_attributes: Some(SearchAttributes { indexed_fields: fields }),
-        }),
-    )
+fn schedule_activity(draw: &mut Draw<'_>) -> ScheduleActivityTaskCommandAttributes {
+    let activity_id = free_id(draw);
+    ScheduleActivityTaskCommandAttributes {
+        activity_id,
+        activity_type: draw.required(Draw::activity_type).flatten(),
+        task_queue: draw.unchecked_queue(),
+        header: draw.header(),
+        input: draw.payloads(),
+        schedule_to_close_timeout: draw.duration(30),
+        schedule_to_start_timeout: draw.duration(30),
+        start_to_close_timeout: draw.required(|draw| draw.duration_of([SECOND, 20 * SECOND, 100 * SECOND])),
+        heartbeat_timeout: draw.duration(30),
+        retry_policy: draw.maybe(70, Draw::retry_policy),
+        request_eager_execution: draw.percent(20),
+        use_workflow_build_id: draw.is_odd(),
+        priority: draw.maybe(15, Draw::priority),
+    }
 }
 
-fn memo(random: &mut Random) -> Command {
-    let name = random.one_of(["m1", "m2"]).to_owned();
-    let fields = [(name, word(random.one_of(["1", "null", "\"a longer note\""])))].into();
-    command(
-        CommandType::ModifyWorkflowProperties,
-        Attributes::ModifyWorkflowPropertiesCommandAttributes(ModifyWorkflowPropertiesCommandAttributes {
-            upserted_memo: Some(Memo { fields }),
-        }),
-    )
+/// Returns true for an activity that a worker has and that has no cancel request yet.
+fn can_be_asked(activity: &Activity) -> bool {
+    activity.started_time != 0 && !activity.cancel_requested
 }
 
-fn start_child(world: &World, random: &mut Random) -> Command {
-    #[expect(deprecated, reason = "the namespace field is still sent")]
-    let attributes = StartChildWorkflowExecutionCommandAttributes {
-        namespace: world.namespace(random).name,
-        workflow_id: world.workflow_id(random),
-        workflow_type: Some(WorkflowType { name: "C".into() }),
-        task_queue: Some(TaskQueue { name: world.queue(random), ..Default::default() }),
-        workflow_run_timeout: some_duration(random, 20),
-        parent_close_policy: random.one_of([0, 1, 2, 3]),
-        workflow_id_reuse_policy: random.one_of([0, 1, 2, 3]),
-        retry_policy: random.percent(20).then(|| retry_policy(random)),
-        cron_schedule: if random.percent(8) { cron(random).into() } else { String::new() },
-        ..Default::default()
+fn cancel_activity(draw: &mut Draw<'_>, pending: &Pending) -> Option<RequestCancelActivityTaskCommandAttributes> {
+    let running = pending.activities.iter().find(|row| can_be_asked(row));
+    let scheduled_event_id = match draw.is_wrong() {
+        true => draw.count(30),
+        false => running.filter(|_| draw.percent(80)).or(draw.random.pick(&pending.activities))?.scheduled_event_id,
     };
-    command(
-        CommandType::StartChildWorkflowExecution,
-        Attributes::StartChildWorkflowExecutionCommandAttributes(attributes),
-    )
+    Some(RequestCancelActivityTaskCommandAttributes { scheduled_event_id })
 }
 
-fn signal_external(world: &World, random: &mut Random) -> Command {
-    #[expect(deprecated, reason = "the namespace field is still sent")]
-    let attributes = SignalExternalWorkflowExecutionCommandAttributes {
-        namespace: world.namespace(random).name,
-        execution: Some(WorkflowExecution { workflow_id: world.workflow_id(random), run_id: String::new() }),
-        signal_name: "external".into(),
-        input: payloads(random),
-        child_workflow_only: random.percent(20),
-        ..Default::default()
-    };
-    command(
-        CommandType::SignalExternalWorkflowExecution,
-        Attributes::SignalExternalWorkflowExecutionCommandAttributes(attributes),
-    )
-}
-
-fn cancel_external(world: &World, random: &mut Random) -> Command {
-    #[expect(deprecated, reason = "the namespace field is still sent")]
-    let attributes = RequestCancelExternalWorkflowExecutionCommandAttributes {
-        namespace: world.namespace(random).name,
-        workflow_id: world.workflow_id(random),
-        child_workflow_only: random.percent(20),
-        ..Default::default()
-    };
-    command(
-        CommandType::RequestCancelExternalWorkflowExecution,
-        Attributes::RequestCancelExternalWorkflowExecutionCommandAttributes(attributes),
-    )
-}
-
-pub fn complete_workflow() -> Command {
-    command(
-        CommandType::CompleteWorkflowExecution,
-        Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default()),
-    )
-}
-
-fn closing(world: &World, random: &mut Random) -> Option<Command> {
-    Some(match random.below(4) {
-        0 => complete_workflow(),
-        1 => command(
-            CommandType::FailWorkflowExecution,
-            Attributes::FailWorkflowExecutionCommandAttributes(FailWorkflowExecutionCommandAttributes {
-                failure: Some(failure(random)),
-            }),
-        ),
-        2 => command(
-            CommandType::CancelWorkflowExecution,
-            Attributes::CancelWorkflowExecutionCommandAttributes(Default::default()),
-        ),
-        _ => command(
-            CommandType::ContinueAsNewWorkflowExecution,
-            Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(
-                ContinueAsNewWorkflowExecutionCommandAttributes {
-                    task_queue: Some(TaskQueue { name: world.queue(random), ..Default::default() }),
-                    workflow_run_timeout: some_duration(random, 20),
-                    backoff_start_interval: some_duration(random, 20),
-                    retry_policy: random.percent(20).then(|| retry_policy(random)),
-                    ..Default::default()
-                },
-            ),
-        ),
-    })
-}
-
-/// Accepts, completes, rejects or ignores the updates that the worker has received.
-fn updates(kv: &MemoryKv, random: &mut Random, key: RunKey, commands: &mut Vec<Command>, messages: &mut Vec<Message>) {
-    for row in tables::updates(kv, key).unwrap_or_default() {
-        let id = row.update_id.as_str();
-        let mut say = |what: &str, body: prost_types::Any, mute: bool| {
-            let message_id = format!("{id}/{what}");
-            if !mute {
-                commands.push(command(
-                    CommandType::ProtocolMessage,
-                    Attributes::ProtocolMessageCommandAttributes(ProtocolMessageCommandAttributes {
-                        message_id: message_id.clone(),
-                    }),
-                ));
-            }
-            messages.push(Message {
-                id: message_id,
-                protocol_instance_id: id.to_owned(),
-                body: Some(body),
-                ..Default::default()
-            });
-        };
-        let (choice, mute) = (random.below(10), random.percent(10));
-        match row.stage() {
-            Stage::Admitted if row.sent_with != 0 && choice < 3 => say("reject", rejection(), true),
-            Stage::Admitted if row.sent_with != 0 && choice < 8 => {
-                say("accept", acceptance(id), mute);
-                if choice < 6 {
-                    say("respond", response(id), mute);
-                }
-            }
-            Stage::Accepted if choice < 6 => say("respond", response(id), mute),
-            // A correct worker never does this.
-            Stage::Completed if choice == 0 => say("respond", response(id), mute),
-            _ => {}
+/// Returns the name of the namespace of another workflow. Empty means the worker's own.
+fn namespace(draw: &mut Draw<'_>) -> String {
+    match draw.percent(30) {
+        true => String::new(),
+        false => {
+            let name = draw.world.namespace(draw.random).name;
+            draw.unchecked(name)
         }
     }
 }
 
-fn any_of<M: prost::Message + Name>(message: &M) -> prost_types::Any {
-    prost_types::Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: message.encode_to_vec() }
+#[expect(deprecated, reason = "the namespace field is still sent")]
+fn start_child(draw: &mut Draw<'_>) -> StartChildWorkflowExecutionCommandAttributes {
+    let workflow_id = draw.workflow_id();
+    // Half of the children have ids of their own, which are seldom in use.
+    let workflow_id = if draw.percent(50) { workflow_id } else { format!("c{}", draw.random.below(6)) };
+    let cron = draw.maybe(8, Draw::cron).unwrap_or_default();
+    StartChildWorkflowExecutionCommandAttributes {
+        namespace: namespace(draw),
+        workflow_id: draw.unchecked(workflow_id),
+        workflow_type: draw.required(Draw::workflow_type).flatten(),
+        task_queue: draw.queue_of_new_run(),
+        input: draw.payloads(),
+        workflow_execution_timeout: draw.execution_timeout(&cron),
+        workflow_run_timeout: draw.duration(20),
+        workflow_task_timeout: draw.duration(10),
+        parent_close_policy: draw.variant::<ParentClosePolicy>(),
+        control: draw.rarely(|draw| draw.text("control")).unwrap_or_default(),
+        workflow_id_reuse_policy: draw.variant::<WorkflowIdReusePolicy>(),
+        retry_policy: draw.maybe(20, Draw::retry_policy),
+        cron_schedule: cron,
+        header: draw.header(),
+        memo: draw.maybe(10, Draw::memo),
+        search_attributes: draw.maybe(10, Draw::search_attributes),
+        inherit_build_id: draw.is_odd(),
+        priority: draw.maybe(10, Draw::priority),
+        versioning_override: draw.rarely(Draw::versioning_override),
+    }
 }
 
-fn acceptance(id: &str) -> prost_types::Any {
-    any_of(&Acceptance {
-        accepted_request_message_id: format!("{id}/request"),
-        accepted_request_sequencing_event_id: 1,
+/// Returns another workflow: a child, or any, which may be the worker's own.
+fn other(draw: &mut Draw<'_>, pending: &Pending) -> WorkflowExecution {
+    let (workflow_id, run_id) = match draw.random.pick(&pending.children).filter(|_| draw.percent(40)) {
+        Some(child) => (child.workflow_id.clone(), draw.maybe(50, |_| child.run_id.clone())),
+        None => (draw.workflow_id(), draw.rarely(Draw::unknown_run_id)),
+    };
+    WorkflowExecution { workflow_id: draw.unchecked(workflow_id), run_id: draw.unchecked(run_id.unwrap_or_default()) }
+}
+
+#[expect(deprecated, reason = "the namespace field is still sent")]
+fn signal_external(draw: &mut Draw<'_>, pending: &Pending) -> SignalExternalWorkflowExecutionCommandAttributes {
+    let name = draw.name(signals_once::EXTERNAL);
+    SignalExternalWorkflowExecutionCommandAttributes {
+        namespace: namespace(draw),
+        execution: draw.required(|draw| other(draw, pending)),
+        signal_name: draw.unchecked(name),
+        input: draw.payloads(),
+        control: draw.rarely(|draw| draw.text("control")).unwrap_or_default(),
+        child_workflow_only: draw.percent(20),
+        header: draw.header(),
+    }
+}
+
+#[expect(deprecated, reason = "the namespace field is still sent")]
+fn cancel_external(draw: &mut Draw<'_>, pending: &Pending) -> RequestCancelExternalWorkflowExecutionCommandAttributes {
+    let WorkflowExecution { workflow_id, run_id } = other(draw, pending);
+    RequestCancelExternalWorkflowExecutionCommandAttributes {
+        namespace: namespace(draw),
+        workflow_id,
+        run_id,
+        control: draw.rarely(|draw| draw.text("control")).unwrap_or_default(),
+        child_workflow_only: draw.percent(20),
+        reason: draw.text("why"),
+    }
+}
+
+fn continue_as_new(draw: &mut Draw<'_>) -> ContinueAsNewWorkflowExecutionCommandAttributes {
+    ContinueAsNewWorkflowExecutionCommandAttributes {
+        workflow_type: draw.maybe(50, Draw::workflow_type).flatten(),
+        task_queue: draw.queue_of_new_run(),
+        input: draw.payloads(),
+        workflow_run_timeout: draw.duration(20),
+        workflow_task_timeout: draw.duration(10),
+        backoff_start_interval: draw.duration(20),
+        retry_policy: draw.maybe(20, Draw::retry_policy),
+        initiator: draw.maybe(10, Draw::variant::<ContinueAsNewInitiator>).unwrap_or_default(),
+        failure: draw.rarely(Draw::failure),
+        last_completion_result: draw.rarely(Draw::payloads).flatten(),
+        cron_schedule: draw.maybe(8, Draw::cron).unwrap_or_default(),
+        header: draw.header(),
+        memo: draw.maybe(10, Draw::memo),
+        search_attributes: draw.maybe(10, Draw::search_attributes),
         ..Default::default()
-    })
-}
-
-fn rejection() -> prost_types::Any {
-    let failure = proto::temporal::api::failure::v1::Failure { message: "no".into(), ..Default::default() };
-    any_of(&Rejection { failure: Some(failure), ..Default::default() })
-}
-
-fn response(id: &str) -> prost_types::Any {
-    any_of(&Response {
-        meta: Some(Meta { update_id: id.into(), ..Default::default() }),
-        outcome: Some(Outcome { value: Some(outcome::Value::Success(Default::default())) }),
-    })
+    }
 }

@@ -3,16 +3,17 @@
 use statemachine::op::{op::Kind, AckOutbox, Deliver};
 use statemachine::tables;
 
+use crate::coverage::Situation;
 use crate::invariants::delivered_once;
 use crate::world::{is_reject, Call};
-use crate::{Checked, Random, Violation, World};
+use crate::{sound, Checked, Random, World};
 
 /// Maximum deliveries that are kept to be repeated.
 const STRAGGLERS_MAX: usize = 64;
 
 pub fn deliver(world: &mut World, random: &mut Random) -> Checked {
-    let shard = random.index(world.shards.len());
-    deliver_from(world, random, shard).map(|_| ())
+    let shard = world.data_shard(random);
+    deliver_from(world, random, shard).map(drop)
 }
 
 /// Delivers one message of a shard to its target. Returns true if it was applied there, or no longer needs to be.
@@ -27,6 +28,8 @@ pub fn deliver_from(world: &mut World, random: &mut Random, shard: usize) -> Che
     let answer = delivered_once::attempt(world, random, &call, (shard as u32, id))?;
     let answer_lost = !world.winding_down && random.percent(10);
     let taken = !is_reject(&answer);
+    let formats_differ = world.shards[shard].format() != world.shards[call.shard].format();
+    world.coverage.note(Situation::MessageBetweenFormats, taken && formats_differ);
     if taken && !answer_lost {
         world.leaders[shard].outbox.remove(&id);
         world.leaders[shard].applied.push(id);
@@ -40,24 +43,23 @@ pub fn deliver_from(world: &mut World, random: &mut Random, shard: usize) -> Che
 
 /// Returns the op that delivers a message; `None` if its row is gone.
 fn delivery(world: &World, shard: usize, id: u64) -> Checked<Option<Call>> {
-    let fault = |fault: statemachine::Fault| Violation { invariant: "no_fault", what: fault.to_string() };
     let kv = &world.shards[shard].kv;
-    let Some(row) = tables::outbox(kv, id).map_err(fault)? else { return Ok(None) };
-    let floor = tables::outbox_floor(kv).map_err(fault)?;
+    let Some(row) = sound(tables::outbox(kv, id))? else { return Ok(None) };
+    let floor = sound(tables::outbox_floor(kv))?;
     let target = world.shard_of(&row.namespace_id, &row.workflow_id);
-    let sent = tables::shard_time(kv).map_err(fault)?;
+    let sent = sound(tables::shard_time(kv))?;
     let kind = Kind::Deliver(Deliver { from_shard: shard as u32, id, floor, op: row.op, sent });
     Ok(Some(Call { shard: target, op_id: Default::default(), kind }))
 }
 
 /// Removes applied messages from the outbox.
 pub fn acknowledge(world: &mut World, random: &mut Random) -> Checked {
-    let shard = random.index(world.shards.len());
+    let shard = world.data_shard(random);
     let ids = std::mem::take(&mut world.leaders[shard].applied);
     if ids.is_empty() {
         return Ok(());
     }
-    world.call(random, shard, Kind::AckOutbox(AckOutbox { ids })).map(|_| ())
+    world.call(random, shard, Kind::AckOutbox(AckOutbox { ids })).map(drop)
 }
 
 /// Repeats an old delivery.
@@ -66,5 +68,5 @@ pub fn straggle(world: &mut World, random: &mut Random) -> Checked {
     let Some(call) = world.stragglers.get(at).cloned() else { return Ok(()) };
     let Kind::Deliver(deliver) = &call.kind else { return Ok(()) };
     let id = (deliver.from_shard, deliver.id);
-    delivered_once::attempt(world, random, &call, id).map(|_| ())
+    delivered_once::attempt(world, random, &call, id).map(drop)
 }

@@ -7,25 +7,36 @@ use statemachine::op::{self, op::Kind};
 use statemachine::time::SECOND;
 use statemachine::TaskType;
 
-use super::{activities, commands};
-use crate::invariants::stale_tasks;
+use super::{activities, commands, formats};
+use crate::invariants::{signals_once, stale_tasks};
+use crate::known_faults::KnownFault;
+use crate::world::SYSTEM;
 use crate::{Checked, Random, World};
 
 /// Repeats a recent call, as a client that has not received the answer.
 pub fn repeat(world: &mut World, random: &mut Random) -> Checked {
     let at = random.index(world.recent.len());
     let Some(call) = world.recent.get(at).cloned() else { return Ok(()) };
-    world.attempt(random, &call).map(|_| ())
+    if is_reset_of_latest(&call.kind) && KnownFault::ResetRepeated.is_in(world.shards[call.shard].format()) {
+        return Ok(());
+    }
+    signals_once::note_repeated(&mut world.ledger, &call.kind);
+    world.attempt(random, &call).map(drop)
+}
+
+fn is_reset_of_latest(kind: &Kind) -> bool {
+    let Kind::ResetWorkflow(op::ResetWorkflow { request: Some(request), .. }) = kind else { return false };
+    request.workflow_execution.as_ref().is_some_and(|execution| execution.run_id.is_empty())
 }
 
 /// Answers a task that was already answered.
 pub fn stale(world: &mut World, random: &mut Random) -> Checked {
     let at = random.index(world.workers.spent.len());
     let Some(held) = world.workers.spent.get(at).cloned() else { return Ok(()) };
-    let namespace = world.settings.namespaces.iter().find(|namespace| namespace.id == held.task.namespace_id).cloned();
+    let namespace = Some(world.namespaces.by_id(&held.task.namespace_id));
     let task = Some(held.task.clone());
     let kind = if held.task.task_type == TaskType::Activity as i32 {
-        activities::any_answer(random, &held.task)
+        activities::any_answer(world, random, &held.task)
     } else if random.percent(50) {
         let request = RespondWorkflowTaskFailedRequest::default();
         Kind::FailWorkflowTask(op::FailWorkflowTask { namespace, task, request: Some(request) })
@@ -63,10 +74,13 @@ pub fn reopen(world: &mut World, random: &mut Random) -> Checked {
     world.recover(shard)
 }
 
-/// Makes another replica the leader, with a clock of its own.
+/// Makes another replica the leader, with a clock of its own and what its node knows of the cluster's format.
 pub fn elect(world: &mut World, random: &mut Random) -> Checked {
     let shard = random.index(world.shards.len());
     world.shards[shard].elect(random)?;
     world.shards[shard].skew = if world.settings.skew == 0 { 0 } else { random.between(-3 * SECOND, 3 * SECOND) };
+    if shard != SYSTEM {
+        world.shards[shard].leader_format = formats::of_new_leader(world, random);
+    }
     world.recover(shard)
 }

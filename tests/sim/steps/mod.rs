@@ -2,14 +2,26 @@
 //! whatever state it finds the world.
 
 pub mod activities;
+pub mod batches;
+pub mod callbacks;
 pub mod clients;
 pub mod commands;
 pub mod delivery;
 pub mod faults;
+pub mod formats;
+pub mod members;
+pub mod namespaces;
 pub mod operators;
+pub mod resets;
+pub mod schedules;
+pub mod standalone;
+pub mod sweeps;
 pub mod tasks;
 pub mod time;
+pub mod updates;
 pub mod wind_down;
+
+use statemachine::Rule;
 
 use crate::{Checked, Random, World};
 
@@ -19,8 +31,27 @@ pub struct Step {
     pub entropy: u64,
 }
 
+/// Kinds of steps that a world has together, or lacks together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Theme {
+    /// Every world needs these.
+    Vital,
+    Clients,
+    Endings,
+    Activities,
+    Resets,
+    Operators,
+    Schedules,
+    Batches,
+    Standalone,
+    Namespaces,
+    Members,
+    Upkeep,
+    Faults,
+}
+
 macro_rules! kinds {
-    ($($kind:ident $weight:literal $vital:literal => $run:path,)*) => {
+    ($($kind:ident $weight:literal $theme:ident $(since $rule:ident)? => $run:path,)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum StepKind { $($kind),* }
 
@@ -32,57 +63,115 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $weight),* }
             }
 
-            /// Returns true if every world needs this kind.
-            pub fn is_vital(self) -> bool {
-                match self { $(Self::$kind => $vital),* }
+            pub fn theme(self) -> Theme {
+                match self { $(Self::$kind => Theme::$theme),* }
             }
         }
 
         pub fn carry_out(world: &mut World, step: &Step) -> Checked {
             let random = &mut Random::new(step.entropy);
             world.now += random.between(0, world.settings.time_step_max);
-            match step.kind { $(StepKind::$kind => $run(world, random)),* }
+            world.step = Some(step.kind);
+            match step.kind {
+                $(StepKind::$kind => {
+                    // The API refuses calls that the cluster's format does not have.
+                    $(if !world.format().has(Rule::$rule) { return Ok(()); })?
+                    $run(world, random)
+                })*
+            }
         }
     };
 }
 
 kinds! {
-    Start 12 true => clients::start,
-    Signal 10 false => clients::signal,
-    SignalWithStart 3 false => clients::signal_with_start,
-    Cancel 3 false => clients::cancel,
-    Terminate 2 false => clients::terminate,
-    Delete 1 false => clients::delete,
-    Update 6 false => clients::update,
-    UpdateWithStart 3 false => clients::update_with_start,
-    PollWorkflow 24 true => tasks::poll,
-    CompleteTask 24 true => tasks::complete,
-    FailTask 3 false => tasks::fail,
-    LoseTask 1 false => tasks::lose,
-    ReturnTask 1 false => tasks::give_back,
-    Unqueue 1 false => tasks::unqueue,
-    ResetSticky 1 false => tasks::reset_sticky,
-    PollActivity 14 true => activities::poll,
-    CompleteActivity 9 true => activities::complete,
-    FailActivity 6 false => activities::fail,
-    CancelActivity 3 false => activities::cancel,
-    Heartbeat 3 false => activities::heartbeat,
-    ActivityById 2 false => activities::by_id,
-    PauseActivity 2 false => operators::pause,
-    UnpauseActivity 2 false => operators::unpause,
-    ResetActivity 2 false => operators::reset,
-    UpdateActivityOptions 2 false => operators::update_options,
-    Retention 1 false => operators::retention,
-    Advance 10 true => time::advance,
-    Jump 1 false => time::jump,
-    Tick 10 true => time::tick,
-    Deliver 24 true => delivery::deliver,
-    Acknowledge 8 true => delivery::acknowledge,
-    Straggle 2 false => delivery::straggle,
-    Repeat 5 false => faults::repeat,
-    StaleTask 5 false => faults::stale,
-    Recover 6 true => faults::recover,
-    RestartFollower 1 false => faults::restart_follower,
-    Reopen 1 false => faults::reopen,
-    Elect 1 false => faults::elect,
+    Start 18 Vital => clients::start,
+    Signal 20 Clients => clients::signal,
+    SignalWithStart 6 Clients => clients::signal_with_start,
+    Cancel 6 Endings => clients::cancel,
+    Terminate 3 Endings => clients::terminate,
+    Delete 2 Endings => clients::delete,
+    Update 12 Clients => clients::update,
+    UpdateWithStart 6 Clients => clients::update_with_start,
+
+    PollWorkflow 60 Vital => tasks::poll,
+    CompleteTask 60 Vital => tasks::complete,
+    FailTask 6 Faults => tasks::fail,
+    LoseTask 2 Faults => tasks::lose,
+    ReturnTask 2 Faults => tasks::give_back,
+    Unqueue 2 Faults => tasks::unqueue,
+    ResetSticky 2 Clients => tasks::reset_sticky,
+    PollActivity 28 Vital => activities::poll,
+    CompleteActivity 12 Vital => activities::complete,
+    FailActivity 10 Activities => activities::fail,
+    CancelActivity 6 Activities => activities::cancel,
+    Heartbeat 6 Activities => activities::heartbeat,
+    ActivityById 4 Activities => activities::by_id,
+
+    Reset 6 Resets => resets::reset,
+    Pause 2 Operators => operators::pause,
+    Unpause 4 Operators => operators::unpause,
+    UpdateOptions 3 Operators => operators::update_options,
+    PauseActivity 3 Operators => operators::pause_activity,
+    UnpauseActivity 4 Operators => operators::unpause_activity,
+    ResetActivity 4 Operators => operators::reset_activity,
+    UpdateActivityOptions 4 Operators => operators::update_activity_options,
+
+    CreateSchedule 2 Schedules since Schedules => schedules::create,
+    UpdateSchedule 2 Schedules since Schedules => schedules::update,
+    PatchSchedule 4 Schedules since Schedules => schedules::patch,
+    DeleteSchedule 1 Schedules since Schedules => schedules::delete,
+    StartBatch 1 Batches since BatchOperations => batches::start,
+    StopBatch 1 Batches since BatchOperations => batches::stop,
+    AdvanceBatch 3 Batches since BatchOperations => batches::advance,
+    StartStandalone 6 Standalone since StandaloneActivities => standalone::start,
+    CancelStandalone 2 Standalone since StandaloneActivities => standalone::cancel,
+    TerminateStandalone 1 Standalone since StandaloneActivities => standalone::terminate,
+    DeleteStandalone 1 Standalone since StandaloneActivities => standalone::delete,
+    PauseStandalone 2 Standalone since StandaloneActivities => standalone::pause,
+    UnpauseStandalone 2 Standalone since StandaloneActivities => standalone::unpause,
+    ResetStandalone 2 Standalone since StandaloneActivities => standalone::reset,
+    UpdateStandalone 2 Standalone since StandaloneActivities => standalone::update_options,
+
+    RefreshNamespaces 4 Vital => namespaces::refresh,
+    RegisterNamespace 1 Namespaces => namespaces::register,
+    UpdateNamespace 1 Namespaces => namespaces::update,
+    DeprecateNamespace 1 Namespaces => namespaces::deprecate,
+    DeleteNamespace 1 Namespaces => namespaces::delete,
+    ChangeAttributes 1 Namespaces => namespaces::change_attributes,
+    NamespaceLimits 1 Namespaces since NamespaceLimits => namespaces::set_limits,
+    QueueConfig 1 Namespaces => namespaces::configure_queue,
+    CreateKey 1 Namespaces since ApiKeys => namespaces::create_key,
+    RevokeKey 1 Namespaces since ApiKeys => namespaces::revoke_key,
+    InitCluster 1 Members => members::init,
+    PutNode 1 Members => members::put,
+    JoinNode 1 Members => members::join,
+    RemoveNode 1 Members => members::remove,
+    FinishNode 1 Members => members::finish,
+    DrainNode 1 Members => members::drain,
+    PlaceShard 2 Members => members::place,
+    SettleShard 2 Members => members::settle,
+    PreferLeader 1 Members => members::prefer,
+    RecoverCluster 1 Members => members::recover,
+    RestoreCluster 1 Members => members::restore,
+    // Never drawn: a trial puts it into the middle of its steps.
+    Upgrade 0 Members => formats::upgrade,
+    ConfirmFormat 1 Members => formats::confirm,
+    LearnFormat 6 Vital => formats::learn,
+
+    Advance 14 Vital => time::advance,
+    Jump 1 Faults => time::jump,
+    Tick 24 Vital => time::tick,
+    Deliver 60 Vital => delivery::deliver,
+    Acknowledge 16 Vital => delivery::acknowledge,
+    SettleCallback 5 Upkeep => callbacks::settle,
+    Sweep 6 Vital => sweeps::sweep,
+    MakePostings 1 Upkeep => formats::make_postings,
+
+    Straggle 4 Faults => delivery::straggle,
+    Repeat 12 Faults => faults::repeat,
+    StaleTask 10 Faults => faults::stale,
+    Recover 18 Vital => faults::recover,
+    RestartFollower 2 Faults => faults::restart_follower,
+    Reopen 2 Faults => faults::reopen,
+    Elect 3 Faults => faults::elect,
 }

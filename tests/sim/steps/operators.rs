@@ -1,136 +1,158 @@
-//! Operators, which pause, unpause, reset and change activities, and change the retention of closed runs.
+//! Operators, which pause, unpause and change workflows and their activities, and reset activities.
 
-use prost_types::FieldMask;
-use proto::temporal::api::activity::v1::ActivityOptions;
-use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::*;
-use statemachine::op::{self, op::Kind, NamespaceFacts};
-use statemachine::time::{duration, HOUR, SECOND};
+use statemachine::op::{self, op::Kind};
+use statemachine::tables;
 
-use super::clients;
-use crate::{Checked, Random, World};
+use super::clients::workflow;
+use crate::targets::Target;
+use crate::{sound, Checked, Random, World};
 
-struct Target {
-    namespace: NamespaceFacts,
-    workflow_id: String,
-}
+/// Number of workflows that an operator looks at to find one that fits a command.
+const LOOKS_MAX: usize = 6;
 
-impl Target {
-    fn draw(world: &World, random: &mut Random) -> Self {
-        Self { namespace: world.namespace(random), workflow_id: world.workflow_id(random) }
+/// Returns a workflow that `fits` if it finds one, or else any.
+fn look_for(world: &World, random: &mut Random, fits: impl Fn(&statemachine::state::Run) -> bool) -> Checked<Target> {
+    for _ in 1..LOOKS_MAX {
+        let target = workflow(world, random)?;
+        if target.run(world)?.is_some_and(|run| fits(&run.row)) {
+            return Ok(target);
+        }
     }
-
-    fn execution(&self) -> Option<WorkflowExecution> {
-        Some(WorkflowExecution { workflow_id: self.workflow_id.clone(), run_id: String::new() })
-    }
-
-    fn namespace(&self) -> Option<NamespaceFacts> {
-        Some(self.namespace.clone())
-    }
-
-    fn call(&self, world: &mut World, random: &mut Random, kind: Kind) -> Checked {
-        world.call_workflow(random, &self.namespace.id, &self.workflow_id, kind).map(|_| ())
-    }
-}
-
-fn activity_id(random: &mut Random) -> String {
-    format!("a{}", random.below(5))
+    workflow(world, random)
 }
 
 pub fn pause(world: &mut World, random: &mut Random) -> Checked {
-    use pause_activity_request::Activity;
-    let target = Target::draw(world, random);
-    let activity = if random.percent(50) { Activity::Type("Act".into()) } else { Activity::Id(activity_id(random)) };
-    let request =
-        PauseActivityRequest { execution: target.execution(), activity: Some(activity), ..Default::default() };
-    let kind = Kind::PauseActivity(op::PauseActivity { namespace: target.namespace(), request: Some(request) });
-    target.call(world, random, kind)
+    let target = workflow(world, random)?;
+    let draw = &mut target.values(world, random);
+    let request = PauseWorkflowExecutionRequest {
+        workflow_id: target.id.clone(),
+        run_id: target.run_id.clone(),
+        identity: draw.identity(),
+        reason: draw.short_text("why"),
+        request_id: draw.fresh("pause"),
+        ..Default::default()
+    };
+    let kind = Kind::PauseWorkflow(op::PauseWorkflow { namespace: target.facts(), request: Some(request) });
+    target.call(world, random, kind).map(drop)
 }
 
 pub fn unpause(world: &mut World, random: &mut Random) -> Checked {
-    use unpause_activity_request::Activity;
-    let target = Target::draw(world, random);
-    let activity = if random.percent(50) { Activity::UnpauseAll(true) } else { Activity::Id(activity_id(random)) };
-    let request = UnpauseActivityRequest {
-        execution: target.execution(),
-        activity: Some(activity),
-        reset_attempts: random.percent(30),
-        reset_heartbeat: random.percent(30),
-        jitter: clients::some_duration(random, 30),
-        ..Default::default()
-    };
-    let kind = Kind::UnpauseActivity(op::UnpauseActivity { namespace: target.namespace(), request: Some(request) });
-    target.call(world, random, kind)
+    let target = look_for(world, random, |run| run.pause.is_some())?;
+    unpause_run(world, random, &target)
 }
 
-pub fn reset(world: &mut World, random: &mut Random) -> Checked {
-    use reset_activity_request::Activity;
-    let target = Target::draw(world, random);
-    let activity = if random.percent(50) { Activity::MatchAll(true) } else { Activity::Id(activity_id(random)) };
-    let request = ResetActivityRequest {
-        execution: target.execution(),
-        activity: Some(activity),
-        reset_heartbeat: random.percent(30),
-        keep_paused: random.percent(30),
-        jitter: clients::some_duration(random, 30),
-        restore_original_options: random.percent(30),
+pub fn unpause_run(world: &mut World, random: &mut Random, target: &Target) -> Checked {
+    let draw = &mut target.values(world, random);
+    let request = UnpauseWorkflowExecutionRequest {
+        workflow_id: target.id.clone(),
+        run_id: target.run_id.clone(),
+        identity: draw.identity(),
+        reason: draw.short_text("why"),
+        request_id: draw.fresh("unpause"),
         ..Default::default()
     };
-    let kind = Kind::ResetActivity(op::ResetActivity { namespace: target.namespace(), request: Some(request) });
-    target.call(world, random, kind)
+    let kind = Kind::UnpauseWorkflow(op::UnpauseWorkflow { namespace: target.facts(), request: Some(request) });
+    target.call(world, random, kind).map(drop)
 }
 
 pub fn update_options(world: &mut World, random: &mut Random) -> Checked {
-    use update_activity_options_request::Activity;
-    let target = Target::draw(world, random);
-    let activity = if random.percent(50) { Activity::MatchAll(true) } else { Activity::Id(activity_id(random)) };
-    let restore = random.percent(20);
-    let options = ActivityOptions {
-        schedule_to_close_timeout: clients::some_duration(random, 50),
-        schedule_to_start_timeout: clients::some_duration(random, 50),
-        start_to_close_timeout: Some(duration(random.one_of([SECOND, 20 * SECOND]))),
-        heartbeat_timeout: clients::some_duration(random, 50),
-        retry_policy: Some(clients::retry_policy(random)),
-        task_queue: Some(proto::temporal::api::taskqueue::v1::TaskQueue {
-            name: world.queue(random),
-            ..Default::default()
-        }),
+    let target = workflow(world, random)?;
+    let draw = &mut target.values(world, random);
+    let (options, mask) = draw.workflow_options();
+    let request = UpdateWorkflowExecutionOptionsRequest {
+        workflow_execution: target.execution(),
+        workflow_execution_options: Some(options),
+        update_mask: Some(mask),
+        identity: draw.identity(),
         ..Default::default()
     };
-    let paths = [
-        "schedule_to_close_timeout",
-        "schedule_to_start_timeout",
-        "start_to_close_timeout",
-        "heartbeat_timeout",
-        "task_queue.name",
-        "retry_policy.maximum_attempts",
-    ];
-    let paths = paths.into_iter().filter(|_| random.percent(40)).map(str::to_owned).collect();
-    let request = UpdateActivityOptionsRequest {
-        execution: target.execution(),
-        activity: Some(activity),
-        activity_options: (!restore).then_some(options),
-        update_mask: (!restore).then_some(FieldMask { paths }),
-        restore_original: restore,
-        ..Default::default()
-    };
-    let kind = Kind::UpdateActivityOptions(op::UpdateActivityOptions {
-        namespace: target.namespace(),
-        request: Some(request),
-    });
-    target.call(world, random, kind)
+    let op = op::UpdateWorkflowOptions { namespace: target.facts(), request: Some(request) };
+    target.call(world, random, Kind::UpdateWorkflowOptions(op)).map(drop)
 }
 
-/// Changes a namespace's retention, and applies it to a page of its closed runs.
-pub fn retention(world: &mut World, random: &mut Random) -> Checked {
-    let namespace = world.namespace(random);
-    let shard = random.index(world.shards.len());
-    let retention = random.one_of([20 * SECOND, HOUR]);
-    let kind = Kind::ChangeRetention(op::ChangeRetention {
-        namespace_id: namespace.id,
-        retention,
-        from: Default::default(),
-        max: random.one_of([1, 100]),
-    });
-    world.call(random, shard, kind).map(|_| ())
+/// Returns a workflow, and the id and the type of an activity that it probably has.
+fn activity(world: &World, random: &mut Random) -> Checked<(Target, String, String)> {
+    let target = look_for(world, random, |run| run.pending_activities > 0)?;
+    let pending = match target.run(world)? {
+        Some(run) => sound(tables::activities(target.rows(world), run.key))?,
+        None => Vec::new(),
+    };
+    let (id, kind) = match random.pick(&pending).filter(|_| random.percent(80)) {
+        Some(activity) => (activity.activity_id.clone(), activity.activity_type.clone()),
+        None => (target.values(world, random).inner_id(), "Act".into()),
+    };
+    Ok((target, id, kind))
+}
+
+pub fn pause_activity(world: &mut World, random: &mut Random) -> Checked {
+    use pause_activity_request::Activity;
+    let (target, id, kind) = activity(world, random)?;
+    let draw = &mut target.values(world, random);
+    let request = PauseActivityRequest {
+        execution: target.execution(),
+        activity: Some(if draw.percent(50) { Activity::Type(kind) } else { Activity::Id(id) }),
+        identity: draw.identity(),
+        reason: draw.text("why"),
+        request_id: draw.fresh("pause"),
+        ..Default::default()
+    };
+    let kind = Kind::PauseActivity(op::PauseActivity { namespace: target.facts(), request: Some(request) });
+    target.call(world, random, kind).map(drop)
+}
+
+pub fn unpause_activity(world: &mut World, random: &mut Random) -> Checked {
+    use unpause_activity_request::Activity;
+    let (target, id, kind) = activity(world, random)?;
+    let named = [Activity::UnpauseAll(true), Activity::Id(id), Activity::Type(kind)];
+    let draw = &mut target.values(world, random);
+    let request = UnpauseActivityRequest {
+        execution: target.execution(),
+        activity: draw.random.pick(&named).cloned(),
+        identity: draw.identity(),
+        reset_attempts: draw.percent(30),
+        reset_heartbeat: draw.percent(30),
+        jitter: draw.duration(30),
+        ..Default::default()
+    };
+    let kind = Kind::UnpauseActivity(op::UnpauseActivity { namespace: target.facts(), request: Some(request) });
+    target.call(world, random, kind).map(drop)
+}
+
+pub fn reset_activity(world: &mut World, random: &mut Random) -> Checked {
+    use reset_activity_request::Activity;
+    let (target, id, kind) = activity(world, random)?;
+    let named = [Activity::MatchAll(true), Activity::Id(id), Activity::Type(kind)];
+    let draw = &mut target.values(world, random);
+    let request = ResetActivityRequest {
+        execution: target.execution(),
+        activity: draw.random.pick(&named).cloned(),
+        identity: draw.identity(),
+        reset_heartbeat: draw.percent(30),
+        keep_paused: draw.percent(30),
+        jitter: draw.duration(30),
+        restore_original_options: draw.percent(30),
+        ..Default::default()
+    };
+    let kind = Kind::ResetActivity(op::ResetActivity { namespace: target.facts(), request: Some(request) });
+    target.call(world, random, kind).map(drop)
+}
+
+pub fn update_activity_options(world: &mut World, random: &mut Random) -> Checked {
+    use update_activity_options_request::Activity;
+    let (target, id, kind) = activity(world, random)?;
+    let named = [Activity::MatchAll(true), Activity::Id(id), Activity::Type(kind)];
+    let draw = &mut target.values(world, random);
+    let (activity_options, update_mask) = draw.maybe(80, |draw| draw.activity_options()).unzip();
+    let request = UpdateActivityOptionsRequest {
+        execution: target.execution(),
+        activity: draw.random.pick(&named).cloned(),
+        identity: draw.identity(),
+        restore_original: activity_options.is_none(),
+        activity_options,
+        update_mask: update_mask.or(draw.maybe(30, |_| Default::default())),
+        ..Default::default()
+    };
+    let op = op::UpdateActivityOptions { namespace: target.facts(), request: Some(request) };
+    target.call(world, random, Kind::UpdateActivityOptions(op)).map(drop)
 }

@@ -1,36 +1,45 @@
 //! Workflow workers, which poll, answer with commands and messages, fail, and die.
 
-use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
+use proto::temporal::api::common::v1::WorkerVersionStamp;
+use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use proto::temporal::api::workflowservice::v1::{
     respond_workflow_task_completed_request::Capabilities, RespondWorkflowTaskCompletedRequest,
     RespondWorkflowTaskFailedRequest,
 };
-use statemachine::op::{self, answer, op::Kind, Answer, Poller, ReturnTask, StartTask, UnqueueTask};
-use statemachine::time::{duration, MILLISECOND, SECOND};
+use statemachine::op::{self, answer, op::Kind, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask};
+use statemachine::time::{MILLISECOND, SECOND};
 use statemachine::TaskType;
 
 use super::clients;
 use super::commands;
 use crate::invariants::stale_tasks;
+use crate::known_faults::KnownFault;
+use crate::values::Draw;
 use crate::workers::Held;
 use crate::{Checked, Random, World};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
-    poll_queue(world, random, TaskType::Workflow).map(|_| ())
+    poll_queue(world, random, TaskType::Workflow).map(drop)
 }
 
-/// Hands a ready task that the leader knows to a worker. Returns false if the leader knows none.
+/// Hands a ready task that a leader knows to a worker. Returns false if no leader knows one.
 pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -> Checked<bool> {
-    let shard = random.index(world.shards.len());
+    let busy: Vec<_> = world.data_shards().filter(|shard| !world.leaders[*shard].tasks(task_type).is_empty()).collect();
+    let Some(&shard) = random.pick(&busy) else { return Ok(false) };
     let tasks = world.leaders[shard].tasks(task_type);
     // In most cases the first in the queue; at times another one, as if several pollers raced.
     let at = if random.percent(70) { 0 } else { random.index(tasks.len()) };
     let Some((key, task)) = tasks.iter().nth(at).map(|(key, task)| (key.clone(), task.clone())) else {
         return Ok(false);
     };
-    let request_id = world.fresh("poll");
-    let identity = random.one_of(["A", "B"]).to_owned();
+    if is_sticky(&task) && !world.winding_down && random.percent(15) {
+        // Its worker has gone.
+        return world.call(random, shard, Kind::UnqueueTask(UnqueueTask { task: Some(task) })).map(|_| true);
+    }
+    let namespace = world.namespaces.by_id(&task.namespace_id);
+    let draw = &mut Draw::new(world, random, &namespace, &task.workflow_id);
+    let (request_id, identity) = (world.fresh("poll"), draw.identity());
     let poller = Poller { identity, request_id, ..Default::default() };
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);
     let kept = random.percent(5);
@@ -49,6 +58,10 @@ pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -
     Ok(true)
 }
 
+fn is_sticky(task: &TaskRef) -> bool {
+    task.queue.starts_with("sticky")
+}
+
 /// Takes a workflow task from a worker, in most cases the oldest.
 fn take(world: &mut World, random: &mut Random) -> Option<Held> {
     let at = if random.percent(70) { 0 } else { random.index(world.workers.workflow_tasks.len()) };
@@ -57,31 +70,34 @@ fn take(world: &mut World, random: &mut Random) -> Option<Held> {
 
 pub fn complete(world: &mut World, random: &mut Random) -> Checked {
     let Some(held) = take(world, random) else { return Ok(()) };
-    complete_task(world, random, held)
+    let namespace = world.namespaces.by_id(&held.task.namespace_id);
+    let request = completion(&mut Draw::new(world, random, &namespace, &held.task.workflow_id), &held)?;
+    answer_task(world, random, held, request)
 }
 
-pub fn complete_task(world: &mut World, random: &mut Random, held: Held) -> Checked {
-    let shard = world.shard_of(&held.task.namespace_id, &held.task.workflow_id);
-    let (commands, messages) = commands::of_task(world, random, shard, &held.task);
-    let request = RespondWorkflowTaskCompletedRequest {
+#[expect(deprecated, reason = "SDKs still send checksums and version stamps")]
+fn completion(draw: &mut Draw<'_>, held: &Held) -> Checked<RespondWorkflowTaskCompletedRequest> {
+    let (commands, messages) = commands::of_task(draw, &held.task)?;
+    // Another task while the activities run, which may cancel them.
+    let has_activities = commands.iter().any(|command| command.command_type() == CommandType::ScheduleActivityTask);
+    let sticky = draw.random.one_of(["sticky-A", "sticky-B"]);
+    let build = draw.random.one_of(["build-1", "build-2"]);
+    Ok(RespondWorkflowTaskCompletedRequest {
         commands,
         messages,
-        identity: random.one_of(["A", "B"]).into(),
-        force_create_new_workflow_task: random.percent(8),
-        return_new_workflow_task: random.percent(20),
-        sticky_attributes: random.percent(50).then(|| StickyExecutionAttributes {
-            worker_task_queue: Some(TaskQueue {
-                name: random.one_of(["sticky-A", "sticky-B"]).into(),
-                ..Default::default()
-            }),
-            schedule_to_start_timeout: Some(duration(random.one_of([100 * MILLISECOND, 5 * SECOND]))),
+        identity: draw.identity(),
+        force_create_new_workflow_task: draw.percent(if has_activities { 35 } else { 8 }),
+        return_new_workflow_task: draw.percent(20),
+        sticky_attributes: draw.maybe(50, |draw| StickyExecutionAttributes {
+            worker_task_queue: Some(TaskQueue { name: draw.name(sticky), ..Default::default() }),
+            schedule_to_start_timeout: draw.required(|draw| draw.duration_of([100 * MILLISECOND, 5 * SECOND])),
         }),
-        capabilities: random
-            .percent(30)
-            .then_some(Capabilities { discard_speculative_workflow_task_with_events: true }),
+        binary_checksum: draw.maybe(10, |draw| draw.text(build)).unwrap_or_default(),
+        worker_version_stamp: draw
+            .maybe(10, |draw| WorkerVersionStamp { build_id: draw.text(build), use_versioning: draw.percent(20) }),
+        capabilities: draw.maybe(30, |_| Capabilities { discard_speculative_workflow_task_with_events: true }),
         ..Default::default()
-    };
-    answer_task(world, random, held, request)
+    })
 }
 
 /// Completes a task and processes the answer.
@@ -91,14 +107,13 @@ pub fn answer_task(
     held: Held,
     request: RespondWorkflowTaskCompletedRequest,
 ) -> Checked {
-    let namespaces = world.settings.namespaces.clone();
-    let own = namespaces.iter().find(|namespace| namespace.id == held.task.namespace_id).cloned();
+    let own = world.namespaces.by_id(&held.task.namespace_id);
     let kind = Kind::CompleteWorkflowTask(op::CompleteWorkflowTask {
-        namespace: own,
         task: Some(held.task.clone()),
         request: Some(request),
-        other_namespaces: namespaces,
-        ..Default::default()
+        other_namespaces: world.namespaces.used.iter().filter(|other| other.name != own.name).cloned().collect(),
+        namespace: Some(own),
+        bad_binary: !world.winding_down && random.percent(1),
     });
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);
     let answer = send(world, random, &held, kind)?;
@@ -123,18 +138,19 @@ pub fn send(world: &mut World, random: &mut Random, held: &Held, kind: Kind) -> 
 
 pub fn fail(world: &mut World, random: &mut Random) -> Checked {
     let Some(held) = take(world, random) else { return Ok(()) };
+    let namespace = world.namespaces.by_id(&held.task.namespace_id);
+    let draw = &mut Draw::new(world, random, &namespace, &held.task.workflow_id);
+    let cause = draw.maybe(70, Draw::variant::<Cause>);
+    let cause =
+        cause.filter(|cause| *cause != Cause::ResetWorkflow as i32 || !draw.avoids(KnownFault::TaskFailedAsReset));
     let request = RespondWorkflowTaskFailedRequest {
-        cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
-        identity: "A".into(),
+        cause: cause.unwrap_or(Cause::WorkflowWorkerUnhandledFailure as i32),
+        failure: draw.maybe(70, Draw::failure),
+        identity: draw.identity(),
         ..Default::default()
     };
-    let namespace = world.settings.namespaces.iter().find(|namespace| namespace.id == held.task.namespace_id).cloned();
-    let kind = Kind::FailWorkflowTask(op::FailWorkflowTask {
-        namespace,
-        task: Some(held.task.clone()),
-        request: Some(request),
-    });
-    send(world, random, &held, kind).map(|_| ())
+    let op = op::FailWorkflowTask { namespace: Some(namespace), task: Some(held.task.clone()), request: Some(request) };
+    send(world, random, &held, Kind::FailWorkflowTask(op)).map(drop)
 }
 
 /// Loses a task together with its worker.
@@ -154,27 +170,26 @@ pub fn give_back(world: &mut World, random: &mut Random) -> Checked {
         false => world.workers.activity_tasks.pop_front(),
     };
     let Some(held) = held else { return Ok(()) };
+    let format = world.shards[world.shard_of(&held.task.namespace_id, &held.task.workflow_id)].format();
+    if held.task.standalone && !stale_tasks::before(world, &held) && KnownFault::ClosedActivityReturned.is_in(format) {
+        return Ok(());
+    }
     let kind = Kind::ReturnTask(ReturnTask { task: Some(held.task.clone()) });
-    world.call_workflow(random, &held.task.namespace_id, &held.task.workflow_id, kind).map(|_| ())
+    world.call_workflow(random, &held.task.namespace_id, &held.task.workflow_id, kind).map(drop)
 }
 
 /// Moves a task away from a sticky queue that nobody polls.
 pub fn unqueue(world: &mut World, random: &mut Random) -> Checked {
-    let shard = random.index(world.shards.len());
-    let sticky: Vec<_> =
-        world.leaders[shard].workflow_tasks.values().filter(|task| task.queue.starts_with("sticky")).cloned().collect();
+    let shard = world.data_shard(random);
+    let sticky: Vec<_> = world.leaders[shard].workflow_tasks.values().filter(|task| is_sticky(task)).cloned().collect();
     let Some(task) = random.pick(&sticky).cloned() else { return Ok(()) };
-    world.call(random, shard, Kind::UnqueueTask(UnqueueTask { task: Some(task) })).map(|_| ())
+    world.call(random, shard, Kind::UnqueueTask(UnqueueTask { task: Some(task) })).map(drop)
 }
 
 pub fn reset_sticky(world: &mut World, random: &mut Random) -> Checked {
-    let namespace = world.namespace(random);
-    let workflow_id = world.workflow_id(random);
-    let run_id = clients::run_id(world, random, &namespace, &workflow_id);
-    let kind = Kind::ResetSticky(op::ResetSticky {
-        namespace: Some(namespace.clone()),
-        workflow_id: workflow_id.clone(),
-        run_id,
-    });
-    world.call_workflow(random, &namespace.id, &workflow_id, kind).map(|_| ())
+    let target = clients::workflow(world, random)?;
+    let (workflow_id, run_id) = (target.id.clone(), target.run_id.clone());
+    target
+        .call(world, random, Kind::ResetSticky(op::ResetSticky { namespace: target.facts(), workflow_id, run_id }))
+        .map(drop)
 }

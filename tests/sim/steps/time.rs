@@ -17,7 +17,7 @@ pub fn jump(world: &mut World, random: &mut Random) -> Checked {
 
 /// Processes a leader's due deadlines when its alarm has gone off.
 pub fn tick(world: &mut World, random: &mut Random) -> Checked {
-    let shard = random.index(world.shards.len());
+    let shard = world.data_shard(random);
     let now = world.now + world.shards[shard].skew;
     if world.leaders[shard].alarm.is_none_or(|alarm| alarm > now) {
         return Ok(());

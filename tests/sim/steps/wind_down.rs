@@ -1,63 +1,141 @@
-//! The orderly end of every run. Nothing is lost any more, workers finish their tasks, the remaining workflows are terminated, and their
-//! retention passes. After that, nothing may be left of any workflow.
+//! The orderly end of every run. Nothing is lost any more, schedules stop, and workers finish their tasks. Then everything that is still
+//! open is ended and its retention passes, or all namespaces are deleted. After that, nothing may be left of any execution.
 
-use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-use statemachine::op::{op::Kind, AckOutbox, Tick};
-use statemachine::tables::DeadlineKey;
+use proto::everstep::schedule::v1::Schedule;
+use proto::temporal::api::workflowservice::v1::{RespondWorkflowTaskCompletedRequest, UpdateScheduleRequest};
+use statemachine::op::{op::Kind, AckOutbox, DeleteNamespace, Tick};
+use statemachine::system::namespace::SYSTEM_ID;
+use statemachine::tables::{self, DeadlineKey};
 use statemachine::time::{DAY, SECOND};
 use statemachine::TaskType;
 
-use super::{activities, clients, commands, delivery, tasks};
+use super::{
+    activities, batches, callbacks, clients, commands, delivery, formats, operators, schedules, standalone, sweeps,
+    tasks,
+};
+use crate::targets::Target;
 use crate::view::ShardView;
-use crate::{invariants, require, Checked, Random, Violation, World};
+use crate::world::SYSTEM;
+use crate::{invariants, require, sound, Checked, Random, World};
 
 /// Maximum rounds until nothing changes any more. A chain of child workflows needs several.
 const ROUNDS_MAX: usize = 60;
+/// Maximum pages of the sweeps, or of the index of one shard.
+const PAGES_MAX: usize = 100_000;
+/// Time after which nothing is left of what has ended. A schedule is kept for a week after its last action.
+const KEPT_MAX: i64 = 8 * DAY;
+/// Maximum actions that a schedule may still have to start. One with more is deleted instead.
+const WAITING_MAX: usize = 8;
 
 pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     world.winding_down = true;
+    world.step = None;
+    let format = world.format();
     for shard in &mut world.shards {
         shard.skew = 0;
+        shard.leader_format = format;
     }
-    for round in 0..ROUNDS_MAX {
-        world.now += SECOND;
-        let worked = work(world, random)?;
-        settle(world, random)?;
-        if !worked || round > ROUNDS_MAX / 2 {
-            break;
-        }
+    for shard in world.data_shards() {
+        until_done(|| formats::index_page(world, random, shard))?;
     }
+    until_done(|| sweeps::page(world, random))?;
+    stop_schedules(world, random)?;
+    settle(world, random)?;
+    invariants::answered::check(world)?;
+    finish_work(world, random)?;
     invariants::check_all(world, random)?;
     invariants::answered::check(world)?;
-    for _ in 0..ROUNDS_MAX {
-        if !terminate_all(world, random)? {
-            break;
-        }
-        settle(world, random)?;
+
+    if world.ledger.retention_max > KEPT_MAX || random.percent(25) {
+        delete_namespaces(world, random)?;
+    } else {
+        end_all(world, random)?;
     }
     invariants::check_all(world, random)?;
-    world.now += 2 * DAY;
+    world.now += KEPT_MAX;
     settle(world, random)?;
     invariants::check_all(world, random)?;
     invariants::nothing_left::check(world)
 }
 
-/// Delivers all messages and processes all due deadlines.
+/// Repeats `more` until it returns false.
+fn until_done(mut more: impl FnMut() -> Checked<bool>) -> Checked {
+    for _ in 0..PAGES_MAX {
+        if !more()? {
+            return Ok(());
+        }
+    }
+    require(false, "comes_to_rest", || "there are always more pages".to_owned())
+}
+
+/// Returns what `find` finds in the rows of all data shards.
+fn gather<T>(world: &World, find: impl Fn(&ShardView<'_>) -> Vec<T>) -> Checked<Vec<T>> {
+    let mut found = Vec::new();
+    for shard in world.data_shards() {
+        found.extend(find(&ShardView::read(&world.shards[shard].kv)?));
+    }
+    Ok(found)
+}
+
+fn target(world: &World, namespace_id: &str, id: &str, run_id: &str) -> Target {
+    Target { namespace: world.namespaces.by_id(namespace_id), id: id.into(), run_id: run_id.into() }
+}
+
+/// Leaves no schedule with further times. Those that are kept still start the actions that wait, and expire later.
+fn stop_schedules(world: &mut World, random: &mut Random) -> Checked {
+    let rows = gather(world, |view| view.schedules.values().filter(|row| row.delete_time == 0).cloned().collect())?;
+    for Schedule { namespace, schedule_id, schedule, backfills, waiting, next_due, .. } in rows {
+        let target = target(world, &namespace.unwrap_or_default().id, &schedule_id, "");
+        let is_behind = next_due < world.now - 10 * SECOND;
+        if !backfills.is_empty() || waiting.len() > WAITING_MAX || is_behind || random.percent(20) {
+            schedules::delete_schedule(world, random, &target)?;
+            continue;
+        }
+        let mut schedule = schedule.unwrap_or_default();
+        (schedule.spec, schedule.state) = (None, None);
+        schedule.policies.get_or_insert_default().pause_on_failure = false;
+        // The API might refuse the old attributes by now.
+        if let Some(workflow) = crate::api::started_workflow(&mut schedule) {
+            workflow.search_attributes = None;
+        }
+        let request = UpdateScheduleRequest { schedule: Some(schedule), ..Default::default() };
+        schedules::update_with(world, random, &target, request)?;
+    }
+    Ok(())
+}
+
+/// Unpauses the workflows, and lets workers complete tasks until there are none, or for long enough.
+fn finish_work(world: &mut World, random: &mut Random) -> Checked {
+    let paused = gather(world, |view| view.runs.iter().filter(|run| run.pause.is_some()).cloned().collect())?;
+    for run in paused {
+        operators::unpause_run(world, random, &Target::of_run(world, &run))?;
+    }
+    for _ in 0..ROUNDS_MAX / 2 {
+        world.now += SECOND;
+        let worked = work(world, random)?;
+        settle(world, random)?;
+        if !worked {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Delivers all messages and callbacks, and processes all due deadlines.
 fn settle(world: &mut World, random: &mut Random) -> Checked {
     for _ in 0..ROUNDS_MAX {
         let mut moved = false;
-        for shard in 0..world.shards.len() {
+        for shard in world.data_shards() {
             world.recover(shard)?;
             moved |= deliver_all(world, random, shard)?;
             let ids = std::mem::take(&mut world.leaders[shard].applied);
             if !ids.is_empty() {
                 world.call(random, shard, Kind::AckOutbox(AckOutbox { ids }))?;
             }
-            let first = DeadlineKey::first(&world.shards[shard].kv)
-                .map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })?;
-            if first.is_some_and(|first| first.due <= world.now) {
+            until_done(|| callbacks::settle_one(world, random, shard))?;
+            if sound(DeadlineKey::first(&world.shards[shard].kv))?.is_some_and(|first| first.due <= world.now) {
                 moved = true;
-                world.call(random, shard, Kind::Tick(Tick { max: 64, ..Default::default() }))?;
+                world.call(random, shard, Kind::Tick(Tick { max: 256, ..Default::default() }))?;
             }
         }
         if !moved {
@@ -67,25 +145,25 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
     require(false, "comes_to_rest", || "there are always more messages or deadlines".to_owned())
 }
 
-/// Delivers all waiting messages, except signals to runs that are about to close, which refuse them until their task ends. Returns true if
-/// any was applied.
+/// Delivers the messages that the leader knows, except signals to runs that are about to close, which refuse them until their task ends.
+/// Returns true if any was applied.
 fn deliver_all(world: &mut World, random: &mut Random, shard: usize) -> Checked<bool> {
-    let (mut moved, mut refused) = (false, 0);
-    while (1..=200).contains(&world.leaders[shard].outbox.len()) && refused < 4 * world.leaders[shard].outbox.len() {
+    let (mut moved, mut refused) = (0, 0);
+    while refused < 4 * world.leaders[shard].outbox.len() && moved < PAGES_MAX {
         if delivery::deliver_from(world, random, shard)? {
-            moved = true;
+            moved += 1;
             refused = 0;
         } else {
             refused += 1;
         }
     }
-    Ok(moved)
+    Ok(moved > 0)
 }
 
 /// Makes workers take and complete all tasks. Returns false if there were none.
 fn work(world: &mut World, random: &mut Random) -> Checked<bool> {
     let mut any = false;
-    for shard in 0..world.shards.len() {
+    for shard in world.data_shards() {
         world.recover(shard)?;
         let waiting = world.leaders[shard].workflow_tasks.len() + world.leaders[shard].activity_tasks.len();
         any |= waiting > 0;
@@ -112,18 +190,37 @@ fn work(world: &mut World, random: &mut Random) -> Checked<bool> {
     Ok(any)
 }
 
-fn terminate_all(world: &mut World, random: &mut Random) -> Checked<bool> {
-    let mut any = false;
-    for shard in 0..world.shards.len() {
-        let open: Vec<_> =
-            ShardView::read(&world.shards[shard].kv)?.runs.into_iter().filter(|run| run.close_time == 0).collect();
-        for run in open {
-            any = true;
-            let namespace =
-                world.settings.namespaces.iter().find(|namespace| namespace.id == run.namespace_id).cloned();
-            let namespace = namespace.unwrap_or_default();
-            clients::terminate_run(world, random, &namespace, &run.workflow_id, run.run_id)?;
-        }
+/// Finishes the batch operations, and terminates standalone activities and workflows until none is open.
+fn end_all(world: &mut World, random: &mut Random) -> Checked {
+    for job in gather(world, |view| view.batches.values().filter_map(|rows| rows.job.clone()).collect())? {
+        batches::advance_job(world, random, &target(world, &job.namespace_id, &job.job_id, ""))?;
     }
-    Ok(any)
+    let open = |view: &ShardView<'_>| {
+        let open = view.standalones.values().filter(|rows| rows.is_open());
+        open.map(|rows| rows.row.clone()).collect()
+    };
+    for row in gather(world, open)? {
+        standalone::terminate_run(world, random, &target(world, &row.namespace_id, &row.activity_id, &row.run_id))?;
+    }
+    for _ in 0..ROUNDS_MAX {
+        let open = gather(world, |view| view.runs.iter().filter(|run| run.close_time == 0).cloned().collect())?;
+        if open.is_empty() {
+            break;
+        }
+        for run in open {
+            clients::terminate_with(world, random, &Target::of_run(world, &run), Default::default())?;
+        }
+        settle(world, random)?;
+    }
+    Ok(())
+}
+
+fn delete_namespaces(world: &mut World, random: &mut Random) -> Checked {
+    let rows = sound(tables::namespaces(&world.shards[SYSTEM].kv, None, usize::MAX))?;
+    for row in rows.into_iter().filter(|row| row.id != SYSTEM_ID) {
+        let op = DeleteNamespace { namespace_id: row.id, ..Default::default() };
+        world.call(random, SYSTEM, Kind::DeleteNamespace(op))?;
+    }
+    until_done(|| sweeps::page(world, random))?;
+    settle(world, random)
 }

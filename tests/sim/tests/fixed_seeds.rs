@@ -1,68 +1,57 @@
 //! Runs the simulation of the core with a few fixed seeds as a part of `cargo test`. `scripts/sim` runs more.
 
+use std::sync::LazyLock;
+
+use sim::coverage::Coverage;
 use sim::{Trial, Verdict};
 
-const SEEDS: std::ops::Range<u64> = 1..25;
-const STEPS: usize = 1500;
+const SEEDS: std::ops::Range<u64> = 1..37;
+/// End of the seeds that follow while a rare op is still missing. Any change of the core or of a step gives other runs.
+const SEED_MAX: u64 = 150;
+const STEPS: usize = 2000;
+
+/// The verdict of each seed, for all tests.
+static VERDICTS: LazyLock<Vec<Verdict>> = LazyLock::new(|| SEEDS.map(run).collect());
 
 fn run(seed: u64) -> Verdict {
-    let verdict = Trial::of_seed(seed, STEPS).run();
+    Trial::of_seed(seed, STEPS).run()
+}
+
+fn assert_sound(seed: u64, verdict: &Verdict) {
     if let Err(violation) = &verdict.result {
         panic!("{violation}\nrepeat it with: scripts/sim {seed} --steps {STEPS}");
     }
-    verdict
 }
 
 #[test]
 fn no_invariant_is_violated() {
-    let mut ops = 0;
-    for seed in SEEDS {
-        ops += run(seed).ops;
+    for (seed, verdict) in SEEDS.zip(VERDICTS.iter()) {
+        assert_sound(seed, verdict);
     }
+    let ops: u64 = VERDICTS.iter().map(|verdict| verdict.ops).sum();
     assert!(ops > 10_000, "{ops} ops are too few to mean anything");
 }
 
 #[test]
 fn a_seed_gives_the_same_bytes_twice() {
-    assert_eq!(run(7).result, run(7).result);
-    assert_ne!(run(7).result, run(8).result, "and another one others");
+    assert_eq!(run(SEEDS.start).result, VERDICTS[0].result);
+    assert_ne!(VERDICTS[0].result, VERDICTS[1].result, "and another one others");
 }
 
 #[test]
-fn every_kind_of_op_of_data_shards_is_applied() {
-    let mut kinds = std::collections::BTreeSet::new();
-    for seed in SEEDS {
-        let done = run(seed).kinds.into_iter();
-        kinds.extend(done.filter(|(_, (applied, refused))| applied > refused).map(|(kind, _)| kind));
+fn every_op_is_accepted_in_every_format_that_has_it() {
+    let mut coverage = Coverage::default();
+    for verdict in VERDICTS.iter() {
+        coverage.add(&verdict.coverage);
     }
-    // CancelActivity is left out, because it succeeds too rarely in such a short run.
-    let expected = [
-        "AckOutbox",
-        "AdmitUpdate",
-        "ChangeRetention",
-        "CompleteActivity",
-        "CompleteWorkflowTask",
-        "DeleteWorkflow",
-        "Deliver",
-        "FailActivity",
-        "FailWorkflowTask",
-        "HeartbeatActivity",
-        "PauseActivity",
-        "RequestCancelWorkflow",
-        "ResetActivity",
-        "ResetSticky",
-        "ReturnTask",
-        "SignalWithStart",
-        "SignalWorkflow",
-        "StartTask",
-        "StartWorkflow",
-        "TerminateWorkflow",
-        "Tick",
-        "UnpauseActivity",
-        "UnqueueTask",
-        "UpdateActivityOptions",
-        "UpdateWithStart",
-    ];
-    let missing: Vec<_> = expected.iter().filter(|kind| !kinds.contains(**kind)).collect();
-    assert!(missing.is_empty(), "never applied: {missing:?}");
+    for seed in SEEDS.end..SEED_MAX {
+        if coverage.gaps().is_empty() {
+            break;
+        }
+        let verdict = run(seed);
+        assert_sound(seed, &verdict);
+        coverage.add(&verdict.coverage);
+    }
+    let gaps = coverage.gaps();
+    assert!(gaps.is_empty(), "{}", gaps.join("\n"));
 }

@@ -1,0 +1,107 @@
+//! What runs have reached: ops by format, and situations that need several steps to come about.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use statemachine::Format;
+
+use crate::ops::OpName;
+use crate::steps::StepKind;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Count {
+    pub accepted: u64,
+    pub refused: u64,
+}
+
+macro_rules! situations {
+    ($($(#[$doc:meta])+ $name:ident,)*) => {
+        /// A situation that the fixed seeds must reach.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Situation { $($(#[$doc])+ $name,)* }
+
+        impl Situation {
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+        }
+    };
+}
+
+situations! {
+    /// A message is delivered between shards of different formats.
+    MessageBetweenFormats,
+    /// Rows from before the index of lists get their postings.
+    OldRowsIndexed,
+    /// A run that has continued as new is reset.
+    ResetAlongChain,
+    /// The new run of a reset has pending children.
+    ResetWithChildren,
+    /// A reset has operations that follow it.
+    ResetWithOperations,
+    /// The last shard has deleted the executions of a namespace.
+    NamespaceRemoved,
+    /// A callback is delivered after a failed attempt.
+    CallbackRetried,
+    /// A schedule accepts a backfill.
+    Backfill,
+    /// A batch operation has processed all its targets.
+    BatchCompleted,
+    /// A worker completes a standalone activity.
+    StandaloneCompleted,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Coverage {
+    pub ops: BTreeMap<(OpName, Format), Count>,
+    /// Ops that were accepted from the step that [`OpName::step`] names.
+    pub generated: BTreeSet<OpName>,
+    pub situations: BTreeSet<Situation>,
+}
+
+impl Coverage {
+    pub fn accepted(&mut self, op: OpName, format: Format, step: Option<StepKind>) {
+        self.ops.entry((op, format)).or_default().accepted += 1;
+        if step == Some(op.step()) {
+            self.generated.insert(op);
+        }
+    }
+
+    pub fn refused(&mut self, op: OpName, format: Format) {
+        self.ops.entry((op, format)).or_default().refused += 1;
+    }
+
+    /// Records a situation if it `has_come`.
+    pub fn note(&mut self, situation: Situation, has_come: bool) {
+        if has_come {
+            self.situations.insert(situation);
+        }
+    }
+
+    pub fn count(&self, op: OpName, format: Format) -> Count {
+        self.ops.get(&(op, format)).copied().unwrap_or_default()
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        for (key, count) in &other.ops {
+            let sum = self.ops.entry(*key).or_default();
+            sum.accepted += count.accepted;
+            sum.refused += count.refused;
+        }
+        self.generated.extend(&other.generated);
+        self.situations.extend(&other.situations);
+    }
+
+    /// Describes everything that was not reached.
+    pub fn gaps(&self) -> Vec<String> {
+        let mut gaps = Vec::new();
+        for &op in OpName::ALL {
+            if !self.generated.contains(&op) {
+                gaps.push(format!("{op:?} was never accepted from the step {:?}", op.step()));
+            }
+            let formats = Format::ALL.into_iter().filter(|format| op.is_in(*format));
+            let missed = formats.filter(|format| self.count(op, *format).accepted == 0);
+            gaps.extend(missed.map(|format| format!("{op:?} was never accepted in format {}", format.number())));
+        }
+        let missed = Situation::ALL.iter().filter(|situation| !self.situations.contains(situation));
+        gaps.extend(missed.map(|situation| format!("the situation {situation:?} never came about")));
+        gaps
+    }
+}

@@ -1,0 +1,31 @@
+//! Completion callbacks wait while their run is open, and are scheduled when its chain ends. Exactly the scheduled ones have a ready row.
+
+use std::collections::BTreeSet;
+
+use proto::temporal::api::enums::v1::CallbackState as State;
+
+use crate::view::ShardView;
+use crate::{require, Checked};
+
+const NAME: &str = "callbacks";
+
+pub fn check(view: &ShardView<'_>) -> Checked {
+    let mut scheduled = BTreeSet::new();
+    for (key, rows) in &view.by_run {
+        let Some(run) = &rows.row else { continue };
+        let numbers = rows.callbacks.iter().map(|callback| callback.number);
+        require(numbers.eq(1..=run.callbacks as u64), NAME, || format!("{run:?} has {:?}", rows.callbacks))?;
+        for callback in &rows.callbacks {
+            let waits = callback.state() == State::Standby;
+            // The run that a reset creates takes over the callbacks of an open run, and not those of a closed one.
+            let fits = waits == (rows.is_open() || !run.successor_run_id.is_empty()) || !run.reset_run_id.is_empty();
+            require(fits, NAME, || format!("{callback:?} of {run:?}"))?;
+            if callback.state() == State::Scheduled {
+                scheduled.insert((*key, callback.number, callback.ready_time));
+            }
+        }
+    }
+    let ready: BTreeSet<_> = view.ready_callbacks.iter().map(|key| (key.run, key.number, key.ready_time)).collect();
+    let is_same = ready == scheduled && ready.len() == view.ready_callbacks.len();
+    require(is_same, NAME, || format!("scheduled {scheduled:?}, ready rows {ready:?}"))
+}

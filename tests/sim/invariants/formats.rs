@@ -1,0 +1,43 @@
+//! A shard never returns to an older format, and accepts no op and has no table that an older program of its format does not know.
+
+use statemachine::tables::Table;
+use statemachine::{Format, Rule};
+
+use crate::ops::OpName;
+use crate::shard::Shard;
+use crate::{require, Checked};
+
+const NAME: &str = "formats";
+
+/// The tables that the first format does not have.
+const NEWER_TABLES: [(Table, Rule); 10] = [
+    (Table::Posting, Rule::ListIndex),
+    (Table::PostingsMade, Rule::ListIndex),
+    (Table::Schedule, Rule::Schedules),
+    (Table::ScheduleId, Rule::Schedules),
+    (Table::Batch, Rule::BatchOperations),
+    (Table::BatchId, Rule::BatchOperations),
+    (Table::BatchReady, Rule::BatchOperations),
+    (Table::Standalone, Rule::StandaloneActivities),
+    (Table::StandaloneId, Rule::StandaloneActivities),
+    (Table::ApiKey, Rule::ApiKeys),
+];
+
+pub fn check_order(before: Format, after: Format) -> Checked {
+    require(before <= after, NAME, || format!("from {before:?} to {after:?}"))
+}
+
+pub fn check_accepted(op: OpName, format: Format) -> Checked {
+    // The sender's format decides whether there is such a message, and the core accepts it in any.
+    let is_asked = op == OpName::AskChild;
+    require(op.is_in(format) || is_asked, NAME, || format!("{op:?} was accepted in {format:?}"))
+}
+
+pub fn check_rows(shard: &Shard) -> Checked {
+    let format = shard.format();
+    for (table, _) in NEWER_TABLES.into_iter().filter(|(_, rule)| !format.has(*rule)) {
+        let has_rows = shard.kv.rows.keys().any(|key| key[2] == table as u8);
+        require(!has_rows, NAME, || format!("a row of the table {table:?} in {format:?}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Faults of the core that frozen formats keep. Steps avoid the input that causes one, or an invariant tolerates it, in the formats that
+//! have it and only there.
+
+use statemachine::{Format, Rule};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KnownFault {
+    /// A task that a worker fails with the cause RESET_WORKFLOW restarts the run and leaves its old row in lists.
+    TaskFailedAsReset,
+    /// A queue name of 64 KiB or more, in a command for a child or for continue-as-new, gives a ready row whose key decodes wrongly.
+    LongQueueName,
+    /// The search for the next time of a schedule takes seconds if nearly all its times are excluded.
+    CostlySearch,
+    /// A standalone activity that has closed becomes ready again if its task comes back from a lost poller.
+    ClosedActivityReturned,
+    /// A reset without a run id is applied again if it is repeated after its workflow has got yet another run.
+    ResetRepeated,
+    /// A start whose first events exceed the history limit is answered as running, and as terminated when it is repeated.
+    StartOverHistoryLimit,
+    /// A cron schedule that waits for centuries overflows the end of the execution timeout.
+    CronWaitOverflows,
+    /// Deleting an earlier run of a standalone activity after its latest one is gone leaves a row for the id for ever.
+    DeletedActivityLeavesId,
+    /// A reset that keeps the Started event of an activity without its final event runs the activity as if it had never started.
+    ResetWithinActivity,
+    /// After a closed run is reset, the new run may never learn of the end of a child that it takes over.
+    ResetOfClosedRunLosesChild,
+    /// Reports of a child reach the new run of a reset only through the run that was reset. They are lost once that is deleted.
+    DeletedBaseLosesChild,
+    /// A reset terminates the open run of another chain with the same workflow id without telling that run's parent.
+    ResetEndsOtherChainSilently,
+}
+
+impl KnownFault {
+    /// Returns the rule that mends the fault, or `None` if even the newest format has it.
+    fn mended_by(self) -> Option<Rule> {
+        match self {
+            Self::TaskFailedAsReset
+            | Self::LongQueueName
+            | Self::CostlySearch
+            | Self::ClosedActivityReturned
+            | Self::ResetRepeated
+            | Self::StartOverHistoryLimit
+            | Self::CronWaitOverflows
+            | Self::DeletedActivityLeavesId
+            | Self::ResetWithinActivity
+            | Self::ResetOfClosedRunLosesChild
+            | Self::DeletedBaseLosesChild
+            | Self::ResetEndsOtherChainSilently => None,
+        }
+    }
+
+    pub fn is_in(self, format: Format) -> bool {
+        !self.mended_by().is_some_and(|rule| format.has(rule))
+    }
+}

@@ -1,0 +1,37 @@
+//! What the API's nodes know about namespaces. It comes from the rows of the system shard, and is out of date until they read them again.
+
+use std::collections::BTreeMap;
+
+use statemachine::op::NamespaceFacts;
+use statemachine::state::Namespace;
+use statemachine::time::nanos_or_zero;
+
+#[derive(Debug, Clone, Default)]
+pub struct Namespaces {
+    /// The namespaces that clients use.
+    pub used: Vec<NamespaceFacts>,
+    /// All that were ever used, by id. Workers still have tasks of deleted ones.
+    known: BTreeMap<String, NamespaceFacts>,
+}
+
+impl Namespaces {
+    /// Makes clients use this row from now on for its name.
+    pub fn learn(&mut self, row: &Namespace) {
+        let retention = row.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref());
+        let facts = NamespaceFacts {
+            id: row.id.clone(),
+            name: row.info.as_ref().map(|info| info.name.clone()).unwrap_or_default(),
+            retention: nanos_or_zero(retention),
+            search_attributes: row.search_attributes.clone(),
+        };
+        self.known.insert(row.id.clone(), facts.clone());
+        match self.used.iter_mut().find(|used| used.name == facts.name) {
+            Some(used) => *used = facts,
+            None => self.used.push(facts),
+        }
+    }
+
+    pub fn by_id(&self, id: &str) -> NamespaceFacts {
+        self.known.get(id).cloned().expect("executions exist only in namespaces that clients have used")
+    }
+}
