@@ -136,7 +136,12 @@ impl Api {
                 validate::memo(request.memo.as_ref(), &self.limits)
             }
             Kind::Patch(op) => validate::schedule::patch(op.request.get_or_insert_default().patch.as_ref()),
-            Kind::Delete(_) | Kind::Start(_) | Kind::Stop(_) | Kind::ReportStart(_) | Kind::ReportClose(_) => Ok(()),
+            Kind::Delete(_)
+            | Kind::Start(_)
+            | Kind::Stop(_)
+            | Kind::Ask(_)
+            | Kind::ReportStart(_)
+            | Kind::ReportClose(_) => Ok(()),
         }
     }
 

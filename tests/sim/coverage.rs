@@ -46,6 +46,20 @@ situations! {
     BatchCompleted,
     /// A worker completes a standalone activity.
     StandaloneCompleted,
+    /// A reset is completed after several entries.
+    ResetContinued,
+    /// Closing or deleting a run is left to later entries.
+    CleanupContinued,
+    /// The subject of an entry that failed is quarantined.
+    FailureQuarantined,
+    /// The subject of an entry that exceeded its budget is quarantined.
+    CostQuarantined,
+    /// A deadline of a quarantined subject is parked.
+    DeadlineParked,
+    /// So is a message.
+    MessageParked,
+    /// So is a ready task, a callback or a running batch operation.
+    TaskParked,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -5,6 +5,8 @@ use statemachine::{Format, Rule};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KnownFault {
+    /// A paused activity becomes ready if its task comes back from a lost poller.
+    PausedActivityReturned,
     /// A task that a worker fails with the cause RESET_WORKFLOW restarts the run and leaves its old row in lists.
     TaskFailedAsReset,
     /// A queue name of 64 KiB or more, in a command for a child or for continue-as-new, gives a ready row whose key decodes wrongly.
@@ -19,6 +21,8 @@ pub enum KnownFault {
     StartOverHistoryLimit,
     /// A cron schedule that waits for centuries overflows the end of the execution timeout.
     CronWaitOverflows,
+    /// A timeout wraps the longest chain of causes in one more failure, which is counted in the size of the history but never read.
+    CauseBeyondKept,
     /// Deleting an earlier run of a standalone activity after its latest one is gone leaves a row for the id for ever.
     DeletedActivityLeavesId,
     /// A reset that keeps the Started event of an activity without its final event runs the activity as if it had never started.
@@ -35,13 +39,15 @@ impl KnownFault {
     /// Returns the rule that mends the fault, or `None` if even the newest format has it.
     fn mended_by(self) -> Option<Rule> {
         match self {
-            Self::TaskFailedAsReset
-            | Self::LongQueueName
-            | Self::CostlySearch
-            | Self::ClosedActivityReturned
+            Self::PausedActivityReturned => Some(Rule::ReturnedActivityStaysPaused),
+            Self::TaskFailedAsReset => Some(Rule::WorkerCannotClaimReset),
+            Self::LongQueueName => Some(Rule::CommandNamesLimited),
+            Self::CostlySearch => Some(Rule::EntryBudget),
+            Self::ClosedActivityReturned
             | Self::ResetRepeated
             | Self::StartOverHistoryLimit
             | Self::CronWaitOverflows
+            | Self::CauseBeyondKept
             | Self::DeletedActivityLeavesId
             | Self::ResetWithinActivity
             | Self::ResetOfClosedRunLosesChild

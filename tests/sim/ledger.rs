@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine::tables::{id_text, RunKey};
 
+use crate::view::Deadline;
+
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     /// Names of acknowledged signals, by run id.
@@ -24,6 +26,8 @@ pub struct Ledger {
     pub times: BTreeMap<usize, i64>,
     /// Hash of the end of each closed standalone activity and batch operation, by run id.
     pub outcomes: BTreeMap<String, u64>,
+    /// Deadlines that were parked at some time.
+    pub parked_deadlines: BTreeSet<Deadline>,
     /// Nodes that were seen as removed.
     pub removed_nodes: BTreeSet<u64>,
     /// The longest retention that an operator has asked for, in ns.
@@ -36,16 +40,10 @@ impl Ledger {
         self.signals.entry(run_id).or_default().insert(name);
     }
 
-    /// Forgets the facts about deleted runs; `left` has the others.
-    pub fn forget_runs_but<T>(&mut self, shard: usize, left: &BTreeMap<RunKey, T>) {
-        let signals = &mut self.signals;
-        self.verified.retain(|(at, key), _| {
-            let keep = *at != shard || left.contains_key(key);
-            if !keep {
-                signals.remove(&id_text(&key.run));
-            }
-            keep
-        });
-        self.batches.retain(|(at, key), _| *at != shard || left.contains_key(key));
+    /// Forgets the facts about a run that was deleted.
+    pub fn forget_run(&mut self, shard: usize, key: RunKey) {
+        self.signals.remove(&id_text(&key.run));
+        self.verified.remove(&(shard, key));
+        self.batches.remove(&(shard, key));
     }
 }

@@ -14,6 +14,7 @@ pub mod api;
 mod config;
 pub mod coverage;
 pub mod digest;
+mod entries;
 pub mod invariants;
 pub mod known_faults;
 pub mod ledger;

@@ -15,7 +15,7 @@ macro_rules! ops {
         $($name:ident $(since $rule:ident)? by $step:ident;)*
         --
         $($family:ident in $package:ident since $family_rule:ident {
-            $($nested:ident = $variant:ident by $nested_step:ident;)*
+            $($nested:ident = $variant:ident $(since $nested_rule:ident)? by $nested_step:ident;)*
         })*
     ) => {
         /// A kind of op. Ops with kinds of their own have a name for each of them.
@@ -47,7 +47,7 @@ macro_rules! ops {
             pub fn is_in(self, format: Format) -> bool {
                 match self {
                     $(Self::$name => true $(&& format.has(Rule::$rule))?,)*
-                    $($(Self::$nested => format.has(Rule::$family_rule),)*)*
+                    $($(Self::$nested => format.has(Rule::$family_rule) $(&& format.has(Rule::$nested_rule))?,)*)*
                 }
             }
         }
@@ -93,6 +93,8 @@ ops! {
     UnpauseActivity by UnpauseActivity;
     ResetActivity by ResetActivity;
     UpdateActivityOptions by UpdateActivityOptions;
+    Release since Quarantine by Release;
+    Resync since Resync by Resync;
     // Workers
     StartTask by PollWorkflow;
     CompleteWorkflowTask by CompleteTask;
@@ -130,6 +132,7 @@ ops! {
         DeleteSchedule = Delete by DeleteSchedule;
         StartScheduled = Start by Deliver;
         StopScheduled = Stop by Deliver;
+        AskScheduled = Ask since Resync by Deliver;
         ReportScheduledStart = ReportStart by Deliver;
         ReportScheduledClose = ReportClose by Deliver;
     }

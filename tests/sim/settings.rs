@@ -34,6 +34,8 @@ pub struct Settings {
     pub odd: u64,
     /// Wrong values in a thousand.
     pub wrong: u64,
+    /// Whether messages may be lost for good, so that only a resync ends the waiting for them.
+    pub loses_messages: bool,
     /// Percentage of effects that are lost.
     pub lost_effects: u64,
     /// Percentage of proposals that are repeated immediately.
@@ -70,6 +72,7 @@ impl Settings {
             limits: limits(&mut random),
             odd,
             wrong: if odd == 0 { 0 } else { random.one_of([2, 5, 15]) },
+            loses_messages: random.percent(30),
             lost_effects: random.one_of([0, 5, 40, 100]),
             doubled: random.one_of([0, 5, 30]),
             lost_polls: random.one_of([0, 5, 20]),
@@ -109,11 +112,23 @@ fn weights(random: &mut Random) -> Vec<u64> {
     STEP_KINDS.iter().map(scale).collect()
 }
 
-/// Returns the world's limits. They are low in half of the worlds, so that they are reached.
+/// Returns the limits with the default budget.
+pub fn with_full_budget(limits: &Limits) -> Limits {
+    let Limits { entry_steps, entry_bytes, .. } = Limits::default();
+    Limits { entry_steps, entry_bytes, ..limits.clone() }
+}
+
+/// Returns the world's limits. They are low in half of the worlds, so that they are reached, and so is the budget of an entry.
 fn limits(random: &mut Random) -> Limits {
     let mut limits = Limits { history_events: 300, ..Limits::default() };
     limits.run_gap_min = random.one_of([0, SECOND]);
     limits.workflow_task_heartbeat = random.one_of([5 * SECOND, 30 * MINUTE]);
+    // Far below what the server allows, because the runs are small.
+    match random.below(6) {
+        0 | 1 => limits.entry_steps = random.one_of([2400, 4000, 10_000]),
+        2 => limits.entry_bytes = random.one_of([64 << 10, 512 << 10]),
+        _ => {}
+    }
     if random.percent(50) {
         limits.history_events = random.between(20, 120);
         limits.history_bytes = random.one_of([4 << 10, 50 << 20]);

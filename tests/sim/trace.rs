@@ -18,7 +18,8 @@ pub fn line(kind: &Kind, format: Format, outcome: &Outcome, now: i64) -> String 
         None => brief(kind),
     };
     let (answer, effects) = (print::answer(&outcome.answer), print::effects(&outcome.effects, now));
-    format!("format {} {op} -> {}", format.number(), shorten(&format!("{answer}; {effects}")))
+    let failed = if outcome.answer.entry_refused { "FAILED " } else { "" };
+    format!("format {} {failed}{op} -> {}", format.number(), shorten(&format!("{answer}; {effects}")))
 }
 
 /// Formats an op without its empty fields.

@@ -1,18 +1,20 @@
 //! A shard's rows, decoded and grouped by execution, for checking invariants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use proto::everstep::batch::v1::{Job, Target};
+use proto::everstep::quarantine::v1::{Quarantine, Totals};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::{Execution, Latest};
 use proto::temporal::api::enums::v1::ActivityExecutionStatus;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use statemachine::slot::SHARD_WIDE;
 use statemachine::state::{
-    Activity, BufferedEvent, Callback, Child, Current, External, Outbox, ReadyTask, Run, Timer, Update, Visible,
+    Activity, BufferedEvent, Callback, Child, Cleanup, Current, External, Outbox, ReadyTask, ResetDraft, Run, Timer,
+    Update, Visible,
 };
-use statemachine::tables::{self, CallbackKey, KeyReader, ReadyKey, RunKey, RunningBatch, Table, VisibleKey};
+use statemachine::tables::{self, CallbackKey, KeyReader, ReadyKey, RunKey, RunningBatch, Shelf, Table, VisibleKey};
 use statemachine::{Fault, MemoryKv};
 
 use crate::{Checked, Violation};
@@ -36,6 +38,8 @@ pub struct RunRows<'k> {
     pub buffered: Vec<BufferedEvent>,
     pub callbacks: Vec<Callback>,
     pub signal_ids: usize,
+    /// Work on these rows that later entries will do.
+    pub cleanup: Option<Cleanup>,
 }
 
 impl RunRows<'_> {
@@ -94,6 +98,13 @@ pub struct ShardView<'k> {
     pub running_batches: Vec<RunningBatch>,
     pub standalones: BTreeMap<RunKey, StandaloneRows>,
     pub standalone_ids: BTreeMap<Name, Latest>,
+    /// Drafts of resets, by their base runs.
+    pub drafts: BTreeMap<RunKey, ResetDraft>,
+    pub is_resyncing: bool,
+    pub quarantines: Vec<Quarantine>,
+    pub quarantine_totals: Totals,
+    /// Numbers of the quarantines that have parked rows. Those rows are also listed as if they were in their places.
+    pub parked: BTreeSet<u64>,
     pub ready_callbacks: Vec<CallbackKey>,
     pub deadlines: Vec<Deadline>,
     pub ready: Vec<(ReadyKey, ReadyTask)>,
@@ -123,14 +134,26 @@ pub fn name(namespace_id: &str, id: &str) -> Name {
     (tables::id_bytes(namespace_id).unwrap_or_default(), id.to_owned())
 }
 
+/// Returns a store with only this key, for tables whose keys the core decodes only in scans.
+fn only(key: &[u8]) -> MemoryKv {
+    let mut kv = MemoryKv::default();
+    kv.rows.insert(key.to_vec(), Vec::new());
+    kv
+}
+
 fn fault(fault: Fault) -> Violation {
     Violation { invariant: "rows_decode", what: fault.to_string() }
 }
 
 /// Decodes the key of a deadline. The core's scans never reach those at the end of time.
-fn deadline(key: &[u8]) -> Result<Deadline, Fault> {
+pub fn deadline(key: &[u8]) -> Result<Deadline, Fault> {
     let mut key = KeyReader::new(key)?;
     Ok((key.i64()?, key.u8()?, RunKey { slot: key.u16()?, run: key.id()? }, key.i64()?, key.u64()?))
+}
+
+/// Splits the key of a parked row into the number of its quarantine, its shelf, and the key that it had.
+pub fn parked(key: &[u8]) -> Option<(u64, u8, &[u8])> {
+    (key[2] == Table::Parked as u8).then(|| (number(&key[3..11]), key[11], &key[12..]))
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -156,15 +179,34 @@ impl<'k> ShardView<'k> {
                 view.by_run.remove(key);
             }
         }
-        view.running_batches = RunningBatch::first(kv, usize::MAX).map_err(fault)?;
-        view.ready_callbacks = CallbackKey::page(kv, None, usize::MAX, usize::MAX).map_err(fault)?.ready;
+        view.running_batches.sort();
         view.time = tables::shard_time(kv).map_err(fault)?;
         Ok(view)
     }
 
+    /// Returns true for a closed or deleted run whose deadlines and ready rows are still being removed.
+    pub fn is_being_cleaned(&self, key: RunKey) -> bool {
+        self.by_run.get(&key).is_some_and(|rows| rows.cleanup.is_some())
+    }
+
     fn shard_row(&mut self, table: u8, key: &'k [u8], value: &'k [u8]) -> Checked {
         let rest = &key[3..];
-        if table == Table::Ready as u8 || table == Table::Lane as u8 {
+        if let Some((number, shelf, key)) = parked(key) {
+            self.parked.insert(number);
+            if shelf != Shelf::Messages as u8 {
+                self.shard_row(key[2], key, value)?;
+            }
+        } else if table == Table::Quarantine as u8 && rest.is_empty() {
+            self.quarantine_totals = decode(value)?;
+        } else if table == Table::Quarantine as u8 {
+            self.quarantines.push(decode(value)?);
+        } else if table == Table::Resync as u8 {
+            self.is_resyncing = true;
+        } else if table == Table::BatchReady as u8 {
+            self.running_batches.extend(RunningBatch::first(&only(key), 1).map_err(fault)?);
+        } else if table == Table::CallbackReady as u8 {
+            self.ready_callbacks.extend(CallbackKey::page(&only(key), None, 1, 1).map_err(fault)?.ready);
+        } else if table == Table::Ready as u8 || table == Table::Lane as u8 {
             self.ready.push((ReadyKey::decode(key).map_err(fault)?, decode(value)?));
         } else if table == Table::Deadline as u8 {
             self.deadlines.push(deadline(key).map_err(fault)?);
@@ -195,6 +237,7 @@ impl<'k> ShardView<'k> {
         let named = || RunKey { slot, run: value.try_into().unwrap_or_default() };
         match table {
             t if t == Table::Current as u8 => self.currents.push((run, text(), decode(value)?)),
+            t if t == Table::ResetDraft as u8 => drop(self.drafts.insert(key, decode(value)?)),
             t if t == Table::Schedule as u8 => drop(self.schedules.insert(key, decode(value)?)),
             t if t == Table::ScheduleId as u8 => drop(self.schedule_ids.insert((run, text()), named())),
             t if t == Table::BatchId as u8 => drop(self.batch_ids.insert((run, text()), named())),
@@ -242,6 +285,7 @@ impl<'k> ShardView<'k> {
             t if t == Table::Update as u8 => rows.updates.push(decode(value)?),
             t if t == Table::Buffered as u8 => rows.buffered.push(decode(value)?),
             t if t == Table::Callback as u8 => rows.callbacks.push(decode(value)?),
+            t if t == Table::Cleanup as u8 => rows.cleanup = Some(decode(value)?),
             t if t == Table::SignalId as u8 => rows.signal_ids += 1,
             _ => {
                 return Err(Violation { invariant: "rows_decode", what: format!("a row of the unknown table {table}") })

@@ -9,19 +9,19 @@ use bytes::Bytes;
 use prost::Message;
 use statemachine::op::{answer, op::Kind, Answer, NamespaceFacts, Op, Proposal, Reservation, Stamp};
 use statemachine::testing::{harness::START, leader_state::LeaderState};
-use statemachine::{op_facts, slot_of, Format, Outcome, TaskType, SLOTS};
+use statemachine::{op_facts, slot_of, Format, Outcome, Reject, TaskType, SLOTS};
 
 use crate::api::Api;
 use crate::coverage::Coverage;
 use crate::digest::Digest;
-use crate::invariants::{answered, doubled, formats};
+use crate::invariants::{doubled, formats, resets};
 use crate::ledger::Ledger;
 use crate::namespaces::Namespaces;
-use crate::ops::{self, OpName};
+use crate::settings::with_full_budget;
 use crate::shard::Shard;
-use crate::steps::{sweeps, StepKind};
+use crate::steps::{failures, sweeps, StepKind};
 use crate::workers::Workers;
-use crate::{sound, trace, Checked, Random, Settings};
+use crate::{entries, sound, Checked, Random, Settings};
 
 /// Number of the system shard. The data shards follow it.
 pub const SYSTEM: usize = 0;
@@ -50,6 +50,10 @@ pub struct World {
     pub ledger: Ledger,
     pub coverage: Coverage,
     pub recent: VecDeque<Call>,
+    /// Calls that the core has asked to propose again.
+    pub unfinished: VecDeque<Call>,
+    /// Number of the next entries that fail on every replica.
+    pub failing: u32,
     /// Deliveries that may be repeated after their acknowledgement.
     pub stragglers: VecDeque<Call>,
     pub ops: u64,
@@ -78,6 +82,8 @@ impl World {
             ledger: Ledger::default(),
             coverage: Coverage::default(),
             recent: VecDeque::new(),
+            unfinished: VecDeque::new(),
+            failing: 0,
             stragglers: VecDeque::new(),
             ops: 0,
             digest: Digest::default(),
@@ -147,7 +153,7 @@ impl World {
     /// Makes a new call, unless the API refuses it, and remembers it so that it may be repeated.
     pub fn call(&mut self, random: &mut Random, shard: usize, mut kind: Kind) -> Checked<Answer> {
         if let Err(reject) = Api::new(&self.settings.limits, self.format()).check(&mut kind) {
-            return Ok(Answer { kind: Some(answer::Kind::Reject(*reject.0)), reserved: Vec::new() });
+            return Ok(refused(reject));
         }
         let call = self.new_call(shard, kind);
         self.recent.push_back(call.clone());
@@ -169,9 +175,18 @@ impl World {
 
     /// Makes one attempt of a call.
     pub fn attempt(&mut self, random: &mut Random, call: &Call) -> Checked<Answer> {
-        answered::note_reset(self, call)?;
-        let proposal = Rc::new(self.proposal(random, call));
+        let reset = resets::Attempt::of(self, call)?;
+        if reset.as_ref().is_some_and(|reset| reset.is_avoided) {
+            return Ok(refused(Reject::invalid_argument("the reset would cause a known fault")));
+        }
+        let proposal = Rc::new(self.entry(random, call)?);
         let outcome = self.commit(call.shard, proposal.clone())?;
+        if let Some(reset) = reset {
+            reset.check(self, &outcome)?;
+        }
+        if outcome.answer.repeat && self.unfinished.len() < RECENT_MAX {
+            self.unfinished.push_back(call.clone());
+        }
         if !self.winding_down && random.percent(self.settings.doubled) {
             doubled::check(self, call.shard, &proposal, &outcome)?;
         }
@@ -185,6 +200,18 @@ impl World {
         Ok(outcome.answer.clone())
     }
 
+    /// Returns the proposal of a call as the replicas apply it: with their refusal if it is to fail.
+    fn entry(&mut self, random: &mut Random, call: &Call) -> Checked<Proposal> {
+        let mut proposal = self.proposal(random, call);
+        if failures::is_spared(self, call)? {
+            proposal.limits = Some(with_full_budget(&self.settings.limits).to_proposal());
+        } else if self.failing > 0 {
+            self.failing -= 1;
+            proposal.refusal = Some(failures::refusal(self, random, call, &proposal)?.into());
+        }
+        Ok(proposal)
+    }
+
     pub fn proposal(&mut self, random: &mut Random, call: &Call) -> Proposal {
         let seed = [random.word().to_be_bytes(), random.word().to_be_bytes()].concat();
         let op = Op { kind: Some(call.kind.clone()) };
@@ -196,7 +223,6 @@ impl World {
             op_id: call.op_id.clone(),
             limits: Some(self.settings.limits.to_proposal()),
             reservations: self.reservations(random, call.shard),
-            ..Default::default()
             ..Default::default()
         }
     }
@@ -230,35 +256,15 @@ impl World {
     /// Applies a proposal at the leader and appends it to the log.
     pub fn commit(&mut self, shard: usize, proposal: Rc<Proposal>) -> Checked<Rc<Outcome>> {
         let before = self.shards[shard].format();
-        let format = sound(Format::from_number(proposal.format))?.max(before);
         let (outcome, writes) = self.shards[shard].apply(&proposal)?;
         let outcome = Rc::new(outcome);
         self.ops += 1;
         self.digest.add(&proposal.encode_to_vec());
         self.digest.add(&outcome.answer.encode_to_vec());
-        self.shards[shard].write(proposal.clone(), outcome.clone(), writes);
-        if let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-            self.note(shard, kind, format, &outcome)?;
-        }
+        entries::observe(self, shard, &proposal, &outcome, &writes)?;
+        self.shards[shard].write(proposal, outcome.clone(), writes);
         formats::check_order(before, self.shards[shard].format())?;
         Ok(outcome)
-    }
-
-    fn note(&mut self, shard: usize, kind: &Kind, format: Format, outcome: &Outcome) -> Checked {
-        if let Some(lines) = &mut self.trace {
-            let time = (self.now - START) as f64 / 1e9;
-            lines.push(format!("{time:>12.3}s shard {shard} {}", trace::line(kind, format, outcome, self.now)));
-        }
-        let message = ops::message_of(kind);
-        for name in [Some(kind), message.as_ref()].into_iter().flatten().filter_map(OpName::of) {
-            if is_reject(&outcome.answer) {
-                self.coverage.refused(name, format);
-            } else {
-                self.coverage.accepted(name, format, self.step);
-                formats::check_accepted(name, format)?;
-            }
-        }
-        Ok(())
     }
 
     fn hand_out_reserved(&mut self, outcome: &Outcome) {
@@ -290,6 +296,16 @@ impl World {
     }
 }
 
+fn refused(reject: Reject) -> Answer {
+    Answer { kind: Some(reject.into()), ..Default::default() }
+}
+
 pub fn is_reject(answer: &Answer) -> bool {
     matches!(answer.kind, Some(answer::Kind::Reject(_)))
+}
+
+/// Returns true if a Tick or a sweep has left rows for its next entry.
+pub fn has_more(answer: &Answer) -> bool {
+    matches!(&answer.kind, Some(answer::Kind::Tick(tick)) if tick.more)
+        || matches!(&answer.kind, Some(answer::Kind::Sweep(page)) if !page.next.is_empty())
 }

@@ -1,18 +1,25 @@
 //! Once all messages are delivered, every signal, cancel request and child start of an open run has an answer, and no parent waits for a
 //! child that has closed. Nor does a schedule wait for the start of a workflow, or for one that has closed.
 
-use statemachine::op::{op::Kind, ResetWorkflow};
 use statemachine::schedule::is_open;
 use statemachine::state::{Child, Run};
-use statemachine::workflow::run;
 
-use crate::known_faults::KnownFault;
 use crate::ledger::Ledger;
 use crate::view::ShardView;
-use crate::world::Call;
-use crate::{require, sound, Checked, World};
+use crate::{require, Checked, World};
 
 const NAME: &str = "answered";
+
+/// Checks nothing while a run that is closing still refuses a message.
+pub fn check_if_delivered(world: &World) -> Checked {
+    for shard in &world.shards {
+        let view = ShardView::read(&shard.kv)?;
+        if !view.outbox.is_empty() || !view.parked.is_empty() {
+            return Ok(());
+        }
+    }
+    check(world)
+}
 
 /// Must be called when all messages are delivered.
 pub fn check(world: &World) -> Checked {
@@ -48,28 +55,4 @@ fn is_cut_off(ledger: &Ledger, views: &[ShardView<'_>], parent: &Run, child: &Ch
     let is_taken_over = child.initiated_event_id <= parent.kept_event_id;
     ledger.cut_off.contains(&child.run_id)
         || is_taken_over && (ledger.cut_off.contains(&parent.first_run_id) || bases.any(is_deleted))
-}
-
-/// Remembers the chains that a call may cut off by a known fault of resets. Must be called before the call is applied.
-pub fn note_reset(world: &mut World, call: &Call) -> Checked {
-    let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request) }) = &call.kind else {
-        return Ok(());
-    };
-    let (shard, named) = (&world.shards[call.shard], request.workflow_execution.clone().unwrap_or_default());
-    let find = |run_id: &str| sound(run::find(&shard.kv, &namespace.id, &named.workflow_id, run_id));
-    let Some(base) = find(&named.run_id)? else { return Ok(()) };
-    if KnownFault::DeletedBaseLosesChild.is_in(world.oldest_format()) {
-        world.ledger.reset_bases.entry(base.row.first_run_id.clone()).or_default().insert(base.row.run_id.clone());
-    }
-    if base.is_open() {
-        return Ok(());
-    }
-    let other = find("")?.filter(|latest| latest.is_open() && latest.row.first_run_id != base.row.first_run_id);
-    if KnownFault::ResetEndsOtherChainSilently.is_in(shard.format()) {
-        world.ledger.cut_off.extend(other.map(|other| other.row.first_run_id));
-    }
-    if KnownFault::ResetOfClosedRunLosesChild.is_in(world.oldest_format()) {
-        world.ledger.cut_off.insert(base.row.first_run_id);
-    }
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! A closed run has no deadlines, waiting tasks or pending operations.
+//! A closed run has no deadlines, waiting tasks or pending operations. Those of its activities may be left to a cleanup.
 
 use statemachine::state::update::Stage;
 
@@ -18,6 +18,7 @@ pub fn check(run: &Subject<'_>) -> Checked {
         && row.first_task_deadline == 0
         && row.updates_in_flight.is_empty()
         && !admitted
-        && run.rows.activities.iter().all(|activity| !activity.queued && activity.deadline == 0);
+        && (run.rows.cleanup.is_some()
+            || run.rows.activities.iter().all(|activity| !activity.queued && activity.deadline == 0));
     require(quiet, "closed_runs_rest", || format!("{}: {row:?}", run.name()))
 }

@@ -3,17 +3,9 @@
 use prost::Message;
 
 use super::Subject;
-use crate::view::decode;
 use crate::{require, Checked};
 
 const NAME: &str = "contiguous";
-
-/// A batch whose events are left as they are stored. Decoding would drop the deepest causes of a failure.
-#[derive(Message)]
-struct Encoded {
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    events: Vec<Vec<u8>>,
-}
 
 pub fn check(run: &Subject<'_>) -> Checked {
     for (at, event) in run.events.iter().enumerate() {
@@ -26,16 +18,13 @@ pub fn check(run: &Subject<'_>) -> Checked {
     require(run.row.next_event_id == next, NAME, || {
         format!("{}: next event id {} after {} events", run.name(), run.row.next_event_id, run.events.len())
     })?;
-    let mut size = 0;
-    for (_, bytes) in &run.rows.batches {
-        size += decode::<Encoded>(bytes)?.events.iter().map(|event| event.len() as i64).sum::<i64>();
-    }
+    let size: i64 = run.events.iter().map(|event| event.encoded_len() as i64).sum();
     require(run.row.history_size == size, NAME, || {
         format!("{}: history size {}, but it has {size} bytes", run.name(), run.row.history_size)
     })?;
     let mut expected = 1;
     for (first, bytes) in &run.rows.batches {
-        let count = decode::<Encoded>(bytes)?.events.len() as i64;
+        let count = crate::view::decode::<proto::temporal::api::history::v1::History>(bytes)?.events.len() as i64;
         require(*first == expected && count > 0, NAME, || {
             format!("{}: a batch of {count} events has the key {first} instead of {expected}", run.name())
         })?;

@@ -1,4 +1,5 @@
-//! Every execution, task, activity, timer and callback has the deadline rows that it refers to, and there are no others.
+//! Every execution, task, activity, timer and callback has the deadline rows that it refers to, and there are no others. Parked ones
+//! count as rows.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +7,28 @@ use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::batch::is_running;
 use statemachine::state::Run;
 use statemachine::tables::{DeadlineKind, RunKey};
+use statemachine::time::SECOND;
 
+use crate::ledger::Ledger;
 use crate::view::{Deadline, RunRows, ShardView};
 use crate::{require, Checked};
 
 const NAME: &str = "deadlines_owned";
+
+/// Kinds of the deadlines of a run's activities and timers.
+const OF_PENDING: [DeadlineKind; 3] = [DeadlineKind::ActivityTimeout, DeadlineKind::ActivityRetry, DeadlineKind::Timer];
+
+/// Kinds that no row refers to. They are due at once, or within a second.
+const UNOWNED: [DeadlineKind; 5] = [
+    DeadlineKind::Release,
+    DeadlineKind::RefusedEntry,
+    DeadlineKind::Resync,
+    DeadlineKind::ResyncRun,
+    DeadlineKind::ResyncSchedule,
+];
+
+/// Time after its latest entry at which the draft of a reset expires.
+const DRAFT_KEPT_FOR: i64 = 60 * SECOND;
 
 #[derive(Default)]
 struct Owned(BTreeSet<Deadline>);
@@ -24,7 +42,7 @@ impl Owned {
     }
 }
 
-pub fn check(view: &ShardView<'_>) -> Checked {
+pub fn check(view: &ShardView<'_>, ledger: &Ledger) -> Checked {
     let rows: BTreeSet<Deadline> = view.deadlines.iter().copied().collect();
     let mut owned = Owned::default();
     for (key, run) in &view.by_run {
@@ -32,12 +50,23 @@ pub fn check(view: &ShardView<'_>) -> Checked {
             of_run(&mut owned, *key, row);
             of_pending(&mut owned, *key, run);
         }
+        owned.add(run.cleanup.as_ref().map_or(0, |cleanup| cleanup.due), DeadlineKind::Cleanup, *key, 0, 0);
     }
     of_others(&mut owned, view);
-    let orphan = rows.difference(&owned.0).next();
+    // A cleanup removes the deadlines of its run's activities and timers, unless they fire before.
+    let is_left_to_cleanup = |row: &Deadline| is_any(row, &OF_PENDING) && view.is_being_cleaned(row.2);
+    // The owner of a parked deadline cannot remove it. It is dropped when it fires.
+    let may_be_stale = |row: &Deadline| is_any(row, &UNOWNED) || ledger.parked_deadlines.contains(row);
+    let orphan = rows.difference(&owned.0).find(|row| !is_left_to_cleanup(row) && !may_be_stale(row));
     require(orphan.is_none(), NAME, || format!("nothing refers to (due, kind, run, entity, stamp) {orphan:?}"))?;
-    let missing = owned.0.difference(&rows).next();
-    require(missing.is_none(), NAME, || format!("missing row (due, kind, run, entity, stamp) {missing:?}"))
+    let missing = owned.0.difference(&rows).find(|row| !is_left_to_cleanup(row));
+    require(missing.is_none(), NAME, || format!("missing row (due, kind, run, entity, stamp) {missing:?}"))?;
+    let resyncs = rows.iter().any(|row| is_any(row, &[DeadlineKind::Resync]));
+    require(resyncs || !view.is_resyncing, NAME, || "nothing continues the resync".to_owned())
+}
+
+fn is_any((_, kind, ..): &Deadline, kinds: &[DeadlineKind]) -> bool {
+    kinds.iter().any(|wanted| *wanted as u8 == *kind)
 }
 
 fn of_run(owned: &mut Owned, run: RunKey, row: &Run) {
@@ -70,8 +99,11 @@ fn of_pending(owned: &mut Owned, run: RunKey, rows: &RunRows<'_>) {
     }
 }
 
-/// Adds the deadlines of schedules, batch operations and standalone activities.
+/// Adds the deadlines of drafts, schedules, batch operations and standalone activities.
 fn of_others(owned: &mut Owned, view: &ShardView<'_>) {
+    for (key, draft) in &view.drafts {
+        owned.add(draft.last_time + DRAFT_KEPT_FOR, DeadlineKind::ResetDraft, *key, 0, 0);
+    }
     for (key, schedule) in &view.schedules {
         owned.add(schedule.wake_time, DeadlineKind::Schedule, *key, 0, 0);
     }

@@ -27,7 +27,9 @@ pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u6
             let format = world.shards[call.shard].format();
             let name = ops::message_of(&call.kind).as_ref().and_then(OpName::of);
             let is_early = reject.code == code::UNIMPLEMENTED && name.is_some_and(|name| !name.is_in(format));
-            require(reject.code == code::RESOURCE_EXHAUSTED || is_early, NAME, || {
+            // The next delivery to a target that has been quarantined is parked.
+            let has_failed = answer.entry_refused || reject.message.contains(" is quarantined ");
+            require(reject.code == code::RESOURCE_EXHAUSTED || is_early || has_failed, NAME, || {
                 format!("{id:?} is refused: {reject:?}")
             })?;
         }

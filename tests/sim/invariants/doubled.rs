@@ -3,14 +3,16 @@
 use std::rc::Rc;
 
 use prost::Message;
+use statemachine::budget::Cost;
+use statemachine::limits::Limits;
 use statemachine::op::{answer, op::Kind, Proposal};
 use statemachine::state::Run;
 use statemachine::tables::Table;
-use statemachine::{Effect, MemoryKv, Outcome};
+use statemachine::{Effect, MemoryKv, Outcome, Rule};
 
 use crate::known_faults::KnownFault;
 use crate::shard::Writes;
-use crate::world::is_reject;
+use crate::world::{has_more, is_reject};
 use crate::{is_same, require, Checked, World};
 
 const NAME: &str = "doubled";
@@ -20,6 +22,17 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
     let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
     if matches!(kind, Some(Kind::Tick(_) | Kind::DropNamespace(_) | Kind::MakePostings(_))) {
         return Ok(()); // A second one processes the next rows.
+    }
+    let budget = Cost::of_entry(&Limits::from_proposal(proposal.limits.as_ref()));
+    let has_budget = world.shards[shard].format().has(Rule::EntryBudget);
+    if has_budget && has_more(&first.answer) {
+        return Ok(()); // The budget may have ended the page early.
+    }
+    if first.answer.entry_refused
+        || first.answer.repeat
+        || has_budget && is_reject(&first.answer) && first.spent.exceeds(budget)
+    {
+        return Ok(()); // The op has not been decided yet.
     }
     if is_reject(&first.answer) && !first.answer.reserved.is_empty() {
         return Ok(()); // A refused op is decided again, and the tasks that started with it have changed the rows.

@@ -10,7 +10,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 10] = [
+const NEWER_TABLES: [(Table, Rule); 16] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -21,6 +21,12 @@ const NEWER_TABLES: [(Table, Rule); 10] = [
     (Table::Standalone, Rule::StandaloneActivities),
     (Table::StandaloneId, Rule::StandaloneActivities),
     (Table::ApiKey, Rule::ApiKeys),
+    (Table::Cleanup, Rule::EntryBudget),
+    (Table::ResetDraft, Rule::EntryBudget),
+    (Table::Resync, Rule::Resync),
+    (Table::Quarantine, Rule::Quarantine),
+    (Table::Parked, Rule::Quarantine),
+    (Table::RefusedEntry, Rule::Quarantine),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

@@ -5,6 +5,7 @@ pub mod activity_ids;
 pub mod answered;
 pub mod append_only;
 pub mod batches;
+pub mod budget;
 pub mod buffered;
 pub mod callbacks;
 pub mod chains;
@@ -29,6 +30,7 @@ pub mod one_close_event;
 pub mod outbox_ids;
 pub mod pending_counts;
 pub mod postings;
+pub mod quarantines;
 pub mod ready_rows;
 pub mod replicas_equal;
 pub mod resets;
@@ -84,9 +86,9 @@ const OF_SHARDS: &[fn(&ShardView<'_>) -> Checked] = &[
     batches::check,
     callbacks::check,
     current_runs::check,
-    deadlines_owned::check,
     no_orphans::check,
     outbox_ids::check,
+    quarantines::check,
     ready_rows::check,
     schedules::check,
     standalones::check,
@@ -111,13 +113,14 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
         clock::check(at, view, ledger)?;
         formats::check_rows(&world.shards[at])?;
         postings::check(world, at)?;
+        deadlines_owned::check(view, ledger)?;
         ended_once::check(view, ledger)?;
         for check in OF_SHARDS {
             check(view)?;
         }
         for (key, rows) in &view.by_run {
             let Some(row) = &rows.row else { continue };
-            let hash = Digest::of(rows.bytes);
+            let hash = Digest::of(rows.bytes) ^ u64::from(rows.cleanup.is_some());
             if ledger.verified.insert((at, *key), hash) == Some(hash) {
                 continue;
             }
@@ -130,7 +133,6 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
             folded::check(&subject, &world.shards[at].kv)?;
             signals_once::check(&subject, ledger)?;
         }
-        ledger.forget_runs_but(at, &view.by_run);
     }
     members::check(&world.shards[SYSTEM].kv, ledger)?;
     namespaces::check(&world.shards[SYSTEM].kv)?;

@@ -2,18 +2,23 @@
 
 use statemachine::tables::Table;
 
-use crate::{require, Checked, World};
+use crate::{Checked, Violation, World};
+
+/// Tables about the shard itself.
+const OWN: [Table; 5] =
+    [Table::ShardTime, Table::Inbox, Table::NamespaceHere, Table::PostingsMade, Table::RefusedEntry];
+/// Tables that keep a row of counters, whose key is only the table.
+const COUNTED: [Table; 2] = [Table::Outbox, Table::Quarantine];
 
 pub fn check(world: &World) -> Checked {
-    let own =
-        [Table::ShardTime, Table::Outbox, Table::Inbox, Table::NamespaceHere, Table::PostingsMade].map(|t| t as u8);
+    let is_in = |tables: &[Table], key: &[u8]| tables.iter().any(|table| key.starts_with(&[0xff, 0xff, *table as u8]));
     for shard in &world.shards[world.data_shards()] {
-        let left = shard.kv.rows.iter().find(|(key, _)| !(key[..2] == [0xff, 0xff] && own.contains(&key[2])));
-        require(left.is_none(), "nothing_left", || {
-            left.map(|(key, value)| format!("table {}: {key:?} {}", key[2], value.escape_ascii())).unwrap_or_default()
-        })?;
-        let messages = shard.kv.rows.keys().filter(|key| key[2] == Table::Outbox as u8 && key.len() > 3).count();
-        require(messages == 0, "nothing_left", || format!("{messages} messages"))?;
+        let mut rows = shard.kv.rows.iter();
+        if let Some((key, value)) = rows.find(|(key, _)| !(is_in(&OWN, key) || is_in(&COUNTED, key) && key.len() == 3))
+        {
+            let what = format!("a row of table {}: {key:?} {}", key[2], value.escape_ascii());
+            return Err(Violation { invariant: "nothing_left", what });
+        }
     }
     Ok(())
 }

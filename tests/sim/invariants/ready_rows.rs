@@ -46,7 +46,9 @@ pub fn check(view: &ShardView<'_>) -> Checked {
     }
     let lost = waiting.difference(&rows).next();
     require(lost.is_none(), NAME, || format!("no row for {lost:?}"))?;
-    let orphan = rows.difference(&waiting).next();
+    let orphan = rows
+        .difference(&waiting)
+        .find(|(run, task_type, ..)| !(*task_type == TaskType::Activity && view.is_being_cleaned(*run)));
     require(orphan.is_none(), NAME, || format!("no task for the row {orphan:?}"))
 }
 

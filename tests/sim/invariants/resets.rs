@@ -3,18 +3,103 @@
 
 use prost::Message;
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status};
+use proto::temporal::api::history::v1::{history_event::Attributes as A, HistoryEvent};
 use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
+use statemachine::op::{answer, op::Kind, ResetWorkflow};
 use statemachine::state::Run;
+use statemachine::workflow::run;
+use statemachine::{tables, Outcome};
 
 use super::signals_once;
+use crate::coverage::Situation;
+use crate::known_faults::KnownFault;
 use crate::targets::Target;
-use crate::{require, view, Checked, Violation, World};
+use crate::world::Call;
+use crate::{require, sound, view, Checked, Violation, World};
 
 const NAME: &str = "resets";
 
-/// Checks an accepted reset. From now on, `signals_once` looks for the signals.
-pub fn check(world: &mut World, new: &Target, base: &Run, request: &ResetWorkflowExecutionRequest) -> Checked {
+/// An attempt of a reset, with the runs as they were before it.
+pub struct Attempt<'c> {
+    request: &'c ResetWorkflowExecutionRequest,
+    base: Box<Run>,
+    /// The open run of another chain, which the reset terminates.
+    other: Option<Box<Run>>,
+    has_draft: bool,
+    /// Set if the attempt would cause a known fault.
+    pub is_avoided: bool,
+}
+
+impl<'c> Attempt<'c> {
+    /// Returns `None` unless the call resets a run that exists.
+    pub fn of(world: &World, call: &'c Call) -> Checked<Option<Self>> {
+        let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request) }) = &call.kind
+        else {
+            return Ok(None);
+        };
+        let (shard, named) = (&world.shards[call.shard], request.workflow_execution.clone().unwrap_or_default());
+        let find = |run_id: &str| sound(run::find(&shard.kv, &namespace.id, &named.workflow_id, run_id));
+        let Some(base) = find(&named.run_id)? else { return Ok(None) };
+        let other = find("")?.filter(|latest| latest.is_open() && latest.row.first_run_id != base.row.first_run_id);
+        let splits = splits_activity(&view::events(&shard.kv, base.key)?, request.workflow_task_finish_event_id);
+        Ok(Some(Self {
+            request,
+            other: other.map(|other| other.row),
+            has_draft: sound(tables::reset_draft(&shard.kv, base.key))?
+                .is_some_and(|draft| draft.request_id == request.request_id),
+            is_avoided: splits && KnownFault::ResetWithinActivity.is_in(shard.format()),
+            base: base.row,
+        }))
+    }
+
+    /// Checks the new run if the attempt has created it.
+    pub fn check(self, world: &mut World, outcome: &Outcome) -> Checked {
+        let Some(answer::Kind::ResetWorkflow(made)) = &outcome.answer.kind else { return Ok(()) };
+        let new = Target { run_id: made.run_id.clone(), ..Target::of_run(world, &self.base) };
+        if new.run_id == self.base.run_id || self.base.resets.iter().any(|reset| reset.run_id == new.run_id) {
+            return Ok(());
+        }
+        check_history(world, &new, &self.base, self.request)?;
+        let has_children = new.run(world)?.is_some_and(|run| run.row.pending_children > 0);
+        world.coverage.note(Situation::ResetWithChildren, has_children);
+        world.coverage.note(Situation::ResetAlongChain, self.base.status() == Status::ContinuedAsNew);
+        world.coverage.note(Situation::ResetWithOperations, !self.request.post_reset_operations.is_empty());
+        world.coverage.note(Situation::ResetContinued, self.has_draft);
+        self.note_known_faults(world);
+        Ok(())
+    }
+
+    /// Remembers the chains whose parents or children `answered` may find waiting.
+    fn note_known_faults(self, world: &mut World) {
+        let (format, ledger) = (world.oldest_format(), &mut world.ledger);
+        if KnownFault::DeletedBaseLosesChild.is_in(format) {
+            ledger.reset_bases.entry(self.base.first_run_id.clone()).or_default().insert(self.base.run_id);
+        }
+        if KnownFault::ResetEndsOtherChainSilently.is_in(format) {
+            ledger.cut_off.extend(self.other.map(|other| other.first_run_id));
+        }
+        if KnownFault::ResetOfClosedRunLosesChild.is_in(format) && self.base.close_time != 0 {
+            ledger.cut_off.insert(self.base.first_run_id);
+        }
+    }
+}
+
+/// Returns true if an activity has started and not ended in the events before `finish`.
+fn splits_activity(events: &[HistoryEvent], finish: i64) -> bool {
+    let open = |event: &HistoryEvent| match event.attributes.as_ref() {
+        Some(A::ActivityTaskStartedEventAttributes(_)) => 1,
+        Some(A::ActivityTaskCompletedEventAttributes(a)) => -a.started_event_id.signum(),
+        Some(A::ActivityTaskFailedEventAttributes(a)) => -a.started_event_id.signum(),
+        Some(A::ActivityTaskTimedOutEventAttributes(a)) => -a.started_event_id.signum(),
+        Some(A::ActivityTaskCanceledEventAttributes(a)) => -a.started_event_id.signum(),
+        _ => 0,
+    };
+    events.iter().filter(|event| event.event_id < finish).map(open).sum::<i64>() > 0
+}
+
+/// Compares the kept events. From now on, `signals_once` looks for the signals.
+fn check_history(world: &mut World, new: &Target, base: &Run, request: &ResetWorkflowExecutionRequest) -> Checked {
     let history = |run_id: &str| {
         let target = Target { run_id: run_id.into(), ..Target::of_run(world, base) };
         let Some(run) = target.run(world)? else { return Ok(None) };

@@ -12,7 +12,7 @@ use crate::{require, Checked};
 
 const NAME: &str = "signals_once";
 
-/// Beginning of the names of signals from workflows. Only the others are unique.
+/// Beginning of the names of signals from workflows.
 pub const EXTERNAL: &str = "external";
 
 pub fn name(event: &HistoryEvent) -> Option<&str> {
@@ -37,9 +37,11 @@ pub fn check(run: &Subject<'_>, ledger: &Ledger) -> Checked {
     for name in run.events.iter().chain(held_back).filter_map(name) {
         *found.entry(name).or_default() += 1;
     }
-    // A call that is repeated much later may reach a second run of the chain, and a reset takes over the signals of both.
-    let is_merged = |name: &str| run.row.kept_event_id != 0 && ledger.repeated_signals.contains(name);
-    let twice = found.iter().find(|(name, count)| **count > 1 && !name.starts_with(EXTERNAL) && !is_merged(name));
+    // A call or a message that is repeated much later may reach a second run of the chain, and a reset takes over the signals of both.
+    let is_merged = |name: &str| {
+        run.row.kept_event_id != 0 && (name.starts_with(EXTERNAL) || ledger.repeated_signals.contains(name))
+    };
+    let twice = found.iter().find(|(name, count)| **count > 1 && !is_merged(name));
     require(twice.is_none(), NAME, || format!("{}: {twice:?}", run.name()))?;
     let acknowledged = ledger.signals.get(&run.row.run_id);
     let lost = acknowledged.into_iter().flatten().find(|name| !found.contains_key(name.as_str()));

@@ -255,7 +255,7 @@ fn other(draw: &mut Draw<'_>, pending: &Pending) -> WorkflowExecution {
 
 #[expect(deprecated, reason = "the namespace field is still sent")]
 fn signal_external(draw: &mut Draw<'_>, pending: &Pending) -> SignalExternalWorkflowExecutionCommandAttributes {
-    let name = draw.name(signals_once::EXTERNAL);
+    let name = draw.fresh(signals_once::EXTERNAL);
     SignalExternalWorkflowExecutionCommandAttributes {
         namespace: namespace(draw),
         execution: draw.required(|draw| other(draw, pending)),

@@ -24,6 +24,13 @@ pub fn repeat(world: &mut World, random: &mut Random) -> Checked {
     world.attempt(random, &call).map(drop)
 }
 
+/// Proposes an unfinished call again, as its node does.
+pub fn go_on(world: &mut World, random: &mut Random) -> Checked {
+    let Some(call) = world.unfinished.pop_front() else { return Ok(()) };
+    signals_once::note_repeated(&mut world.ledger, &call.kind);
+    world.attempt(random, &call).map(drop)
+}
+
 fn is_reset_of_latest(kind: &Kind) -> bool {
     let Kind::ResetWorkflow(op::ResetWorkflow { request: Some(request), .. }) = kind else { return false };
     request.workflow_execution.as_ref().is_some_and(|execution| execution.run_id.is_empty())

@@ -7,7 +7,7 @@ use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange};
 use statemachine::{tables, SLOTS};
 
 use super::namespaces;
-use crate::world::SYSTEM;
+use crate::world::{is_reject, SYSTEM};
 use crate::{sound, Checked, Random, World};
 
 /// Number of nodes that a cluster begins with.
@@ -125,8 +125,9 @@ pub fn recover(world: &mut World, random: &mut Random) -> Checked {
 pub fn restore(world: &mut World, random: &mut Random) -> Checked {
     let nodes = (1..=FIRST_NODES).map(node).collect();
     let op = op::RestoreCluster { cluster_id: "restauré".into(), uuid: world.fresh("uuid"), node_id: 1, nodes };
-    world.call_in_turn(random, SYSTEM, Kind::RestoreCluster(op))?;
-    // The nodes of a restored cluster may have the ids of removed ones.
-    world.ledger.removed_nodes.clear();
+    if !is_reject(&world.call_in_turn(random, SYSTEM, Kind::RestoreCluster(op))?) {
+        // The nodes of a restored cluster may have the ids of removed ones.
+        world.ledger.removed_nodes.clear();
+    }
     Ok(())
 }

@@ -7,6 +7,7 @@ pub mod callbacks;
 pub mod clients;
 pub mod commands;
 pub mod delivery;
+pub mod failures;
 pub mod faults;
 pub mod formats;
 pub mod members;
@@ -48,6 +49,7 @@ pub enum Theme {
     Members,
     Upkeep,
     Faults,
+    Failures,
 }
 
 macro_rules! kinds {
@@ -167,6 +169,11 @@ kinds! {
     Sweep 6 Vital => sweeps::sweep,
     MakePostings 1 Upkeep => formats::make_postings,
 
+    FailEntries 3 Failures since Quarantine => failures::fail_entries,
+    Release 8 Vital since Quarantine => failures::release,
+    LoseMessage 2 Failures since Resync => failures::lose_message,
+    Resync 1 Failures since Resync => failures::resync,
+    GoOn 24 Vital => faults::go_on,
     Straggle 4 Faults => delivery::straggle,
     Repeat 12 Faults => faults::repeat,
     StaleTask 10 Faults => faults::stale,

@@ -53,8 +53,9 @@ pub fn refresh(world: &mut World, random: &mut Random) -> Checked {
             let op = op::ChangeSearchAttributes { namespace: name.clone(), add, remove: Vec::new() };
             world.call_in_turn(random, SYSTEM, Kind::ChangeSearchAttributes(op))?;
         }
-        let row = sound(tables::namespace_by_name(&world.shards[SYSTEM].kv, &name))?;
-        world.namespaces.learn(&row.expect("it was registered just now"));
+        if let Some(row) = sound(tables::namespace_by_name(&world.shards[SYSTEM].kv, &name))? {
+            world.namespaces.learn(&row);
+        }
     }
     Ok(())
 }

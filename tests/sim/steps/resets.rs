@@ -1,18 +1,13 @@
 //! Operators, which reset workflows: open and closed runs, earlier runs of a chain, and runs that a reset has created.
 
-use proto::temporal::api::enums::v1::{
-    EventType, ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status,
-};
-use proto::temporal::api::history::v1::{history_event::Attributes as A, HistoryEvent};
+use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType, ResetReapplyType};
+use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::{post_reset_operation as post, PostResetOperation};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
-use statemachine::op::{self, answer, op::Kind};
+use statemachine::op::{self, op::Kind};
 use statemachine::tables::List;
 
 use super::clients;
-use crate::coverage::Situation;
-use crate::invariants::resets;
-use crate::known_faults::KnownFault;
 use crate::targets::Target;
 use crate::values::Draw;
 use crate::{view, Checked, Random, World};
@@ -22,35 +17,13 @@ pub fn reset(world: &mut World, random: &mut Random) -> Checked {
     let base = target.run(world)?;
     let events = base.as_ref().map(|base| view::events(target.rows(world), base.key)).transpose()?.unwrap_or_default();
     let request = request(&mut target.values(world, random), &target, &events);
-    let format = world.shards[world.shard_of(&target.namespace.id, &target.id)].format();
-    if splits_activity(&events, request.workflow_task_finish_event_id) && KnownFault::ResetWithinActivity.is_in(format)
-    {
-        return Ok(());
-    }
-    let op = op::ResetWorkflow { namespace: target.facts(), request: Some(request.clone()) };
-    let answer = target.call(world, random, Kind::ResetWorkflow(op))?;
-    let (Some(answer::Kind::ResetWorkflow(made)), Some(base)) = (answer.kind, base) else { return Ok(()) };
-
-    let new = Target { run_id: made.run_id, ..target };
-    resets::check(world, &new, &base.row, &request)?;
-    let has_children = new.run(world)?.is_some_and(|run| run.row.pending_children > 0);
-    world.coverage.note(Situation::ResetWithChildren, has_children);
-    world.coverage.note(Situation::ResetAlongChain, base.status() == Status::ContinuedAsNew);
-    world.coverage.note(Situation::ResetWithOperations, !request.post_reset_operations.is_empty());
-    Ok(())
-}
-
-/// Returns true if an activity has started and not ended in the events before `finish`.
-fn splits_activity(events: &[HistoryEvent], finish: i64) -> bool {
-    let open = |event: &HistoryEvent| match event.attributes.as_ref() {
-        Some(A::ActivityTaskStartedEventAttributes(_)) => 1,
-        Some(A::ActivityTaskCompletedEventAttributes(a)) => -a.started_event_id.signum(),
-        Some(A::ActivityTaskFailedEventAttributes(a)) => -a.started_event_id.signum(),
-        Some(A::ActivityTaskTimedOutEventAttributes(a)) => -a.started_event_id.signum(),
-        Some(A::ActivityTaskCanceledEventAttributes(a)) => -a.started_event_id.signum(),
-        _ => 0,
-    };
-    events.iter().filter(|event| event.event_id < finish).map(open).sum::<i64>() > 0
+    target
+        .call(
+            world,
+            random,
+            Kind::ResetWorkflow(op::ResetWorkflow { namespace: target.facts(), request: Some(request) }),
+        )
+        .map(drop)
 }
 
 /// Returns the run to reset.

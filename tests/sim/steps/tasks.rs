@@ -8,6 +8,7 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskFailedRequest,
 };
 use statemachine::op::{self, answer, op::Kind, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask};
+use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
 use statemachine::TaskType;
 
@@ -17,7 +18,7 @@ use crate::invariants::stale_tasks;
 use crate::known_faults::KnownFault;
 use crate::values::Draw;
 use crate::workers::Held;
-use crate::{Checked, Random, World};
+use crate::{sound, Checked, Random, World};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
     poll_queue(world, random, TaskType::Workflow).map(drop)
@@ -170,12 +171,23 @@ pub fn give_back(world: &mut World, random: &mut Random) -> Checked {
         false => world.workers.activity_tasks.pop_front(),
     };
     let Some(held) = held else { return Ok(()) };
-    let format = world.shards[world.shard_of(&held.task.namespace_id, &held.task.workflow_id)].format();
-    if held.task.standalone && !stale_tasks::before(world, &held) && KnownFault::ClosedActivityReturned.is_in(format) {
+    if returns_into_known_fault(world, &held)? {
         return Ok(());
     }
     let kind = Kind::ReturnTask(ReturnTask { task: Some(held.task.clone()) });
     world.call_workflow(random, &held.task.namespace_id, &held.task.workflow_id, kind).map(drop)
+}
+
+fn returns_into_known_fault(world: &World, held: &Held) -> Checked<bool> {
+    let task = &held.task;
+    let shard = &world.shards[world.shard_of(&task.namespace_id, &task.workflow_id)];
+    let key = RunKey::new(&task.namespace_id, &task.workflow_id, &task.run_id).expect("the core gave out the task");
+    let is_paused =
+        sound(tables::activity(&shard.kv, key, task.scheduled_event_id))?.is_some_and(|row| row.pause.is_some());
+    let is_closed =
+        task.standalone && sound(tables::standalone(&shard.kv, key))?.is_some_and(|row| row.close_time != 0);
+    Ok(is_paused && KnownFault::PausedActivityReturned.is_in(shard.format())
+        || is_closed && KnownFault::ClosedActivityReturned.is_in(shard.format()))
 }
 
 /// Moves a task away from a sticky queue that nobody polls.

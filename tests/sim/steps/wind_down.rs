@@ -1,4 +1,4 @@
-//! The orderly end of every run. Nothing is lost any more, schedules stop, and workers finish their tasks. Then everything that is still
+//! The orderly end of every run. Nothing is lost or fails any more, quarantines end, schedules stop, and workers finish their tasks. Then everything that is still
 //! open is ended and its retention passes, or all namespaces are deleted. After that, nothing may be left of any execution.
 
 use proto::everstep::schedule::v1::Schedule;
@@ -7,12 +7,13 @@ use statemachine::op::{op::Kind, AckOutbox, DeleteNamespace, Tick};
 use statemachine::system::namespace::SYSTEM_ID;
 use statemachine::tables::{self, DeadlineKey};
 use statemachine::time::{DAY, SECOND};
-use statemachine::TaskType;
+use statemachine::{Rule, TaskType};
 
 use super::{
-    activities, batches, callbacks, clients, commands, delivery, formats, operators, schedules, standalone, sweeps,
-    tasks,
+    activities, batches, callbacks, clients, commands, delivery, failures, formats, operators, schedules, standalone,
+    sweeps, tasks,
 };
+use crate::settings::with_full_budget;
 use crate::targets::Target;
 use crate::view::ShardView;
 use crate::world::SYSTEM;
@@ -20,8 +21,8 @@ use crate::{invariants, require, sound, Checked, Random, World};
 
 /// Maximum rounds until nothing changes any more. A chain of child workflows needs several.
 const ROUNDS_MAX: usize = 60;
-/// Maximum pages of the sweeps, or of the index of one shard.
-const PAGES_MAX: usize = 100_000;
+/// Maximum ops in a row of one kind of work, such as the pages of sweeps.
+const OPS_MAX: usize = 20_000;
 /// Time after which nothing is left of what has ended. A schedule is kept for a week after its last action.
 const KEPT_MAX: i64 = 8 * DAY;
 /// Maximum actions that a schedule may still have to start. One with more is deleted instead.
@@ -30,18 +31,26 @@ const WAITING_MAX: usize = 8;
 pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     world.winding_down = true;
     world.step = None;
+    world.failing = 0;
+    world.settings.limits = with_full_budget(&world.settings.limits);
     let format = world.format();
     for shard in &mut world.shards {
         shard.skew = 0;
+        world.now = world.now.max(sound(tables::shard_time(&shard.kv))?);
         shard.leader_format = format;
     }
+    failures::release_all(world, random)?;
     for shard in world.data_shards() {
         until_done(|| formats::index_page(world, random, shard))?;
     }
     until_done(|| sweeps::page(world, random))?;
     stop_schedules(world, random)?;
     settle(world, random)?;
-    invariants::answered::check(world)?;
+    if world.settings.loses_messages && format.has(Rule::Resync) {
+        failures::resync(world, random)?;
+        settle(world, random)?;
+    }
+    invariants::answered::check_if_delivered(world)?;
     finish_work(world, random)?;
     invariants::check_all(world, random)?;
     invariants::answered::check(world)?;
@@ -60,12 +69,12 @@ pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
 
 /// Repeats `more` until it returns false.
 fn until_done(mut more: impl FnMut() -> Checked<bool>) -> Checked {
-    for _ in 0..PAGES_MAX {
+    for _ in 0..OPS_MAX {
         if !more()? {
             return Ok(());
         }
     }
-    require(false, "comes_to_rest", || "there are always more pages".to_owned())
+    require(false, "comes_to_rest", || "the same work goes on for ever".to_owned())
 }
 
 /// Returns what `find` finds in the rows of all data shards.
@@ -133,10 +142,15 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
                 world.call(random, shard, Kind::AckOutbox(AckOutbox { ids }))?;
             }
             until_done(|| callbacks::settle_one(world, random, shard))?;
-            if sound(DeadlineKey::first(&world.shards[shard].kv))?.is_some_and(|first| first.due <= world.now) {
-                moved = true;
-                world.call(random, shard, Kind::Tick(Tick { max: 256, ..Default::default() }))?;
-            }
+            until_done(|| {
+                let is_due =
+                    sound(DeadlineKey::first(&world.shards[shard].kv))?.is_some_and(|first| first.due <= world.now);
+                if is_due {
+                    moved = true;
+                    world.call(random, shard, Kind::Tick(Tick { max: 256, ..Default::default() }))?;
+                }
+                Ok(is_due)
+            })?;
         }
         if !moved {
             return Ok(());
@@ -149,7 +163,7 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
 /// Returns true if any was applied.
 fn deliver_all(world: &mut World, random: &mut Random, shard: usize) -> Checked<bool> {
     let (mut moved, mut refused) = (0, 0);
-    while refused < 4 * world.leaders[shard].outbox.len() && moved < PAGES_MAX {
+    while refused < 4 * world.leaders[shard].outbox.len() && moved < OPS_MAX {
         if delivery::deliver_from(world, random, shard)? {
             moved += 1;
             refused = 0;

@@ -10,6 +10,7 @@ use proto::temporal::api::sdk::v1::UserMetadata;
 use statemachine::time::SECOND;
 
 use super::Draw;
+use crate::known_faults::KnownFault;
 
 /// Size from which payloads at the limit are rarer than other odd values, because they take long.
 const LARGE_BYTES: usize = 64 << 10;
@@ -90,7 +91,8 @@ impl Draw<'_> {
             details: self.rarely(Self::payloads).flatten(),
             category: self.rarely(Self::variant::<ApplicationErrorCategory>).unwrap_or_default(),
         };
-        let causes = if self.is_odd() { self.random.one_of([1, 21, CAUSES_KEPT]) } else { 0 };
+        let longest = CAUSES_KEPT - usize::from(self.avoids(KnownFault::CauseBeyondKept));
+        let causes = if self.is_odd() { self.random.one_of([1, 21, longest]) } else { 0 };
         let cause = |cause| Some(Box::new(Failure { message: "é".into(), cause, ..Default::default() }));
         Failure {
             message: self.text(message),

@@ -4,6 +4,7 @@ use prost_types::{Duration, Timestamp};
 use statemachine::time::{duration, timestamp, MILLISECOND, MINUTE, SECOND, TIMEOUT_MAX};
 
 use super::Draw;
+use crate::api::ID_BYTES_MAX;
 use crate::known_faults::KnownFault;
 
 /// The longest duration that protobuf defines: 10,000 years.
@@ -97,6 +98,8 @@ impl Draw<'_> {
     pub fn cron(&mut self) -> String {
         if self.is_wrong() {
             self.random.one_of(WRONG_CRONS).into()
+        } else if self.is_wrong() {
+            "0,".repeat(ID_BYTES_MAX) + "0 * * * *"
         } else if self.is_odd() || self.is_odd() {
             self.random.one_of(ODD_CRONS).into()
         } else {

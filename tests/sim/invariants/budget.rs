@@ -1,0 +1,39 @@
+//! No entry keeps work that exceeds its budget. Such work is rolled back, and stops soon after the row that exceeded the budget.
+
+use prost::Message;
+use statemachine::budget::Cost;
+use statemachine::limits::Limits;
+use statemachine::op::Proposal;
+use statemachine::{MemoryKv, Outcome};
+
+use crate::shard::Writes;
+use crate::world::{has_more, is_reject};
+use crate::{require, Checked};
+
+const NAME: &str = "budget";
+
+/// Cost of the shard's own row, which is written after the op and after each waiting task.
+const SHARD_ROW: Cost = Cost { steps: 25, bytes: 45 };
+
+/// Checks an entry of a format with a budget, before its rows are written.
+pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Writes) -> Checked {
+    let (budget, spent) = (Cost::of_entry(&Limits::from_proposal(proposal.limits.as_ref())), outcome.spent);
+    let what = |most: Cost| format!("spent {spent:?}, at most {most:?} with a budget of {budget:?}: {proposal:?}");
+    let written: usize = writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len)).sum();
+    let is_counted = !Cost { steps: writes.len() as u64, bytes: written as u64 }.exceeds(spent);
+    require(is_counted, NAME, || format!("{} rows of {written} bytes for {spent:?}: {proposal:?}", writes.len()))?;
+
+    let most = budget.plus(SHARD_ROW);
+    if !spent.exceeds(most) {
+        return Ok(());
+    }
+    // A waiting task, or a row of a Tick or a sweep, that exceeds the budget is rolled back alone.
+    let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
+    require(is_reject(&outcome.answer) || has_waiting_task || has_more(&outcome.answer), NAME, || what(most))?;
+
+    // A single step of the work is not interrupted, and may copy the op or a row several times. Recording the refusal has a part of a
+    // budget of its own.
+    let largest = kv.rows.values().map(Vec::len).max().unwrap_or_default() + proposal.encoded_len();
+    let most = budget.plus(budget).plus(Cost { steps: largest as u64 / 4, bytes: largest as u64 * 32 });
+    require(!spent.exceeds(most), NAME, || what(most))
+}
