@@ -15,7 +15,7 @@ use crate::cluster::problems::shard_name as name;
 pub(in crate::cluster) enum Refusal {
     /// Does not depend on which nodes are up.
     Always(String),
-    /// Depends on nodes that seem to be down. They may only be slow or starting.
+    /// Depends on nodes that seem to be down, or on a cluster that is new. They may only be slow or starting.
     WhileDown(String),
 }
 
@@ -101,7 +101,12 @@ pub(in crate::cluster) fn transfer(
 ) -> Result<(), Refusal> {
     check_known(rows, node)?;
     let always = |why: String| Err(Refusal::Always(why));
-    let Some(place) = rows.placements.get(&shard) else { return always(format!("there is no shard {shard}")) };
+    let Some(place) = rows.placements.get(&shard) else {
+        return match status.shards.iter().any(|known| known.shard == shard) {
+            true => Err(Refusal::WhileDown(format!("the voters of {} are not recorded yet", name(shard)))),
+            false => always(format!("there is no shard {shard}")),
+        };
+    };
     if !place.voters.contains(&node) {
         return always(format!("node {node} is no voter of {}: those are {}", name(shard), list(&place.voters)));
     }
@@ -207,6 +212,12 @@ mod tests {
             |rows: &Rows, up: &[u64], shard, node| transfer(rows, &status(up), shard, node).expect_err("refused");
         assert_eq!(refused(&rows(4), &[1, 4], 1, 4), always("node 4 is no voter of shard 1: those are 1, 2, 3"));
         assert_eq!(refused(&rows(3), &[1], 7, 1), always("there is no shard 7"));
+        let new = ClusterStatusResponse { shards: vec![Default::default()], ..all.clone() };
+        let unplaced = Rows { placements: BTreeMap::new(), ..rows(3) };
+        assert_eq!(
+            transfer(&unplaced, &new, 0, 1),
+            Err(while_down("the voters of the system shard are not recorded yet"))
+        );
         assert_eq!(refused(&rows(3), &[1], 1, 2), while_down("node 2 is down"));
         assert!(refused(&others_drained, &[1, 2, 3], 1, 2).why().starts_with("node 2 is drained"));
     }
