@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
+use statemachine::op::{op::Kind, Op, Tick};
 use statemachine::quarantine::Refusal;
 use statemachine::{tables, Rule};
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::problems::shard_name;
 use super::verdict::{Answers, Needs, Verdict};
-use super::Router;
+use super::{Router, Target, SYSTEM_SHARD};
 use crate::raft::{FailedEntry, Group, Stage};
 
 /// The delay between two rounds of questions grows from the first to the second.
@@ -26,6 +27,8 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time after which a missing decision is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// Time for which an announcement is retried. The shard may wait at further entries, until an operator has refused those too.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// For each shard whose replica waits at an entry: why there is no decision.
 #[derive(Default)]
@@ -76,16 +79,32 @@ fn index_of(failed: &Option<FailedEntry>) -> Option<u64> {
 
 impl Router {
     /// Refuses an entry at an operator's request, although some members cannot be asked.
-    pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<(), String> {
+    pub(super) async fn refuse_entry(self: &Arc<Self>, shard: u32, index: u64) -> Result<(), String> {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
-            Some(failed) if failed == index => self.decide(&group, index, Needs::Majority).await,
+            Some(failed) if failed == index => {
+                let before = tables::quarantine_totals(&group.snapshot()).map_err(|fault| fault.to_string())?;
+                self.decide(&group, index, Needs::Majority).await?;
+                if shard == SYSTEM_SHARD {
+                    tokio::spawn(self.clone().announce_refusals(before.refused_entries + 1));
+                }
+                Ok(())
+            }
             Some(failed) => Err(format!("{} waits at entry {failed}, not at {index}", shard_name(shard))),
             None => Err(format!(
                 "{} does not wait at an entry on node {}; `everstep cluster status` names the nodes on which one does",
                 shard_name(shard),
                 self.directory.this_node()
             )),
+        }
+    }
+
+    /// Makes a replica of the system shard end that has applied a refused entry. The leader of a data shard does this by itself, with
+    /// its next Tick.
+    async fn announce_refusals(self: Arc<Self>, refused_entries: u64) {
+        let op = Op { kind: Some(Kind::Tick(Tick { max: 1, refused_entries })) };
+        if let Err(error) = self.propose(Target::System, op, Instant::now() + ANNOUNCE_TIMEOUT).await {
+            tracing::error!(%error, "cannot announce a refusal");
         }
     }
 

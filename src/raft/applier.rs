@@ -6,7 +6,6 @@
 //! that cannot be decoded needs no agreement: every replica rejects it alike.
 
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,16 +15,16 @@ use openraft::storage::{ApplyResponder, EntryResponder};
 use openraft::EntryPayload;
 use prost::Message;
 use statemachine::budget::Cost;
-use statemachine::quarantine::{About, Refusal, REASON_BYTES_MAX};
-use statemachine::{op, tables, text, Effect, Fault, Outcome, Txn};
+use statemachine::quarantine::{About, Refusal};
+use statemachine::{op, tables, Effect, Fault, Outcome, Txn};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::failed_entry::Stage;
-use super::program::{op_name, Program};
+use super::program::{op_name, Cause, Program};
 use super::recent_rows::{CurrentRows, RecentRows};
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftStoredMembership, Response, TypeConfig};
-use super::{codec, metric, EffectSink};
+use super::{codec, failing_deadlines, metric, EffectSink};
 use crate::storage::{blocking, fatal, LogId, StateStore, StoreError};
 
 /// Maximum entries and bytes that are written to the state store in one batch.
@@ -185,6 +184,9 @@ impl Context {
         };
         let failure = failure.map(|(mut failed, about)| {
             failed.refusal.subject = about.map(|about| about.subject(&txn)).transpose()?.or(failed.refusal.subject);
+            if let (Stage::Failed, Some((entry, _))) = (failed.stage, batch.entries.get(entries.len())) {
+                failed.refusal.others = failing_deadlines::find(&self.program, &txn, entry, &failed.refusal)?;
+            }
             Ok::<_, Fault>(*failed)
         });
         let failure = failure.transpose().map_err(io::Error::other)?;
@@ -269,23 +271,22 @@ impl Context {
         if let Some(promise) = proposal.promise {
             return Err(Halt::Failure(Box::new(Failure { refusal: *promise, stage: Stage::Promised }), None));
         }
-        let reason = match std::panic::catch_unwind(AssertUnwindSafe(|| self.program.apply(txn, &proposal))) {
-            Ok(Ok(outcome)) => {
+        let reason = match self.program.try_apply(txn, &proposal) {
+            Ok(outcome) => {
                 self.report_if_slow(index, &proposal, started.elapsed(), outcome.spent);
                 return Ok(outcome);
             }
-            Ok(Err(fault)) if !fault.may_be_shared() => {
+            Err(Cause::Node(fault)) => {
                 let op = op_name(&proposal);
                 tracing::error!(shard, index, op, %fault, "cannot apply a log entry; the shard stops on this node");
                 return Err(Halt::Fault(fault));
             }
-            Ok(Err(fault)) => fault.to_string(),
-            Err(panic) => format!("panic: {}", panic_text(panic.as_ref())),
+            Err(Cause::Entry(reason)) => reason,
         };
-        let (op, reason) = (op_name(&proposal), text::truncate(&reason, REASON_BYTES_MAX).to_owned());
+        let op = op_name(&proposal);
         tracing::error!(shard, index, op, reason, "cannot apply a log entry; asking the other replicas");
         let stage = if proposal.refusal.is_some() { Stage::RefusalFailed } else { Stage::Failed };
-        let failure = Failure { refusal: Refusal { index, op, reason, subject: None }, stage };
+        let failure = Failure { refusal: Refusal { index, op, reason, ..Default::default() }, stage };
         Err(Halt::Failure(Box::new(failure), txn.suspect.about().cloned()))
     }
 
@@ -296,9 +297,4 @@ impl Context {
             metrics::counter!(metric::SLOW_ENTRIES).increment(1);
         }
     }
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

@@ -40,6 +40,7 @@ mod deferred_commit;
 mod early_election;
 mod error;
 mod failed_entry;
+mod failing_deadlines;
 mod flow_control;
 mod group;
 mod groups;

@@ -4,10 +4,20 @@
 //! done its work on the workflow, schedule, activity or batch operation with that id. A final `*` stands for any rest of the id. An op
 //! without an id always panics.
 
-use statemachine::quarantine::Subject;
-use statemachine::{op, op_facts, Fault, Outcome, Txn};
+use std::panic::AssertUnwindSafe;
+
+use statemachine::quarantine::{Subject, REASON_BYTES_MAX};
+use statemachine::{op, op_facts, text, Fault, Outcome, Txn};
 
 const VARIABLE: &str = "EVERSTEP_PLANTED_PANICS";
+
+/// Why an entry was not applied.
+pub(super) enum Cause {
+    /// A fault of this node.
+    Node(Fault),
+    /// The entry may be the cause, for this reason.
+    Entry(String),
+}
 
 #[derive(Debug, Clone, Default)]
 pub struct Program {
@@ -39,7 +49,18 @@ impl Program {
         &self.name
     }
 
-    pub(super) fn apply<'a>(&'a self, txn: &mut Txn<'a>, proposal: &op::Proposal) -> Result<Outcome, Fault> {
+    /// Applies a proposal, and catches a panic. After an error, `txn` has a part of the entry's writes.
+    pub(super) fn try_apply<'a>(&'a self, txn: &mut Txn<'a>, proposal: &op::Proposal) -> Result<Outcome, Cause> {
+        let reason = match std::panic::catch_unwind(AssertUnwindSafe(|| self.apply(txn, proposal))) {
+            Ok(Ok(outcome)) => return Ok(outcome),
+            Ok(Err(fault)) if !fault.may_be_shared() => return Err(Cause::Node(fault)),
+            Ok(Err(fault)) => fault.to_string(),
+            Err(panic) => format!("panic: {}", panic_text(panic.as_ref())),
+        };
+        Err(Cause::Entry(text::truncate(&reason, REASON_BYTES_MAX).to_owned()))
+    }
+
+    fn apply<'a>(&'a self, txn: &mut Txn<'a>, proposal: &op::Proposal) -> Result<Outcome, Fault> {
         if self.panics.is_empty() {
             return statemachine::apply(txn, proposal);
         }
@@ -54,6 +75,11 @@ impl Program {
         txn.suspect.observer = Some(Box::new(observe));
         statemachine::apply(txn, proposal)
     }
+}
+
+fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
 
 /// Returns the name of a proposal's op, as in op.proto.

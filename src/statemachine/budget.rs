@@ -126,6 +126,11 @@ impl Budget {
         self.limit.set(Cost { steps: limit.steps.max(more.steps), bytes: limit.bytes.max(more.bytes) });
     }
 
+    /// Lets the entry finish, whatever it spends. Work that can wait still stops once the budget is low.
+    pub fn lift(&self) {
+        self.limit.set(Cost::UNLIMITED);
+    }
+
     /// Returns what the entry has too much of, with the setting that allows more.
     pub fn excess(&self) -> String {
         match self.spent().steps > self.size.steps {

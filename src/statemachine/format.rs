@@ -123,6 +123,24 @@ rules! {
     OversizedResetRefused since V3;
     /// A workflow task that a worker fails with the cause RESET_WORKFLOW does not count as a reset.
     WorkerCannotClaimReset since V3;
+    /// The end of an execution timeout does not overflow after a cron schedule's wait of centuries.
+    ExpirationSaturates since V3;
+
+    // Resets
+    /// A repeated reset without a run id is recognised after its workflow has got yet another run.
+    ResetFoundInEarlierRuns since V3;
+    /// A reset cannot keep the start of an activity without its end.
+    ResetKeepsActivitiesWhole since V3;
+    /// The new run of a reset learns of the end of every child that it takes over, whichever runs are deleted or reset again.
+    ResetFollowsChildren since V3;
+    /// A reset that terminates another chain with the same workflow id tells that chain's parent.
+    ResetNotifiesOtherParent since V3;
+
+    // Standalone activities
+    /// A closed activity whose task comes back from a lost poller does not become ready.
+    ReturnedActivityStaysClosed since V3;
+    /// Deleting an earlier run of an activity leaves no row for its id.
+    DeletedActivityLeavesNoRow since V3;
 
     // Lost entries
     /// The id of a message between shards is at least its time, so a shard that lost entries never uses an id again.

@@ -33,7 +33,11 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
         }
         Ok(())
     })?;
-    let next = paging::next_page(&keys, removed, is_cut);
+    let mut next = paging::next_page(&keys, removed, is_cut);
+    if next.is_empty() && quarantine::remove_ids_with_namespace(ctx, &op.namespace_id)? {
+        // Every page begins at the start, so any cursor will do.
+        next = vec![0];
+    }
     Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: removed as u32 }))
 }
 

@@ -43,16 +43,14 @@ impl KnownFault {
             Self::TaskFailedAsReset => Some(Rule::WorkerCannotClaimReset),
             Self::LongQueueName => Some(Rule::CommandNamesLimited),
             Self::CostlySearch => Some(Rule::EntryBudget),
-            Self::ClosedActivityReturned
-            | Self::ResetRepeated
-            | Self::StartOverHistoryLimit
-            | Self::CronWaitOverflows
-            | Self::CauseBeyondKept
-            | Self::DeletedActivityLeavesId
-            | Self::ResetWithinActivity
-            | Self::ResetOfClosedRunLosesChild
-            | Self::DeletedBaseLosesChild
-            | Self::ResetEndsOtherChainSilently => None,
+            Self::ClosedActivityReturned => Some(Rule::ReturnedActivityStaysClosed),
+            Self::DeletedActivityLeavesId => Some(Rule::DeletedActivityLeavesNoRow),
+            Self::CronWaitOverflows => Some(Rule::ExpirationSaturates),
+            Self::ResetRepeated => Some(Rule::ResetFoundInEarlierRuns),
+            Self::ResetWithinActivity => Some(Rule::ResetKeepsActivitiesWhole),
+            Self::ResetOfClosedRunLosesChild | Self::DeletedBaseLosesChild => Some(Rule::ResetFollowsChildren),
+            Self::ResetEndsOtherChainSilently => Some(Rule::ResetNotifiesOtherParent),
+            Self::StartOverHistoryLimit | Self::CauseBeyondKept => None,
         }
     }
 

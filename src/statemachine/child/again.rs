@@ -1,13 +1,12 @@
 //! Runs at the child: answers a start that its parent repeats, because one of their shards has lost entries or the parent was
 //! reset.
 
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
-
 use super::{ask, end, start};
-use crate::op::{op::Kind, ChildRef, ReportChildClose, ScheduleFirstTask, Sender, StartChild};
+use crate::op::{ChildRef, ScheduleFirstTask, Sender, StartChild};
 use crate::reject::Decided;
+use crate::state::NamespaceHere;
 use crate::workflow::{run, Run};
-use crate::{outbox, tables, Context};
+use crate::{tables, Context, Rule};
 
 /// Handles a start unless it is the first one for this child. `child` has no run ids yet. Returns whether it was handled.
 pub(super) fn handle(
@@ -50,15 +49,37 @@ fn answer_about_started(
 ) -> Decided<()> {
     if let Some(last) = ask::last_of_chain(ctx, &child)? {
         ask::report_if_closed(ctx, &last, parent.clone())?;
-    } else if is_free(ctx, &child)? {
+    } else if is_lost(ctx, message, &child)? && is_free(ctx, &child)? {
         start::create_run(ctx, message, parent, request_id.into(), &child.run_id)?;
     } else {
-        let (child, status) = (Some(child), Status::Terminated as i32);
-        let report = ReportChildClose { parent: Some(parent.clone()), child, status, ..Default::default() };
-        outbox::send(ctx, &parent.namespace_id, &parent.workflow_id, Kind::ReportChildClose(report))?;
-        return Ok(());
+        return ask::report_gone(ctx, parent, child);
     }
     start::schedule_first_task(ctx, &ScheduleFirstTask { child: Some(child) })
+}
+
+/// Returns whether a child without rows must have been lost. One that may have been deleted instead has run, and must not run again.
+fn is_lost(ctx: &Context<'_, '_>, message: &StartChild, child: &ChildRef) -> Decided<bool> {
+    let created = tables::id_time(&child.run_id);
+    let retention = message.namespace.as_ref().map_or(0, |namespace| namespace.retention);
+    let may_have_expired = retention > 0 && ctx.now.saturating_sub(created) >= retention;
+    Ok(!may_have_expired && created > tables::namespace_here(ctx.txn, &child.namespace_id)?.latest_deleted_child)
+}
+
+/// Notes the deletion of a run, if it is a child.
+pub fn note_deleted(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
+    if run.row.parent.is_none() || !ctx.has(Rule::Resync) {
+        return Ok(());
+    }
+    let (here, created) =
+        (tables::namespace_here(ctx.txn, &run.row.namespace_id)?, tables::id_time(&run.row.first_run_id));
+    if created > here.latest_deleted_child {
+        tables::put_namespace_here(
+            ctx.txn,
+            &run.row.namespace_id,
+            &NamespaceHere { latest_deleted_child: created, ..here },
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether a run with the child's ids can be created.

@@ -1,11 +1,13 @@
 //! Runs at the child: answers a parent that was reset. The new run of the parent knows that the child has started and
 //! asks whether it has closed, since that may have been reported while no run of the parent was open.
 
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+
 use super::end;
-use crate::op::{AskChild, ChildRef, Sender};
+use crate::op::{op::Kind, AskChild, ChildRef, ReportChildClose, Sender};
 use crate::reject::Decided;
 use crate::workflow::{run, Run};
-use crate::{tables, Context};
+use crate::{outbox, tables, Context, Rule};
 
 /// Maximum number of runs of the child's workflow id that are searched for its chain, from the latest one back.
 const RUNS_MAX: usize = 100;
@@ -13,8 +15,20 @@ const RUNS_MAX: usize = 100;
 /// Reports the end of a closed child again. A running child will report its end itself.
 pub fn decide(ctx: &mut Context<'_, '_>, message: &AskChild) -> Decided<()> {
     let child = message.child.clone().unwrap_or_default();
-    let Some(last) = last_of_chain(ctx, &child)? else { return Ok(()) };
-    report_if_closed(ctx, &last, message.parent.clone().unwrap_or_default())
+    let parent = message.parent.clone().unwrap_or_default();
+    match last_of_chain(ctx, &child)? {
+        Some(last) => report_if_closed(ctx, &last, parent),
+        None if ctx.has(Rule::ResetFollowsChildren) => report_gone(ctx, &parent, child),
+        None => Ok(()),
+    }
+}
+
+/// Reports a child that no longer exists as terminated.
+pub(super) fn report_gone(ctx: &mut Context<'_, '_>, parent: &Sender, child: ChildRef) -> Decided<()> {
+    let (child, status) = (Some(child), Status::Terminated as i32);
+    let report = ReportChildClose { parent: Some(parent.clone()), child, status, ..Default::default() };
+    outbox::send(ctx, &parent.namespace_id, &parent.workflow_id, Kind::ReportChildClose(report))?;
+    Ok(())
 }
 
 /// Reports the end of a chain again, given its last run.

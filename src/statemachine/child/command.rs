@@ -125,6 +125,7 @@ fn check_limits(ctx: &Context<'_, '_>, run: &Run, sent: &Command) -> Result<(), 
             return Err(Refused::Workflow { cause: Cause::BadStartChildExecutionAttributes, message });
         }
     }
+    properties::check_memo_fields(ctx, sent.memo.as_ref(), Cause::BadStartChildExecutionAttributes)?;
     let (pending, limit) = (run.row.pending_children, ctx.limits.pending_children);
     if pending >= limit {
         let message = format!(

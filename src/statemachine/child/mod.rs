@@ -9,7 +9,7 @@
 //!           the parent was reset ──AskChild───────────► child: reports its end again, if it has closed
 //! ```
 
-mod again;
+pub(crate) mod again;
 pub mod ask;
 pub mod command;
 pub mod end;

@@ -52,6 +52,15 @@ fn pending(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decid
     Ok(child.filter(is_reported).map(|child| (run, child)))
 }
 
+/// Returns the latest run of the parent's id if a reset has given it this child. The runs that lead there may be deleted, or may
+/// have been reset again.
+fn taken_over(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
+    let latest = run::find(ctx.txn, &parent.namespace_id, &parent.workflow_id, "")?;
+    let Some(run) = latest.filter(|run| run.is_open() && run.row.last_reset_time != 0) else { return Ok(None) };
+    let child = tables::child(ctx.txn, run.key, parent.initiated_event_id)?;
+    Ok(child.filter(|child| child.run_id == reported.first_run_id).map(|child| (run, child)))
+}
+
 /// Ends a child that was created while its parent was closing. No run waits for it, and it never ran.
 fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Decided<()> {
     if child.run_id.is_empty() {
@@ -111,7 +120,11 @@ fn record_failed_start(ctx: &mut Context<'_, '_>, run: &mut Run, child: &Child, 
 pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<()> {
     let parent = message.parent.clone().unwrap_or_default();
     let reference = message.child.clone().unwrap_or_default();
-    let Some((mut run, mut child)) = pending(ctx, &parent, &reference)? else { return Ok(()) };
+    let found = match pending(ctx, &parent, &reference)? {
+        None if ctx.has(Rule::ResetFollowsChildren) => taken_over(ctx, &parent, &reference)?,
+        found => found,
+    };
+    let Some((mut run, mut child)) = found else { return Ok(()) };
     if child.run_id.is_empty() {
         // The report of the end arrived before the report of the start.
         outbox::withdraw(ctx, child.outbox_id);

@@ -13,9 +13,11 @@ use crate::op::op::Kind;
 use crate::op::{CancelExternal, NamespaceFacts, ReportExternal, Sender, SignalExternal};
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close::SERVER_IDENTITY, request_cancel, signal as signals, task, Run};
-use crate::Rule;
-use crate::{outbox, Context, Fault};
+use crate::workflow::{close::SERVER_IDENTITY, request_cancel, retried_calls, signal as signals, task, Run};
+use crate::{outbox, tables, Context, Fault, Rule};
+
+/// Maximum number of earlier runs of the target that are searched for a repeated message.
+const RUNS_SEARCHED_MAX: usize = 1000;
 
 fn report(ctx: &mut Context<'_, '_>, sender: &Sender, request_id: &str, failed_cause: i32) -> Decided<()> {
     let request_id = if ctx.has(Rule::Resync) { request_id.into() } else { String::new() };
@@ -47,12 +49,34 @@ fn target(
     }))
 }
 
+/// Returns whether a message has arrived before, at this run or at one that was the latest since the message was first sent. Its
+/// request id has that time.
+fn has_arrived(
+    ctx: &Context<'_, '_>,
+    found: Option<&Run>,
+    (execution, request_id): (&WorkflowExecution, &str),
+    has_it: impl Fn(&Run) -> Decided<bool>,
+) -> Decided<bool> {
+    let Some(run) = found.filter(|_| ctx.has(Rule::Resync)) else { return Ok(false) };
+    let sent = tables::id_time(request_id).saturating_sub(outbox::CLOCKS_DIFFER_MAX);
+    if has_it(run)? {
+        return Ok(true);
+    }
+    let runs_max = if execution.run_id.is_empty() { RUNS_SEARCHED_MAX } else { 0 };
+    let ends_search = |earlier: &Run| Ok(ctx.txn.budget.is_low() || has_it(earlier)?);
+    retried_calls::find_since(ctx, run, sent, runs_max, ends_search)?.map_or(Ok(false), |last| has_it(&last))
+}
+
 pub fn signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()> {
     let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("signal", "no namespace"))?;
     let sender = message.sender.as_ref().ok_or_else(|| Fault::corrupt("signal", "no sender"))?;
     let initiated = message.initiated.clone().unwrap_or_default();
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;
+    let has_it = |run: &Run| signals::is_repeated(ctx, run, &message.request_id);
+    if has_arrived(ctx, found.as_ref(), (&execution, &message.request_id), has_it)? {
+        return report(ctx, sender, &message.request_id, 0);
+    }
     let Some(mut run) = found.filter(Run::is_open) else {
         return report(ctx, sender, &message.request_id, SignalCause::ExternalWorkflowExecutionNotFound as i32);
     };
@@ -86,6 +110,10 @@ pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()
     let initiated = message.initiated.clone().unwrap_or_default();
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;
+    let has_it = |run: &Run| Ok(run.row.cancel_request_id == message.request_id);
+    if has_arrived(ctx, found.as_ref(), (&execution, &message.request_id), has_it)? {
+        return report(ctx, sender, &message.request_id, 0);
+    }
     let Some(run) = found else {
         return report(ctx, sender, &message.request_id, CancelCause::ExternalWorkflowExecutionNotFound as i32);
     };

@@ -19,7 +19,7 @@ use crate::reject::{code, Decided};
 use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Format, Reject, Rule};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
-const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
+pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
 
 /// Maximum number of inbox rows that one delivery removes.
 const RECORDS_REPLACED_MAX: usize = 1024;

@@ -6,10 +6,10 @@ use proto::temporal::api::common::v1::Priority;
 
 use super::subject::{self, Role};
 use super::{impose, refusal_of_call, release, About, Quarantine, Subject, SubjectKind};
-use crate::op::{answer, op::Kind, Op, StartTask, TaskRef, UnqueueTask};
-use crate::reject::{Decided, Stop};
-use crate::tables::{self, DeadlineKey, ReadyKey, RunKey, Shelf, VisibleKey};
-use crate::{callback, Context, Fault, Kv, Rule};
+use crate::op::{answer, op::Kind, Done, Op, StartTask, TaskRef, UnqueueTask};
+use crate::reject::{code, Decided, Stop};
+use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, VisibleKey};
+use crate::{callback, paging, Context, Fault, Kv, Rule};
 
 /// Number of sweeps that fail on a subject before sweeps leave it out. The second one finds it quarantined, and so deletes it
 /// in a simpler way.
@@ -79,12 +79,46 @@ pub fn guard<'a, 'b>(
     }
     // Whatever changes the subject expects its ready rows in their places.
     release::put_back_work(ctx, &row)?;
+    if !row.releasing {
+        // The subject must end even if its rows exceed the budget, as those of an earlier format can.
+        ctx.txn.budget.lift();
+    }
     let decided = decide(ctx);
-    let answer = leave(ctx, decided)?;
+    let answer = match leave(ctx, decided) {
+        Err(Stop::Reject(reject)) if reject.code() == code::NOT_FOUND && is_only_an_id(ctx, &row)? => {
+            release::begin(ctx, row, release::Messages::Discard);
+            return Ok(answer::Kind::Done(Done {}));
+        }
+        decided => decided?,
+    };
     if !row.releasing && !has_open_run(ctx, &subject)? {
         release::begin(ctx, row, release::Messages::Apply);
     }
     Ok(answer)
+}
+
+/// Returns whether a quarantine holds a workflow id without a run, such as that of a child whose start fails.
+fn is_only_an_id(ctx: &Context<'_, '_>, row: &Quarantine) -> Result<bool, Fault> {
+    let subject = row.subject.clone().unwrap_or_default();
+    Ok(!row.releasing && subject.kind() == SubjectKind::Workflow && !subject::exists(ctx.txn, &subject)?)
+}
+
+/// Ends those quarantines of a deleted namespace that no list has a row for. Returns whether the budget has left some for another
+/// entry.
+pub(crate) fn remove_ids_with_namespace(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<bool> {
+    if !any_quarantined(ctx)? {
+        return Ok(false);
+    }
+    let (prefix, mut has_removed) = (tables::quarantined_workflows(namespace_id), false);
+    let next = paging::each_row(ctx, &prefix, &[], |ctx, _, value| {
+        let row = tables::decode("quarantine row", &value)?;
+        if is_only_an_id(ctx, &row)? {
+            release::begin(ctx, row, release::Messages::Discard);
+            has_removed = true;
+        }
+        Ok(())
+    })?;
+    Ok(next.is_some() && has_removed)
 }
 
 fn ends_subject(kind: &Kind) -> bool {
@@ -163,7 +197,8 @@ pub fn guard_deadline<'a, 'b>(
     fire: impl FnOnce(&mut Context<'a, 'b>, &DeadlineKey, &str) -> Decided<()>,
 ) -> Decided<()> {
     if let Some(row) = enter(ctx, about.clone())? {
-        if !row.releasing {
+        // The parked messages may be the answers that a resync would ask for.
+        if !row.releasing || matches!(key.kind, DeadlineKind::ResyncRun | DeadlineKind::ResyncSchedule) {
             tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &key.encode(), name.into());
             return Ok(());
         }

@@ -17,7 +17,7 @@ mod subject;
 mod suspect;
 
 pub use gate::{guard, guard_deadline, guard_sweep, is_quarantined, Swept};
-pub(crate) use gate::{guard_message, remove_with_namespace};
+pub(crate) use gate::{guard_message, remove_ids_with_namespace, remove_with_namespace};
 pub use proto::everstep::quarantine::v1::{subject::Kind as SubjectKind, Quarantine, Refusal, Subject};
 pub use subject::{describe, About};
 pub use suspect::{Observer, Suspect};
@@ -45,6 +45,9 @@ pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -
     }
     ctx.txn.effect(Effect::EntryRefused(Box::new(refusal.clone())));
     announce(ctx)?;
+    for other in &refusal.others {
+        impose(ctx, &other.subject.clone().unwrap_or_default(), &refusal.op, &other.reason, Role::Work)?;
+    }
     let Some(subject) = &refusal.subject else { return Ok(failed(&refusal.reason).into()) };
     let (own, role) = subject::of_op(kind);
     if own.as_ref().is_some_and(|own| own != subject) {

@@ -15,7 +15,7 @@ use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::time::SECOND;
-use crate::{Context, Fault, Reject};
+use crate::{Context, Fault, Reject, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 /// Time for which the id of a deleted execution remembers its calls. No node repeats a call for as long.
@@ -139,7 +139,7 @@ fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
 pub fn remove(ctx: &mut Context<'_, '_>, mut execution: Execution) -> Decided<()> {
     clear(ctx, &mut execution)?;
     tables::delete_standalone(ctx.txn, execution.key);
-    if execution.is_latest() {
+    if execution.is_latest() || (execution.has_no_latest() && ctx.has(Rule::DeletedActivityLeavesNoRow)) {
         tables::delete_latest_standalone(ctx.txn, &execution.row.namespace_id, &execution.row.activity_id);
     }
     execution.tell(ctx.txn);

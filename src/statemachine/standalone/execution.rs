@@ -117,6 +117,11 @@ impl Execution {
         self.latest.run_id == self.row.run_id
     }
 
+    /// Returns whether the latest run of its id is gone.
+    pub(super) fn has_no_latest(&self) -> bool {
+        self.latest.run_id.is_empty()
+    }
+
     /// Marks the row as changed, so that it is stored.
     pub(super) fn touch(&mut self) -> &mut Row {
         self.row_changed = true;

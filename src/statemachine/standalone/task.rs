@@ -5,7 +5,7 @@ use crate::op::{answer, op::Kind, Done, ReturnTask, StartTask, TaskRef};
 use crate::reject::Decided;
 use crate::tables;
 use crate::time::{duration, timestamp};
-use crate::{Context, Fault};
+use crate::{Context, Fault, Rule};
 
 use super::Execution;
 use crate::activity::owner::Owner;
@@ -60,7 +60,8 @@ fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &StartTask) ->
 
 fn take_back(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &ReturnTask) -> Decided<answer::Kind> {
     let given = op.task.as_ref().ok_or_else(|| Fault::corrupt("return-task op", "no task"))?;
-    let activity = tables::activity(ctx.txn, execution.key, 0)?;
+    let is_over = !execution.is_open() && ctx.has(Rule::ReturnedActivityStaysClosed);
+    let activity = tables::activity(ctx.txn, execution.key, 0)?.filter(|_| !is_over);
     start::take_back(ctx, &mut execution, activity, given)?;
     execution.finish(ctx)?;
     Ok(answer::Kind::Done(Done {}))

@@ -179,6 +179,12 @@ pub fn id_bytes(text: &str) -> Option<[u8; 16]> {
     digits.next().is_none().then_some(id)
 }
 
+/// Returns the time at which `Context::new_id` has made an id, rounded down to milliseconds; 0 for a text that is no UUID.
+pub fn id_time(text: &str) -> i64 {
+    let id = id_bytes(text).unwrap_or_default();
+    id.iter().take(6).fold(0, |time, byte| (time << 8) | i64::from(*byte)).saturating_mul(crate::time::MILLISECOND)
+}
+
 /// Returns the usual text form of a UUID, in lower case.
 pub fn id_text(id: &[u8; 16]) -> String {
     let mut text = String::with_capacity(36);

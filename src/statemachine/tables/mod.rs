@@ -33,7 +33,7 @@ pub use batches::*;
 pub use callbacks::{callback, callbacks, put_callback, CallbackKey, ReadyPage};
 pub use deadlines::{DeadlineKey, DeadlineKind};
 pub use history::{append_batch, batch_at_or_before, event, read_batches, HistoryBatch};
-pub use keys::{id_bytes, id_text, prefix_end, queue_of_key, queue_of_range, KeyReader, KeyWriter, RunKey};
+pub use keys::{id_bytes, id_text, id_time, prefix_end, queue_of_key, queue_of_range, KeyReader, KeyWriter, RunKey};
 pub use members::{delete_member, member, members, placement, placements, put_member, put_placement};
 pub use outbox::{
     delete_outbox, is_delivered, next_outbox_id, outbox, outbox_after, outbox_floor, put_delivered, put_outbox,

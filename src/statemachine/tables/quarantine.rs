@@ -47,6 +47,11 @@ fn quarantine_key(subject: &Subject) -> Vec<u8> {
         .done()
 }
 
+/// Returns the prefix of the quarantines of a namespace's workflows.
+pub fn quarantined_workflows(namespace_id: &str) -> Vec<u8> {
+    quarantine_key(&Subject { namespace_id: namespace_id.into(), ..Default::default() })
+}
+
 pub fn quarantine(kv: &dyn Kv, subject: &Subject) -> Result<Option<Quarantine>, Fault> {
     read(kv, "quarantine row", &quarantine_key(subject))
 }

@@ -121,3 +121,8 @@ pub(super) fn options(script: &mut Script, words: &Words<'_>) {
     let namespace = Some(script.harness.namespace.clone());
     script.propose(Kind::UpdateWorkflowOptions(op::UpdateWorkflowOptions { namespace, request: Some(request) }));
 }
+
+pub(super) fn delete(script: &mut Script, words: &Words<'_>) {
+    let (namespace, workflow_id) = (Some(script.harness.namespace.clone()), words.get("wf", "w").into());
+    script.propose(Kind::DeleteWorkflow(op::DeleteWorkflow { namespace, workflow_id, run_id: String::new() }));
+}

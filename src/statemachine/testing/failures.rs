@@ -62,5 +62,5 @@ pub(super) fn refusal(kv: &MemoryKv, proposal: &Proposal, index: u64, id: &str) 
     apply(&mut txn, proposal).expect("no fault");
     let op = op_facts::name(proposal.op.as_ref()?.kind.as_ref()?);
     let subject = Some(failed.take()?);
-    Some(Box::new(Refusal { index, op, reason: "poison".into(), subject }))
+    Some(Box::new(Refusal { index, op, reason: "poison".into(), subject, others: Vec::new() }))
 }

@@ -51,7 +51,8 @@ pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     let (folded, again) = of_events(key, blank, &events)?;
     let stored = project(kv, key, row.clone());
     let again = project(&folded, key, again);
-    if again == stored {
+    // A float that is NaN equals nothing, not even itself.
+    if again == stored || format!("{again:?}") == format!("{stored:?}") {
         return Ok(());
     }
     let id = &stored.row.workflow_id;

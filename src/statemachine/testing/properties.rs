@@ -3,6 +3,7 @@
 //! ```text
 //! define 30                          the namespace has search attributes k1 to k30
 //! complete memo=k:1000               sets the memo field k to 1000 bytes; 0 bytes remove it
+//! complete memo=1-15:10              sets k1 to k15 to 10 bytes each
 //! complete attributes=1-15:2000      sets k1 to k15 to 2000 bytes each
 //! complete continue-as-new=k:1000    with this memo
 //! complete complete=1000             with a result of 1000 bytes
@@ -36,7 +37,16 @@ fn payload(size: &str) -> Payload {
 }
 
 fn memo(key: &str, size: &str) -> Option<Memo> {
-    (!key.is_empty()).then(|| Memo { fields: [(key.to_owned(), payload(size))].into() })
+    (!key.is_empty()).then(|| Memo { fields: fields(key, size) })
+}
+
+/// Returns the field with this name, or those that a range of numbers stands for.
+fn fields(key: &str, size: &str) -> BTreeMap<String, Payload> {
+    let (first, last) = key.split_once('-').unwrap_or((key, key));
+    match (first.parse::<usize>(), last.parse::<usize>()) {
+        (Ok(first), Ok(last)) => (first..=last).map(|number| (format!("k{number}"), payload(size))).collect(),
+        _ => [(key.to_owned(), payload(size))].into(),
+    }
 }
 
 pub(super) fn modify(key: &str, size: &str) -> ModifyWorkflowPropertiesCommandAttributes {
@@ -53,8 +63,6 @@ pub(super) fn complete(size: &str) -> CompleteWorkflowExecutionCommandAttributes
 }
 
 pub(super) fn upsert(range: &str, size: &str) -> UpsertWorkflowSearchAttributesCommandAttributes {
-    let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let numbers = first.parse::<usize>().expect("a number")..=last.parse().expect("a number");
-    let indexed_fields: BTreeMap<_, _> = numbers.map(|number| (format!("k{number}"), payload(size))).collect();
+    let indexed_fields = fields(range, size);
     UpsertWorkflowSearchAttributesCommandAttributes { search_attributes: Some(SearchAttributes { indexed_fields }) }
 }

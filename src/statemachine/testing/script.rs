@@ -10,7 +10,7 @@
 //! signal wf=w name=s request=r             cancel wf=w   terminate wf=w   tick 10s   history w   ready q   unpolled q
 //! update u                                 update-with-start u request=r conflict=2   outcome u
 //! complete accept=u respond=u reject=u     complete mute-accept=u (without a command) bad-respond=u (without its meta)
-//! terminate wf=w call=x   again x   again  repeats a call: the one named x, or the last one
+//! delete wf=w   terminate wf=w call=x   again x   again  repeats a call: the one named x, or the last one
 //! reset 4 request=r run=1 exclude=signals then=signal:s  pause   unpause   options mask=priority priority=5
 //! tick 0s all                              also fires what becomes due meanwhile
 //! limit-events 20                          sets the maximum length of a history
@@ -135,6 +135,7 @@ impl Script {
             "update" => updates::admit(self, &words),
             "update-with-start" => updates::with_start(self, &words),
             "outcome" => updates::outcome(self, &words),
+            "delete" => changes::delete(self, &words),
             "reset" => changes::reset(self, &words),
             "pause" => changes::pause(self, &words),
             "unpause" => changes::unpause(self, &words),

@@ -5,17 +5,26 @@ use std::collections::BTreeMap;
 use prost::Message;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::weight::Shape;
 
 use super::{events, Run};
 use crate::reject::Decided;
 use crate::{state, tables, Context, Rule};
 
+/// An event of many small parts counts as larger than it is, because one entry must decode all buffered events.
+const BYTES_PER_WEIGHT: i64 = 32;
+/// Smaller events cannot have many parts.
+const WEIGHED_BYTES_MIN: i64 = 512;
+
 /// Buffers an event whose state change is already applied.
 pub fn put(ctx: &mut Context<'_, '_>, run: &mut Run, event: HistoryEvent) {
     run.row.buffered_events += 1;
-    run.row.buffered_bytes += event.encoded_len() as i64;
-    let number = run.next_stamp();
-    tables::put_buffered(ctx.txn, run.key, number, &state::BufferedEvent { event: Some(event) });
+    let bytes = event.encoded_len() as i64;
+    let (number, row) = (run.next_stamp(), state::BufferedEvent { event: Some(event) });
+    let is_weighed = bytes >= WEIGHED_BYTES_MIN && ctx.has(Rule::EntryBudget);
+    let weight = if is_weighed { Shape::BUFFERED_EVENT.weigh(&row.encode_to_vec()) } else { 0 };
+    run.row.buffered_bytes += bytes.max(weight as i64 * BYTES_PER_WEIGHT);
+    tables::put_buffered(ctx.txn, run.key, number, &row);
 }
 
 /// Returns whether a run has buffered more events than the limits allow.

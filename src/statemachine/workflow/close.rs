@@ -8,7 +8,7 @@ use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{buffer, cleanup, retention, task, Run};
 use crate::reject::Decided;
-use crate::{callback, child, schedule, update, Context, Effect};
+use crate::{callback, child, schedule, update, Context, Effect, Rule};
 
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
@@ -41,10 +41,13 @@ pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
 
 /// Like [`finish`], for a run that is terminated because an earlier run of the workflow is reset. Its parent isn't
 /// notified: it waits for the new run (Temporal: processCloseExecution, processCloseCallbacks; only the run that is
-/// reset knows the new one). The same is true of its schedule if that has started the earlier run as well.
+/// reset knows the new one). The parent or the schedule of another chain with this workflow id is notified.
 pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earlier: &Run) -> Decided<()> {
     cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
+    if run.row.first_run_id != earlier.row.first_run_id && ctx.has(Rule::ResetNotifiesOtherParent) {
+        child::end::report_to_parent(ctx, &run)?;
+    }
     if run.row.schedule_action != earlier.row.schedule_action {
         schedule::workflow::report_close(ctx, &run)?;
     }

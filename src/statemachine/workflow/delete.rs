@@ -6,7 +6,7 @@ use super::run::Extras;
 use super::{cleanup, close, retention, task, Run};
 use crate::op::{answer, DeleteWorkflow, Done};
 use crate::reject::Decided;
-use crate::{callback, quarantine, tables, visibility};
+use crate::{callback, child, quarantine, tables, visibility};
 use crate::{Context, Effect, Fault};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
@@ -48,6 +48,7 @@ pub fn remove(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
         retention::deadline(&run).delete(ctx.txn);
     }
     callback::cancel_all(ctx, &run)?;
+    child::again::note_deleted(ctx, &run)?;
     tables::delete_run(ctx.txn, run.key);
     cleanup::delete_rows(ctx, &run)?;
     let (namespace_id, workflow_id) = (&run.row.namespace_id, &run.row.workflow_id);

@@ -32,18 +32,29 @@ pub fn find_earlier_run(
     latest: &Run,
     is_the_one: impl Fn(&Run) -> Decided<bool>,
 ) -> Decided<Option<Run>> {
+    find_since(ctx, latest, ctx.now.saturating_sub(SEARCH_PERIOD), RUNS_SEARCHED_MAX, is_the_one)
+}
+
+/// Returns the newest run before `latest` for which `is_the_one` is true, among at most `runs_max` that were replaced at `time` or later.
+pub fn find_since(
+    ctx: &Context<'_, '_>,
+    latest: &Run,
+    time: i64,
+    runs_max: usize,
+    is_the_one: impl Fn(&Run) -> Decided<bool>,
+) -> Decided<Option<Run>> {
     let row = &latest.row;
     let (namespace_id, workflow_id) = (&row.namespace_id, &row.workflow_id);
-    let (mut before, mut since) = (row.replaced_run_id.clone(), row.start_time);
-    for _ in 0..RUNS_SEARCHED_MAX {
-        if before.is_empty() || ctx.now.saturating_sub(since) > SEARCH_PERIOD {
+    let (mut before, mut replaced) = (row.replaced_run_id.clone(), row.start_time);
+    for _ in 0..runs_max {
+        if before.is_empty() || replaced < time {
             break;
         }
         let Some(run) = run::find(ctx.txn, namespace_id, workflow_id, &before)? else { break };
         if is_the_one(&run)? {
             return Ok(Some(run));
         }
-        (before, since) = (run.row.replaced_run_id, run.row.start_time);
+        (before, replaced) = (run.row.replaced_run_id, run.row.start_time);
     }
     Ok(None)
 }

@@ -287,7 +287,8 @@ pub fn from_request(
         backoff = cron::wait(&request.cron_schedule, ctx.now, ctx.now, ctx.format).unwrap_or_default();
         initiator = ContinueAsNewInitiator::CronSchedule;
     }
-    let expires = if execution_timeout == 0 { 0 } else { ctx.now + backoff + execution_timeout };
+    let add = if ctx.has(Rule::ExpirationSaturates) { i64::saturating_add } else { i64::wrapping_add };
+    let expires = if execution_timeout == 0 { 0 } else { add(add(ctx.now, backoff), execution_timeout) };
     let started = WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         task_queue: Some(task::normal_queue(

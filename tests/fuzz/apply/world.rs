@@ -135,7 +135,8 @@ impl World {
     /// Commits a tick that the replicas have agreed to refuse, which puts its subject in quarantine.
     pub fn refuse_tick(&mut self, subject: Subject) {
         let index = self.data.log.len() as u64;
-        let refusal = Refusal { index, op: "Tick".into(), reason: "planted".into(), subject: Some(subject) };
+        let refusal =
+            Refusal { index, op: "Tick".into(), reason: "planted".into(), subject: Some(subject), others: Vec::new() };
         let proposal = Proposal { refusal: Some(refusal.into()), ..self.proposal(Kind::Tick(Default::default())) };
         self.data.apply(&proposal);
     }

@@ -24,12 +24,15 @@ pub fn refusal(world: &World, random: &mut Random, call: &Call, proposal: &Propo
     txn.suspect.observer = Some(Box::new(|subject| subjects.borrow_mut().push(subject.clone())));
     sound(apply(&mut txn, proposal))?;
     let subject = random.pick(&subjects.borrow()).cloned();
+    let later = subjects.take().into_iter().filter(|_| matches!(call.kind, Kind::Tick(_))).take(random.index(3));
+    let others = later.map(|subject| Refusal { subject: Some(subject), ..Default::default() });
     let bytes = random.one_of([7, 7, 501]);
     Ok(Refusal {
         index: world.ops,
         op: op_facts::name(&call.kind),
         reason: texts::filled(random, "failed ", bytes),
         subject,
+        others: others.collect(),
     })
 }
 

@@ -20,7 +20,10 @@ use crate::visibility::attributes;
 use crate::workflow::evolve::merge;
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::Context;
+use crate::{Context, Rule};
+
+/// Number of times that the largest memo can be merged within the budget of an entry.
+const MEMOS_PER_BUDGET: u64 = 30;
 
 pub fn marker(
     ctx: &mut Context<'_, '_>,
@@ -68,6 +71,16 @@ pub fn check_memo(ctx: &Context<'_, '_>, memo: Option<&Memo>, command: &str, cau
     if memo.map(Message::encoded_len).unwrap_or_default() > ctx.limits.memo_bytes {
         let message = format!("{command}CommandAttributes. Memo exceeds size limit.");
         return Err(Refused::Workflow { cause, message });
+    }
+    check_memo_fields(ctx, memo, cause)
+}
+
+/// Fails the task if a memo has so many fields that later entries could not read and write the run within their budget.
+pub fn check_memo_fields(ctx: &Context<'_, '_>, memo: Option<&Memo>, cause: Cause) -> Result<(), Refused> {
+    let Some(memo) = memo.filter(|_| ctx.has(Rule::EntryBudget)) else { return Ok(()) };
+    if merge_steps(&memo.fields) as u64 > ctx.limits.entry_steps / MEMOS_PER_BUDGET {
+        let message = format!("a memo of {} fields has too many parts (limits.entry_steps)", memo.fields.len());
+        return Err(Refused::task(cause, message));
     }
     Ok(())
 }

@@ -140,6 +140,7 @@ impl Draft {
         for event in events {
             if is_base && event.event_id == finish {
                 fork::fail_task(ctx, &mut self.run, source, &request.reason)?;
+                fork::check_first_dropped(ctx, &event)?;
             }
             if is_base {
                 reapply::results(ctx, &mut self.run, &event, finish)?;

@@ -11,7 +11,7 @@ use proto::temporal::api::history::v1::{
 use crate::reject::Decided;
 use crate::tables::{self, HistoryBatch};
 use crate::workflow::{close::SERVER_IDENTITY, start, Run};
-use crate::{activity, state, timer, Context, Reject};
+use crate::{activity, state, timer, Context, Reject, Rule};
 
 /// Request id in the Started event of a workflow task that no worker asked for.
 const NO_REQUEST: &str = "emptyUuid";
@@ -57,6 +57,23 @@ pub fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> 
         schedule_action: base.row.schedule_action.clone(),
         ..Default::default()
     }
+}
+
+/// Refuses a reset whose first dropped event ends a started activity. The start is the event before it, and the new run would
+/// record a second one.
+pub fn check_first_dropped(ctx: &Context<'_, '_>, event: &HistoryEvent) -> Decided<()> {
+    let started_event_id = match &event.attributes {
+        Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.started_event_id,
+        Some(Attributes::ActivityTaskFailedEventAttributes(a)) => a.started_event_id,
+        Some(Attributes::ActivityTaskTimedOutEventAttributes(a)) => a.started_event_id,
+        Some(Attributes::ActivityTaskCanceledEventAttributes(a)) => a.started_event_id,
+        _ => 0,
+    };
+    if started_event_id > 0 && ctx.has(Rule::ResetKeepsActivitiesWhole) {
+        let text = format!("event {} ends an activity: reset to the end of a workflow task", event.event_id);
+        return Err(Reject::invalid_argument(text).into());
+    }
+    Ok(())
 }
 
 /// Fails the workflow task at the end of the kept events. If it has not started, it is started first.

@@ -21,7 +21,7 @@ use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttribute
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
 use super::run::{self, Extras};
-use super::{close, task, Run};
+use super::{close, retried_calls, task, Run};
 use crate::op::{answer, ResetWorkflow, ResetWorkflowAnswer};
 use crate::reject::Decided;
 use crate::reject::{code, Stop};
@@ -43,6 +43,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::
     let current = run::find(ctx.txn, &namespace.id, &execution.workflow_id, "")?;
     if let Some(made) = existing_run_id(&base, current.as_ref(), &request.request_id) {
         return Ok(answered(made));
+    }
+    if execution.run_id.is_empty() && ctx.has(Rule::ResetFoundInEarlierRuns) {
+        let is_made = |run: &Run| Ok(run.row.reset_request_id == request.request_id);
+        if let Some(made) = retried_calls::find_earlier_run(ctx, &base, is_made)? {
+            return Ok(answered(made.row.run_id));
+        }
     }
     check(&base, request)?;
     let mark = ctx.mark();
