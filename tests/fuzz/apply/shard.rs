@@ -2,6 +2,7 @@
 
 use prost::Message;
 use statemachine::op::{answer, op::Kind, Answer, Proposal};
+use statemachine::tables::Table;
 use statemachine::{apply, op_facts, Effect, MemoryKv, Outcome, Txn};
 
 use crate::messages::show;
@@ -28,7 +29,7 @@ impl Shard {
             let quarantines = outcome.effects.iter().any(|effect| matches!(effect, Effect::Quarantined(_)));
             if !quarantines && !outcome.answer.entry_refused {
                 assert!(!matches!(op.kind, Some(Kind::Tick(_))), "a refused tick would come again: {reject:?}");
-                let is_rollback = !may_record_refusal(&proposal, &outcome.answer, &reject.message);
+                let is_rollback = !may_record_refusal(&proposal, &outcome.answer, &reject.message, &self.kv);
                 assert!(
                     !is_rollback || writes.is_empty() && outcome.effects.is_empty(),
                     "{reject:?} leaves writes or effects"
@@ -61,17 +62,29 @@ impl Shard {
 
 /// Returns true for the refusals that are no rollback (ARCHITECTURE.md), and if a waiting task has started whatever
 /// became of the op.
-fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str) -> bool {
+fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str, kv: &MemoryKv) -> bool {
+    let has_row = |table: Table| kv.rows.keys().any(|key| key[2] == table as u8);
     let is_over_limit = message.starts_with("Workflow history ") && message.ends_with(" exceeds limit.");
     let is_recorded = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
         // Invalid commands, and too many heartbeats. The message of the former begins with the name of its cause.
         Some(Kind::CompleteWorkflowTask(_)) => is_task_failure(message),
+        // The leader's ops for a quarantined subject park the row that has asked for them.
+        Some(Kind::StartTask(_) | Kind::UnqueueTask(_) | Kind::SettleCallback(_) | Kind::Batch(_))
+            if message.contains(" is quarantined because ") =>
+        {
+            true
+        }
+        // A reset writes its draft, or discards it.
+        Some(Kind::ResetWorkflow(_)) => answer.repeat || has_row(Table::ResetDraft),
         // The Started event may exceed the limit of the history, which terminates the run.
         Some(Kind::StartTask(_)) => proposal.limits.is_some() && message == "workflow execution already completed",
         _ => false,
     };
     let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
-    is_over_limit || is_recorded || !answer.reserved.is_empty() || has_waiting_task && proposal.limits.is_some()
+    is_over_limit
+        || is_recorded
+        || !answer.reserved.is_empty()
+        || has_waiting_task && (proposal.limits.is_some() || has_row(Table::Quarantine))
 }
 
 fn is_task_failure(message: &str) -> bool {
