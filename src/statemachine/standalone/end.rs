@@ -104,6 +104,9 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &Delete) -> Decided<answer::Kind> {
     let op_id = ctx.op_id.clone();
     let Some(mut execution) = Execution::of_call(ctx, op.namespace.as_ref(), ids, &op_id)? else { return DONE };
     clear(ctx, &mut execution)?;
+    if ctx.has(Rule::DeletedActivityLeavesNoRow) {
+        execution.claim_unused_id();
+    }
     let removal_due = ctx.now.saturating_add(CALLS_KEPT);
     let row = execution.touch();
     *row = Row {
@@ -139,7 +142,7 @@ fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
 pub fn remove(ctx: &mut Context<'_, '_>, mut execution: Execution) -> Decided<()> {
     clear(ctx, &mut execution)?;
     tables::delete_standalone(ctx.txn, execution.key);
-    if execution.is_latest() || (execution.has_no_latest() && ctx.has(Rule::DeletedActivityLeavesNoRow)) {
+    if execution.is_latest() {
         tables::delete_latest_standalone(ctx.txn, &execution.row.namespace_id, &execution.row.activity_id);
     }
     execution.tell(ctx.txn);

@@ -117,9 +117,12 @@ impl Execution {
         self.latest.run_id == self.row.run_id
     }
 
-    /// Returns whether the latest run of its id is gone.
-    pub(super) fn has_no_latest(&self) -> bool {
-        self.latest.run_id.is_empty()
+    /// Makes this the latest run of its id if that one is gone, so that the id's row is removed with it.
+    pub(super) fn claim_unused_id(&mut self) {
+        if self.latest.run_id.is_empty() {
+            self.latest.run_id.clone_from(&self.row.run_id);
+            self.latest_changed = true;
+        }
     }
 
     /// Marks the row as changed, so that it is stored.

@@ -21,7 +21,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     run.row.visible = true;
     run.row.visible_sort_time = time;
     let new = (key(run, closed), Visible { info: Some(info(&run.row)) });
-    change(ctx, old.as_ref(), Some(&new));
+    change(ctx, old.as_ref(), Some(&new))?;
     Ok(())
 }
 
@@ -29,7 +29,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
 pub fn remove(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let old = stored(ctx, run)?;
     run.row.visible = false;
-    change(ctx, old.as_ref(), None);
+    change(ctx, old.as_ref(), None)?;
     Ok(())
 }
 
@@ -42,7 +42,7 @@ pub fn set(
 ) -> Result<(), Fault> {
     let row = old.map(|key| key.get(ctx.txn)).transpose()?.flatten();
     let new = new.map(|(key, info)| (key, Visible { info: Some(info) }));
-    change(ctx, old.zip(row).as_ref(), new.as_ref());
+    change(ctx, old.zip(row).as_ref(), new.as_ref())?;
     Ok(())
 }
 
@@ -73,7 +73,11 @@ fn key(run: &Run, closed: bool) -> VisibleKey {
 }
 
 /// Replaces a row together with its postings.
-fn change(ctx: &mut Context<'_, '_>, old: Option<&(VisibleKey, Visible)>, new: Option<&(VisibleKey, Visible)>) {
+fn change(
+    ctx: &mut Context<'_, '_>,
+    old: Option<&(VisibleKey, Visible)>,
+    new: Option<&(VisibleKey, Visible)>,
+) -> Result<(), Fault> {
     if let Some((key, _)) = old {
         key.delete(ctx.txn);
     }
@@ -81,8 +85,9 @@ fn change(ctx: &mut Context<'_, '_>, old: Option<&(VisibleKey, Visible)>, new: O
         key.put(ctx.txn, row);
     }
     if ctx.has(Rule::ListIndex) {
-        postings::change(ctx.txn, old, new);
+        postings::change(ctx.txn, old, new)?;
     }
+    Ok(())
 }
 
 /// Returns the information about a run that lists show. Counts that change with every event are set only once the run

@@ -10,34 +10,44 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
-use crate::budget::Cost;
 use crate::op::{answer, MakePostings, SweepAnswer};
 use crate::quarantine;
 use crate::reject::Decided;
 use crate::state::{PostingsMade, Visible};
 use crate::tables::{self, ListId, Posted, Term, VisibleKey};
 use crate::workflow::evolve::is_null;
-use crate::{rfc3339, Context, Txn};
+use crate::{rfc3339, Context, Fault, Txn};
 
 /// Maximum number of rows that one op indexes, and the number of postings after which it stops.
 const PAGE_MAX: u32 = 1024;
 const PAGE_POSTINGS_MAX: usize = 16_384;
 /// Steps of computing and comparing the key of a posting.
-const KEY_STEPS: u64 = 5;
+const KEY_STEPS: usize = 5;
 
 /// Updates the postings of a run after its row has changed.
-pub(super) fn change(txn: &mut Txn<'_>, old: Option<&(VisibleKey, Visible)>, new: Option<&(VisibleKey, Visible)>) {
+pub(super) fn change(
+    txn: &mut Txn<'_>,
+    old: Option<&(VisibleKey, Visible)>,
+    new: Option<&(VisibleKey, Visible)>,
+) -> Result<(), Fault> {
     let moved = old.map(|(key, _)| key.place()) != new.map(|(key, _)| key.place());
     let keys = |row: Option<&(VisibleKey, Visible)>| row.map(|(key, row)| keys(key, row)).unwrap_or_default();
     let (old, new) = (keys(old), keys(new));
-    txn.budget.spend(Cost { steps: (old.len() + new.len()) as u64 * KEY_STEPS, bytes: 0 });
+    txn.budget.spend_steps((old.len() + new.len()) * KEY_STEPS)?;
     // All keys contain the place, so a row that has moved shares none with the old one.
     let (deleted, added): (Vec<_>, Vec<_>) = match moved {
         true => (old, new),
         false => (without(&old, &new), without(&new, &old)),
     };
-    deleted.into_iter().for_each(|key| txn.delete(key));
-    added.into_iter().for_each(|key| txn.put(key, Vec::new()));
+    for key in deleted {
+        txn.delete(key);
+        txn.budget.check()?;
+    }
+    for key in added {
+        txn.put(key, Vec::new());
+        txn.budget.check()?;
+    }
+    Ok(())
 }
 
 fn without(keys: &[Vec<u8>], others: &[Vec<u8>]) -> Vec<Vec<u8>> {

@@ -9,7 +9,7 @@ use proto::weight::Shape;
 
 use super::{events, Run};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Rule};
+use crate::{state, tables, Context, Format, Rule};
 
 /// An event of many small parts counts as larger than it is, because one entry must decode all buffered events.
 const BYTES_PER_WEIGHT: i64 = 32;
@@ -19,12 +19,17 @@ const WEIGHED_BYTES_MIN: i64 = 512;
 /// Buffers an event whose state change is already applied.
 pub fn put(ctx: &mut Context<'_, '_>, run: &mut Run, event: HistoryEvent) {
     run.row.buffered_events += 1;
-    let bytes = event.encoded_len() as i64;
     let (number, row) = (run.next_stamp(), state::BufferedEvent { event: Some(event) });
-    let is_weighed = bytes >= WEIGHED_BYTES_MIN && ctx.has(Rule::EntryBudget);
-    let weight = if is_weighed { Shape::BUFFERED_EVENT.weigh(&row.encode_to_vec()) } else { 0 };
-    run.row.buffered_bytes += bytes.max(weight as i64 * BYTES_PER_WEIGHT);
+    run.row.buffered_bytes += size(&row, ctx.format);
     tables::put_buffered(ctx.txn, run.key, number, &row);
+}
+
+/// Returns the bytes that an event counts as in the limit of the buffer.
+pub fn size(row: &state::BufferedEvent, format: Format) -> i64 {
+    let bytes = row.event.as_ref().map_or(0, Message::encoded_len) as i64;
+    let is_weighed = bytes >= WEIGHED_BYTES_MIN && format.has(Rule::EntryBudget);
+    let weight = if is_weighed { Shape::BUFFERED_EVENT.weigh(&row.encode_to_vec()) } else { 0 };
+    bytes.max(weight as i64 * BYTES_PER_WEIGHT)
 }
 
 /// Returns whether a run has buffered more events than the limits allow.

@@ -64,14 +64,14 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
     Ok(())
 }
 
-/// Returns true if the run that an op has started was closed by the same op.
+/// Returns true if the run that an op has started or signaled was closed by the same op.
 fn has_closed_at_start(outcome: &Outcome) -> bool {
     let start = match &outcome.answer.kind {
         Some(answer::Kind::StartWorkflow(start)) => Some(start),
         Some(answer::Kind::UpdateWithStart(both)) => both.start.as_ref(),
         _ => None,
     };
-    let Some(start) = start.filter(|start| start.started) else { return false };
+    let Some(start) = start else { return false };
     let closes =
         |effect: &Effect| matches!(effect, Effect::RunChanged { run_id, closed: true, .. } if *run_id == start.run_id);
     outcome.effects.iter().any(closes)

@@ -42,6 +42,10 @@ pub fn check_entry(kv: &MemoryKv, kind: &Kind, outcome: &Outcome, writes: &Write
         let subject =
             Subject { kind: SubjectKind::Workflow as i32, namespace_id: namespace_id.clone(), id: workflow_id.clone() };
         let Some(row) = sound(tables::quarantine(kv, &subject))?.filter(|row| !row.releasing) else { continue };
+        // A waiting task may start in the entry that releases its workflow.
+        if matches!(kind, Kind::Release(release) if release.subject.as_ref() == Some(&subject)) {
+            continue;
+        }
         // Standalone activities have the same effect.
         let key = RunKey::new(namespace_id, workflow_id, run_id).map(|key| key.in_table(Table::Run).done());
         require(key.is_none_or(|key| !writes.contains_key(&key)), NAME, || format!("{kind:?} has changed {row:?}"))?;

@@ -9,7 +9,7 @@ use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use statemachine::op::{answer, op::Kind, ResetWorkflow};
 use statemachine::state::Run;
 use statemachine::workflow::run;
-use statemachine::{tables, Outcome};
+use statemachine::{tables, Effect, Outcome};
 
 use super::signals_once;
 use crate::coverage::Situation;
@@ -57,7 +57,10 @@ impl<'c> Attempt<'c> {
     pub fn check(self, world: &mut World, outcome: &Outcome) -> Checked {
         let Some(answer::Kind::ResetWorkflow(made)) = &outcome.answer.kind else { return Ok(()) };
         let new = Target { run_id: made.run_id.clone(), ..Target::of_run(world, &self.base) };
-        if new.run_id == self.base.run_id || self.base.resets.iter().any(|reset| reset.run_id == new.run_id) {
+        let is_created = |effect: &Effect| matches!(effect, Effect::RunChanged { run_id, .. } if *run_id == new.run_id);
+        let is_known =
+            new.run_id == self.base.run_id || self.base.resets.iter().any(|reset| reset.run_id == new.run_id);
+        if is_known || !outcome.effects.iter().any(is_created) {
             return Ok(());
         }
         check_history(world, &new, &self.base, self.request)?;
