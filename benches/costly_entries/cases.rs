@@ -190,7 +190,7 @@ fn heavy() -> Shard {
 /// Returns a tick after this time.
 fn after(mut shard: Shard, time: i64) -> Case {
     shard.harness.now += time;
-    shard.case(Kind::Tick(op::Tick { max: u32::MAX, ..Default::default() }))
+    shard.case(Kind::Tick(op::Tick { max: u32::MAX }))
 }
 
 fn expired(mut shard: Shard) -> Case {

@@ -112,7 +112,7 @@ fn measure(directory: &Path) {
         if DeadlineKey::due(&store.snapshot(), now, 1).expect("no fault").is_empty() {
             break;
         }
-        proposal.op = Some(Op { kind: Some(Kind::Tick(Tick { max: u32::MAX, ..Default::default() })) });
+        proposal.op = Some(Op { kind: Some(Kind::Tick(Tick { max: u32::MAX })) });
         entry = proposal.encode_to_vec().into();
     }
     println!("{millis} {megabytes} {steps} {} {entries} {}", bytes as f64 / 1e6, said.unwrap_or_default());

@@ -15,6 +15,7 @@ use crate::version;
 mod backup;
 mod cluster;
 mod config;
+mod confirm;
 pub mod dev;
 mod ignored;
 mod inspect;

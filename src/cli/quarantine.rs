@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::Subcommand;
+use futures::{stream, StreamExt, TryStreamExt};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
 use proto::everstep::quarantine::v1::Release;
@@ -14,11 +15,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::cluster::Nodes;
+use super::confirm::Confirm;
 use super::table::table;
 
 /// Time to wait for releases to finish, and between two looks at them.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const RELEASES_AT_ONCE: usize = 32;
+/// Characters of an id in a table. One long id would widen every row.
+const ID_CHARS_MAX: usize = 100;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -47,9 +52,11 @@ enum Command {
         /// Release everything.
         #[arg(long)]
         all: bool,
-        /// Drop the signals and other messages that workflows have sent to it meanwhile, if one of them is the cause.
+        /// Drop the signals and other messages that workflows have sent to it meanwhile, if one of them is the cause. Asks first.
         #[arg(long)]
         discard_messages: bool,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         nodes: Nodes,
     },
@@ -65,7 +72,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
                 false => to_table(&all),
             })
         }
-        Command::Release { id, namespace, discard_messages, nodes, .. } => {
+        Command::Release { id, namespace, discard_messages, confirm, nodes, .. } => {
             let mut client = nodes.any().await?;
             let name = namespace.clone().unwrap_or_else(|| "default".into());
             let request = ListQuarantinedRequest {
@@ -80,6 +87,16 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
                 }
                 Some(_) => {}
                 None => chosen.retain(|one| namespace.as_ref().is_none_or(|name| *name == one.namespace)),
+            }
+            if chosen.is_empty() && namespace.is_some() {
+                bail!("nothing is quarantined in the namespace {name:?}");
+            }
+            if discard_messages {
+                let messages: u64 = chosen.iter().map(|one| waiting_messages(&row(one))).sum();
+                confirm.ask(&format!(
+                    "This drops {messages} waiting messages, of {} quarantined in all.\n",
+                    chosen.len()
+                ))?;
             }
             release(&mut client, &chosen, discard_messages).await?;
             wait_for_releases(&mut client, &request, &chosen).await
@@ -104,15 +121,18 @@ async fn release(
     chosen: &[Quarantined],
     discard_messages: bool,
 ) -> anyhow::Result<()> {
-    for one in chosen {
-        let release = Release { subject: Some(subject(one)), discard_messages };
-        match client.release_quarantined(ReleaseQuarantinedRequest { shard: one.shard, release: Some(release) }).await {
-            // NotFound: somebody else was faster.
-            Err(status) if status.code() != Code::NotFound => return Err(explain(status)),
-            Ok(_) | Err(_) => {}
+    let release_one = |one: &Quarantined| {
+        let (mut client, release) = (client.clone(), Some(Release { subject: Some(subject(one)), discard_messages }));
+        let request = ReleaseQuarantinedRequest { shard: one.shard, release };
+        async move {
+            match client.release_quarantined(request).await {
+                // NotFound: somebody else was faster.
+                Err(status) if status.code() != Code::NotFound => Err(explain(status)),
+                Ok(_) | Err(_) => Ok(()),
+            }
         }
-    }
-    Ok(())
+    };
+    stream::iter(chosen).map(release_one).buffer_unordered(RELEASES_AT_ONCE).try_collect().await
 }
 
 /// Waits until what was put aside is back, and reports what has failed again meanwhile.
@@ -155,6 +175,10 @@ fn subject(one: &Quarantined) -> Subject {
     row(one).subject.unwrap_or_default()
 }
 
+fn waiting_messages(row: &Quarantine) -> u64 {
+    row.messages.saturating_sub(row.handled)
+}
+
 fn kind(subject: &Subject) -> &'static str {
     match subject.kind() {
         SubjectKind::Workflow => "workflow",
@@ -178,16 +202,20 @@ pub(super) fn to_json(one: &Quarantined) -> Value {
         "since": since(&row),
         "op": row.op,
         "reason": row.reason,
+        "waiting_messages": waiting_messages(&row),
         "releasing": row.releasing,
     })
 }
 
 pub(super) fn to_table(all: &[Quarantined]) -> String {
-    let mut rows = vec![["KIND", "NAMESPACE", "ID", "SINCE", "OP", "REASON"].map(String::from).to_vec()];
+    let mut rows = vec![["KIND", "NAMESPACE", "ID", "SINCE", "MESSAGES", "OP", "REASON"].map(String::from).to_vec()];
     for one in all {
         let (row, subject) = (row(one), subject(one));
         let reason = if row.releasing { "(is being released)" } else { &row.reason };
-        let cells = [kind(&subject), &one.namespace, &subject.id, &since(&row), &row.op, reason];
+        let mut id: String = subject.id.chars().take(ID_CHARS_MAX).collect();
+        id.extend((id.len() < subject.id.len()).then_some('…'));
+        let cells =
+            [kind(&subject), &one.namespace, &id, &since(&row), &waiting_messages(&row).to_string(), &row.op, reason];
         rows.push(cells.map(printable).to_vec());
     }
     table(&rows)
@@ -210,6 +238,9 @@ mod tests {
         let quarantine =
             Quarantine { subject: Some(subject), op: "Tick".into(), reason: "panic".into(), ..Default::default() };
         let text = to_table(&[Quarantined { shard: 1, namespace: "shop".into(), quarantine: Some(quarantine) }]);
-        assert_eq!(text.lines().nth(1), Some(r"workflow  shop       é\n\u{1b}[2J  1970-01-01T00:00:00Z  Tick  panic"));
+        assert_eq!(
+            text.lines().nth(1),
+            Some(r"workflow  shop       é\n\u{1b}[2J  1970-01-01T00:00:00Z  0         Tick  panic")
+        );
     }
 }

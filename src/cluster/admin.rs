@@ -20,6 +20,7 @@ use super::{digests, Router, Target};
 use crate::audit::AuditLog;
 use crate::listener::Client;
 use crate::raft::Origin;
+use statemachine::quarantine::describe;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -270,8 +271,16 @@ impl AdminService {
     }
 
     async fn switch_format(&self, _request: admin::SwitchFormatRequest) -> Result<admin::ChangeResponse, Status> {
-        let format = members::newest_of_all(&self.router.status().await).map_err(refused)?;
+        let status = self.router.status().await;
+        let format = members::newest_of_all(&status).map_err(refused)?;
         if format <= self.router.directory.format() {
+            let newest = status.nodes.iter().map(|node| node.format).max().unwrap_or_default();
+            if let Some(old) = status.nodes.iter().find(|node| node.format < newest) {
+                let (node, version) = (old.node_id, &old.version);
+                return Err(refused(format!(
+                    "node {node} runs version {version}, which does not know data format {newest}"
+                )));
+            }
             let note = format!(
                 "the cluster already uses data format {}, the newest that all nodes support",
                 self.router.directory.format().number()
@@ -305,7 +314,11 @@ impl AdminService {
             return Err(Status::invalid_argument(format!("there is no data shard {}", request.shard)));
         }
         self.require("releases from quarantine", Rule::Quarantine)?;
-        self.commit_in(Target::Shard(request.shard), Kind::Release(request.release.unwrap_or_default())).await?;
+        let release = request.release.unwrap_or_default();
+        let (subject, discard_messages) = (release.subject.clone().unwrap_or_default(), release.discard_messages);
+        self.commit_in(Target::Shard(request.shard), Kind::Release(release)).await?;
+        let (namespace, what) = (self.router.directory.namespace_of(&subject), describe(&subject));
+        tracing::info!(namespace, %what, discard_messages, "released from quarantine by an operator");
         Ok(admin::ChangeResponse::default())
     }
 

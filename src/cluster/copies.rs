@@ -84,7 +84,7 @@ impl Source for CopyService {
         let CopyLogRequest { shard, from } = request.into_inner();
         let group = self.group(shard)?;
         // Moves the shard's time, so that everything that is committed later is also dated later.
-        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1, ..Default::default() })) };
+        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let unavailable = |error: super::RouteError| Status::unavailable(error.to_string());
         let ticked = self.router.propose(Target::Shard(shard), tick, deadline).await.map_err(unavailable)?;

@@ -44,7 +44,7 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
 async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     loop {
         let applied = group.snapshot().applied().ok().flatten().map_or(0, |last| last.index);
-        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1, ..Default::default() })) };
+        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
         if !group.is_leader() || applied >= index || router.propose_locally(group.shard(), tick).await.is_err() {
             sleep(RETRY_DELAY).await;
         }

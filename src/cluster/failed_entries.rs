@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::join_all;
+use proto::everstep::admin::v1::NodeStatus;
 use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
-use statemachine::op::{op::Kind, Op, Tick};
 use statemachine::quarantine::Refusal;
 use statemachine::{tables, Rule};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::problems::shard_name;
 use super::verdict::{Answers, Needs, Verdict};
-use super::{Router, Target, SYSTEM_SHARD};
+use super::Router;
 use crate::raft::{FailedEntry, Group, Stage};
 
 /// The delay between two rounds of questions grows from the first to the second.
@@ -27,8 +27,6 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time after which a missing decision is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
-/// Time for which an announcement is retried. The shard may wait at further entries, until an operator has refused those too.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// For each shard whose replica waits at an entry: why there is no decision.
 #[derive(Default)]
@@ -79,17 +77,10 @@ fn index_of(failed: &Option<FailedEntry>) -> Option<u64> {
 
 impl Router {
     /// Refuses an entry at an operator's request, although some members cannot be asked.
-    pub(super) async fn refuse_entry(self: &Arc<Self>, shard: u32, index: u64) -> Result<(), String> {
+    pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<(), String> {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
-            Some(failed) if failed == index => {
-                let before = tables::quarantine_totals(&group.snapshot()).map_err(|fault| fault.to_string())?;
-                self.decide(&group, index, Needs::Majority).await?;
-                if shard == SYSTEM_SHARD {
-                    tokio::spawn(self.clone().announce_refusals(before.refused_entries + 1));
-                }
-                Ok(())
-            }
+            Some(failed) if failed == index => self.decide(&group, index, Needs::Majority).await,
             Some(failed) => Err(format!("{} waits at entry {failed}, not at {index}", shard_name(shard))),
             None => Err(format!(
                 "{} does not wait at an entry on node {}; `everstep cluster status` names the nodes on which one does",
@@ -99,12 +90,17 @@ impl Router {
         }
     }
 
-    /// Makes a replica of the system shard end that has applied a refused entry. The leader of a data shard does this by itself, with
-    /// its next Tick.
-    async fn announce_refusals(self: Arc<Self>, refused_entries: u64) {
-        let op = Op { kind: Some(Kind::Tick(Tick { max: 1, refused_entries })) };
-        if let Err(error) = self.propose(Target::System, op, Instant::now() + ANNOUNCE_TIMEOUT).await {
-            tracing::error!(%error, "cannot announce a refusal");
+    /// Ends this node if one of its replicas has applied an entry that an operator has had the others refuse.
+    pub(super) fn end_if_diverged(&self, others: &[NodeStatus]) {
+        for replica in others.iter().flat_map(|node| &node.replicas).filter(|replica| replica.refused_entries > 0) {
+            let Some(rows) = self.directory.local(replica.shard) else { continue };
+            let (Ok(Some(applied)), Ok(own)) = (rows.applied(), tables::quarantine_totals(&rows)) else { continue };
+            if applied.index >= replica.last_refused && own.refused_entries < replica.refused_entries {
+                let shard = shard_name(replica.shard);
+                self.tasks.fail(format!(
+                    "the replica of {shard} has applied an entry that the others have refused; replace this node"
+                ));
+            }
         }
     }
 
@@ -126,6 +122,13 @@ impl Router {
         let entries = group.failed_entries();
         let Some(own) = entries.current().filter(|own| own.failure.index == index) else { return Ok(()) };
         let resumed = match (verdict, own.stage) {
+            // Ending this node too would leave all shards without a quorum, as in an upgrade that has reached one node.
+            (Verdict::Applied(node), Stage::Failed) if !answers.has_majority_applied() => {
+                if group.is_leader() && answers.voters.contains(&node) {
+                    group.transfer_leader(node).await.ok();
+                }
+                return Err(format!("node {node} has applied it, but no majority has: run that node's version here"));
+            }
             (Verdict::Applied(node), Stage::Failed | Stage::RefusalFailed)
             | (Verdict::Refused(node, _), Stage::RefusalFailed) => {
                 let (shard, why) = (group.shard(), own.failure.reason);

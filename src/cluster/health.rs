@@ -123,6 +123,7 @@ pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
         let others =
             router.directory.peers.nodes().into_iter().filter(|node| node.node_id != router.directory.this_node());
         let others: Vec<NodeStatus> = join_all(others.map(|node| router.status_of(node))).await;
+        router.end_if_diverged(&others);
         let groups: Vec<GroupStatus> = router.groups.groups().iter().map(|group| group.status()).collect();
         if let Some((shard, why)) = groups.iter().find_map(|group| Some((group.shard, group.stopped.as_ref()?))) {
             return tasks.fail(format!("the replica of shard {shard} ended: {why}"));

@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn an_encoded_proposal_reads_as_a_proposal() {
-        let op = op::Op { kind: Some(op::op::Kind::Tick(op::Tick { max: 7, ..Default::default() })) };
+        let op = op::Op { kind: Some(op::op::Kind::Tick(op::Tick { max: 7 })) };
         let call = EncodedOp::new(1, &op, QueryResults::new(), Format::V2);
         let stamp = op::Stamp { now: 5, seed: Bytes::from_static(b"seed") };
         let limits = Limits { signals: 3, ..Limits::default() }.to_proposal();

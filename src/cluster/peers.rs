@@ -18,7 +18,7 @@ use crate::raft::{Identity, PeerDirectory};
 use crate::tls::Connector;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-const SETTINGS: Settings = Settings { connect_timeout: Duration::from_millis(500), keepalive: Duration::from_secs(2) };
+const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };
 /// Time for which a node that did not answer is skipped where other nodes can be asked.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 

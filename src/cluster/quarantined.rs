@@ -39,7 +39,11 @@ impl Router {
         self.directory.cluster().ok_or_else(|| unavailable(self.not_ready()))?;
         let mut page = ListQuarantinedResponse::default();
         for shard in self.directory.data_shards().into_iter().filter(|shard| *shard >= last.shard) {
-            let rows = self.read(Target::Shard(shard), deadline).await.map_err(unavailable)?;
+            let rows = self.read(Target::Shard(shard), deadline).await.map_err(|error| {
+                Status::unavailable(format!(
+                    "{error}; `everstep cluster status` says why, and names what is quarantined"
+                ))
+            })?;
             let after = last.subject.as_ref().filter(|_| shard == last.shard);
             let found = tables::quarantines(&rows, after, PAGE_SIZE - page.quarantined.len()).map_err(internal)?;
             let subject = found.last().and_then(|row| row.subject.clone());

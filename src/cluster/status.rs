@@ -13,9 +13,10 @@ use statemachine::{state, Format};
 use super::failed_entries::Undecided;
 use super::members::{self, Rows};
 use super::Router;
-use crate::raft::GroupStatus;
+use crate::raft::Group;
 use crate::storage::DiskState;
 use crate::version;
+use statemachine::tables;
 
 /// Time beyond its usual round trip after which a node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ impl Router {
             version: version::VERSION.into(),
             commit: version::COMMIT.into(),
             started: facts.started,
-            replicas: self.groups.groups().iter().map(|group| replica(group.status(), &self.undecided)).collect(),
+            replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
             draining: self.draining.is_set(),
             disk_full: self.groups.disk() != DiskState::Room,
             member: String::new(),
@@ -125,8 +126,11 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn replica(status: GroupStatus, undecided: &Undecided) -> admin::ReplicaStatus {
+fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
+    let (status, totals) = (group.status(), tables::quarantine_totals(&group.snapshot()).unwrap_or_default());
     admin::ReplicaStatus {
+        refused_entries: totals.refused_entries,
+        last_refused: totals.last_refused,
         waits_for: status.failed_entry.as_ref().map(|_| undecided.reason(status.shard)).unwrap_or_default(),
         failed: status.failed_entry.map(|failed| failed.failure),
         shard: status.shard,

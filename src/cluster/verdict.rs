@@ -74,6 +74,13 @@ impl Answers {
         }
     }
 
+    /// Returns whether a majority of the voters has applied the entry, so that the shard can do without those that fail.
+    pub(super) fn has_majority_applied(&self) -> bool {
+        self.is_majority(
+            self.voters.iter().filter(|voter| matches!(self.states.get(voter), Some(State::Applied(_)))).count(),
+        )
+    }
+
     /// Checks that the failure of these members is enough for a refusal. The error says what is missing.
     fn suffice(&self, failed: &BTreeMap<u64, &Failed>, needs: Needs) -> Result<(), String> {
         let others: BTreeSet<u64> = self.members.iter().filter(|node| !failed.contains_key(node)).copied().collect();

@@ -12,7 +12,6 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use crate::cluster::Router;
 use crate::periodic;
-use statemachine::tables;
 
 /// Maximum number of deadlines fired by one Tick. Larger Ticks would delay the next log entry.
 const TICK_MAX: u32 = 256;
@@ -100,9 +99,7 @@ pub(super) async fn keep_deadlines(shard: u32, router: Arc<Router>, alarm: Arc<A
 /// Proposes Ticks until no deadline is due.
 async fn tick(shard: u32, router: &Router) {
     loop {
-        let totals = router.directory.local(shard).and_then(|rows| tables::quarantine_totals(&rows).ok());
-        let refused_entries = totals.unwrap_or_default().refused_entries;
-        let op = Op { kind: Some(op::Kind::Tick(Tick { max: TICK_MAX, refused_entries })) };
+        let op = Op { kind: Some(op::Kind::Tick(Tick { max: TICK_MAX })) };
         match router.propose_locally(shard, op).await.map(|committed| committed.answer.kind) {
             Ok(Some(answer::Kind::Tick(fired))) if fired.more => {}
             Ok(Some(answer::Kind::Tick(fired))) if fired.fired > 0 => return,

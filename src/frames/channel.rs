@@ -41,6 +41,7 @@ pub async fn open_tcp(uri: &Uri) -> io::Result<TcpStream> {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
+    /// Covers TCP, TLS and the greeting: up to four round trips.
     pub connect_timeout: Duration,
     /// Interval of pings while calls are open. The calls fail if one is not answered before the next.
     pub keepalive: Duration,
@@ -89,6 +90,8 @@ impl Channel {
             }
             Some(_) | None => {
                 let attempt = connect(self.uri.clone(), self.settings, self.open.clone()).boxed().shared();
+                // It goes on when its callers give up, so that the next call finds the connection open.
+                tokio::spawn(attempt.clone());
                 current.insert(attempt).clone()
             }
         }

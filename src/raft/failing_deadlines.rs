@@ -65,8 +65,8 @@ fn try_each(
 fn tick_of_one(entry: &RaftEntry) -> Option<Proposal> {
     let EntryPayload::Normal(command) = &entry.payload else { return None };
     let proposal = Proposal::decode(command.proposal.clone()).ok()?;
-    let Kind::Tick(tick) = proposal.op.as_ref()?.kind.as_ref()? else { return None };
-    let op = Some(Op { kind: Some(Kind::Tick(Tick { max: 1, ..*tick })) });
+    let Kind::Tick(_) = proposal.op.as_ref()?.kind.as_ref()? else { return None };
+    let op = Some(Op { kind: Some(Kind::Tick(Tick { max: 1 })) });
     Some(Proposal { op, reservations: Vec::new(), ..proposal })
 }
 
@@ -101,7 +101,7 @@ mod tests {
         let (rows, now) = last.expect("the script has lines");
         let mut later = Harness::default();
         later.now = now + 5 * SECOND;
-        let proposal = later.proposal(Kind::Tick(Tick { max: 1, ..Default::default() }));
+        let proposal = later.proposal(Kind::Tick(Tick { max: 1 }));
         let subject = Subject { namespace_id: later.namespace.id.clone(), id: "bad1".into(), ..Default::default() };
         let first = Refusal { subject: Some(subject), ..Default::default() };
         let program = Program::with_panics("test", "Tick:bad*");

@@ -120,6 +120,11 @@ impl Budget {
         self.spent().exceeds(self.size.part(4))
     }
 
+    /// Returns whether work that can be left out should stop.
+    pub fn is_half_spent(&self) -> bool {
+        self.spent().exceeds(self.size.part(2))
+    }
+
     /// Makes sure that a quarter of the budget is left, to record that work was rolled back.
     pub fn extend(&self) {
         let (limit, more) = (self.limit.get(), self.spent().plus(self.size.part(4)));
@@ -176,7 +181,7 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
     match Shape::OP.weigh(encoded) {
         weight if weight <= most => Ok(()),
         weight => Err(Reject::invalid_argument(format!(
-            "{TOO_MANY_PARTS}: its weight is {weight}, and the limit is {most} (limits.entry_steps)"
+            "{TOO_MANY_PARTS}: its weight is {weight}, and the limit is {most} (it grows with limits.entry_steps)"
         ))),
     }
 }

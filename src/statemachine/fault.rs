@@ -13,9 +13,6 @@ pub enum Fault {
         "the data has format {found} and this version of everstep knows formats up to {known}: start a newer version"
     )]
     NewerFormat { found: u32, known: u32 },
-    /// This replica has applied an entry that the others agreed to refuse while it could not be asked.
-    #[error("this replica has applied an entry that the others have refused; replace this node")]
-    Diverged,
     /// The entry has spent its budget. `apply` turns this into a Reject and never returns it.
     #[error("the entry exceeds its budget")]
     OverBudget,
@@ -30,7 +27,7 @@ impl Fault {
     pub fn may_be_shared(&self) -> bool {
         match self {
             Self::Corrupt { .. } | Self::OverBudget => true,
-            Self::Storage(_) | Self::NewerFormat { .. } | Self::Diverged => false,
+            Self::Storage(_) | Self::NewerFormat { .. } => false,
         }
     }
 }

@@ -190,7 +190,7 @@ mod tests {
 
     fn after_tick(harness: &mut Harness, format: Format) -> ShardRow {
         harness.format = format;
-        harness.propose(Kind::Tick(Tick { max: 1, ..Default::default() }));
+        harness.propose(Kind::Tick(Tick { max: 1 }));
         tables::shard_row(&harness.kv).expect("it is readable")
     }
 
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn an_entry_of_an_unknown_format_stops_the_shard() {
         let mut harness = Harness::default();
-        let mut proposal = harness.proposal(Kind::Tick(Tick { max: 1, ..Default::default() }));
+        let mut proposal = harness.proposal(Kind::Tick(Tick { max: 1 }));
         proposal.format = Format::NEWEST.number() + 1;
         let fault = apply_to(&mut harness.kv, &proposal).expect_err("its rules are not known here").to_string();
         assert!(fault.contains("start a newer version"), "{fault}");

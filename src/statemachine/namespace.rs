@@ -1,10 +1,10 @@
 //! Deletes what a deleted namespace has on a data shard.
 
 use crate::op::{answer, DropNamespace, SweepAnswer};
-use crate::quarantine::Swept;
+use crate::quarantine::{SubjectKind, Swept};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
-use crate::tables::{List, VisibleKey};
+use crate::tables::{DeadlineKey, List, VisibleKey};
 use crate::workflow::{delete, Run};
 use crate::{batch, paging, quarantine, schedule, standalone, tables, visibility, Context};
 
@@ -27,9 +27,11 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
         }
     }
     let removed = paging::each_item(ctx, &keys, |ctx, key| {
-        if quarantine::remove_with_namespace(ctx, key, |ctx| remove(ctx, *key))? == Swept::LeftOut {
-            // Its other rows stay in quarantine.
-            key.delete(ctx.txn);
+        // The other rows of a subject that is left out stay in quarantine.
+        match quarantine::remove_with_namespace(ctx, key, |ctx| remove(ctx, *key))? {
+            Swept::Yes => {}
+            Swept::LeftOut => visibility::set(ctx, Some(*key), None)?,
+            Swept::Unreadable => key.delete(ctx.txn),
         }
         Ok(())
     })?;
@@ -49,6 +51,19 @@ fn remove(ctx: &mut Context<'_, '_>, key: VisibleKey) -> Decided<()> {
         List::Workflows => match tables::run(ctx.txn, key.run)? {
             Some(row) => delete::delete(ctx, Run::new(key.run, row)),
             None => Ok(visibility::set(ctx, Some(key), None)?),
+        },
+    }
+}
+
+/// Deletes a subject that the pages have left out. Its row in the list is gone.
+pub fn remove_left_out(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
+    match SubjectKind::try_from(key.entity as i32).unwrap_or_default() {
+        SubjectKind::Schedule => schedule::remove(ctx, key.run),
+        SubjectKind::Batch => batch::remove(ctx, key.run),
+        SubjectKind::Activity => standalone::remove(ctx, key.run),
+        SubjectKind::Workflow => match tables::run(ctx.txn, key.run)? {
+            Some(row) => delete::delete(ctx, Run::new(key.run, row)),
+            None => Ok(()),
         },
     }
 }

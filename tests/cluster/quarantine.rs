@@ -264,11 +264,47 @@ async fn an_operator_decides_while_a_node_that_has_the_entry_cannot_be_asked() {
     let namespaces = async || cluster.client(1).list_namespaces(ListNamespacesRequest::default()).await.ok();
     until("it serves its other shard", namespaces).await;
 
-    cluster.run(&format!("cluster refuse 1 {}", index + 1)).expect_err("that is another entry");
-    cluster.run(&format!("cluster refuse 1 {index}")).expect("a majority has failed");
+    cluster.run(&format!("cluster refuse --yes 1 {}", index + 1)).expect_err("that is another entry");
+    cluster.run(&format!("cluster refuse --yes 1 {index}")).expect("a majority has failed");
     signaled.await.expect("no panic").expect_err("the signal is not applied");
     cluster.nodes[2].signal("CONT");
     cluster.await_whole().await;
     assert_eq!(cluster.quarantined(), Some(vec!["signal SignalWorkflow".to_owned()]));
     cluster.run("cluster scrub").expect("the replicas are equal");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_fail_on_an_entry_wait_while_they_are_the_majority() {
+    let mut cluster = Cluster::start(&[1, 2]).await;
+    let client = cluster.client(2);
+    cluster.run("cluster transfer 1 3").expect("the healthy node leads");
+    start(&client, "signal").await;
+    signal(&client, "signal").await.expect("the leader applies it");
+    let waits = |cluster: &Cluster, node: usize| {
+        let failed = cluster.status()["nodes"][node]["replicas"][1]["failed_entry"].clone();
+        failed["waits_for"].as_str().is_some_and(|why| why.starts_with("node 3 has applied it"))
+    };
+    until("the others wait", async || (waits(&cluster, 0) && waits(&cluster, 1)).then_some(())).await;
+    start(&client, "another").await;
+
+    cluster.nodes[0].kill();
+    cluster.nodes[0].restart(&[]);
+    assert_eq!(cluster.nodes[1].wait(TIMEOUT).await, Some(Some(1)), "a majority can do without it now");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_applied_a_refused_entry_ends() {
+    let mut cluster = Cluster::start(&[1, 2]).await;
+    let client = cluster.client(2);
+    cluster.run("cluster transfer 1 3").expect("the healthy node leads");
+    start(&client, "signal").await;
+    signal(&client, "signal").await.expect("the leader applies it");
+    let failed_on = |node: usize| cluster.status()["nodes"][node]["replicas"][1]["failed_entry"]["index"].as_u64();
+    let index = until("the others wait", async || failed_on(0).and(failed_on(1))).await;
+
+    cluster.nodes[2].signal("STOP");
+    until("the entry is refused", async || cluster.run(&format!("cluster refuse --yes 1 {index}")).ok()).await;
+    cluster.nodes[2].signal("CONT");
+    assert_eq!(cluster.nodes[2].wait(TIMEOUT).await, Some(Some(1)));
+    assert!(cluster.nodes[2].log().contains("an entry that the others have refused"), "{}", cluster.nodes[2].log());
 }

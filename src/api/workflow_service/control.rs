@@ -14,6 +14,8 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 use crate::reads;
+use statemachine::quarantine::Subject;
+use statemachine::tables;
 
 pub async fn request_cancel(
     frontend: &Frontend,
@@ -56,12 +58,16 @@ pub async fn delete(
     let (workflow_id, deadline) = (&execution.workflow_id, call.until(CALL_TIMEOUT));
     // Name the run: a deletion leaves no trace, so a retried op could otherwise delete the next run of the workflow.
     let rows = frontend.read(&namespace.id, workflow_id, deadline).await?;
-    let (_, run) = reads::describe::resolve(&rows, &namespace.id, workflow_id, &execution.run_id)?;
-    let op = DeleteWorkflow {
-        namespace: Some(namespace_facts(&namespace)),
-        workflow_id: workflow_id.clone(),
-        run_id: run.run_id,
+    let subject = Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() };
+    let run_id = match reads::describe::resolve(&rows, &namespace.id, workflow_id, &execution.run_id) {
+        Ok((_, run)) => run.run_id,
+        // An id can be quarantined without a run. No run has this run id.
+        Err(_) if execution.run_id.is_empty() && tables::quarantine(&rows, &subject)?.is_some() => {
+            tables::id_text(&[0; 16])
+        }
+        Err(error) => return Err(error.into()),
     };
+    let op = DeleteWorkflow { namespace: Some(namespace_facts(&namespace)), workflow_id: workflow_id.clone(), run_id };
     match frontend.propose(&namespace.id, workflow_id, Kind::DeleteWorkflow(op), deadline).await {
         // The run existed a moment ago. An earlier attempt of this call, or another one, has deleted it.
         Err(ApiError::Reject(reject)) if reject.0.code == code::NOT_FOUND => {}

@@ -8,6 +8,7 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use tonic::{Response, Status};
 
 use super::Nodes;
+use crate::cli::confirm::Confirm;
 use crate::config::duration;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(300);
@@ -96,6 +97,8 @@ pub(super) struct Refuse {
     /// Index of the entry, as `everstep cluster status` names it.
     entry: u64,
     #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
     nodes: Nodes,
 }
 
@@ -176,13 +179,21 @@ impl Resync {
 impl Refuse {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let (shard, index) = (self.shard, self.entry);
+        self.confirm.ask(&format!(
+            "If a missing node or an earlier version has applied entry {index} of shard {shard}, its change may have been acknowledged.\n\
+             It is then lost, with the later changes to the same workflow that are in the log.\n"
+        ))?;
         let answer = self.nodes.any().await?.refuse_entry(admin::RefuseEntryRequest { shard, index }).await;
         report(answer, &format!("entry {index} of shard {shard} is refused; see `everstep quarantine list`"))
     }
 }
 
 fn report(answer: Result<Response<admin::ChangeResponse>, Status>, done: &str) -> anyhow::Result<()> {
-    let note = answer.map_err(|status| anyhow!("{}", status.message()))?.into_inner().note;
+    let explain = |status: Status| match status.code() {
+        tonic::Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
+        _ => anyhow!("{}", status.message()),
+    };
+    let note = answer.map_err(explain)?.into_inner().note;
     match note.is_empty() {
         true => println!("{done}"),
         false => println!("{done}; note: {note}"),

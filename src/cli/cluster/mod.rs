@@ -68,7 +68,7 @@ enum Command {
     Recover(recover::Recover),
     /// Let open workflows and schedules ask again for what they wait for from other shards.
     ///
-    /// Run it after shards have lost acknowledged entries. `recover` does this by itself. It is harmless at any other time.
+    /// Run it after shards have lost acknowledged entries. `recover` does this by itself.
     Resync(change::Resync),
     /// Refuse a log entry that a majority of its shard's voters cannot apply, although the others cannot be asked.
     ///

@@ -1,10 +1,10 @@
 //! `everstep cluster recover`: turns the last remaining node of a cluster into a cluster of its own.
 
-use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{ensure, Context};
 
+use crate::cli::confirm::Confirm;
 use crate::cluster::Recovery;
 use crate::config::Config;
 
@@ -13,9 +13,8 @@ pub(super) struct Recover {
     /// Configuration file of the remaining node, which must be stopped.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 impl Recover {
@@ -28,14 +27,7 @@ impl Recover {
             !recovery.lost().is_empty(),
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
-        print!("{}", warning(node, recovery.lost(), &recovery.ends()));
-        if !self.yes {
-            print!("Type `yes` to continue: ");
-            std::io::stdout().flush()?;
-            let mut answer = String::new();
-            std::io::stdin().read_line(&mut answer)?;
-            ensure!(answer.trim() == "yes", "cancelled, nothing was changed");
-        }
+        self.confirm.ask(&warning(node, recovery.lost(), &recovery.ends()))?;
         recovery.run()?;
         println!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
@@ -53,7 +45,8 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
          Changes that they acknowledged and node {node} has not received are lost: the newest starts, signals and results,\n\
          and more if node {node} was down or cut off before.\n\
          The other nodes can never return with their data. If one of them still has its data, compare first: the logs of node {node}\n\
-         end at the entries {ends} (system shard, shard 1 and so on). Recover the node whose logs end highest.\n"
+         end at the entries {ends} (system shard, shard 1 and so on). Recover the node whose logs end highest.\n\
+         The data gets this version's format, which earlier versions may not know.\n"
     )
 }
 

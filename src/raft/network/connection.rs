@@ -13,7 +13,7 @@ use crate::raft::{Identity, PeerDirectory};
 use crate::storage::DiskState;
 
 /// Calls to a peer that is gone or frozen fail after at most twice the keepalive interval.
-const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(1), keepalive: Duration::from_secs(5) };
+const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 
 pub struct Connection {
     identity: Arc<Identity>,

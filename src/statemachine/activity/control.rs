@@ -175,10 +175,12 @@ fn each(
     mut change: impl FnMut(&mut Context<'_, '_>, &mut Run, Activity),
 ) -> Decided<answer::Kind> {
     if !run.seen_before(&ctx.op_id) {
+        let mut changed = Vec::new();
         for activity in find(ctx, &run, target)? {
+            changed.push(activity.scheduled_event_id);
             change(ctx, &mut run, activity);
         }
-        pause_info::update(ctx, &mut run)?;
+        pause_info::update(ctx, &mut run, &changed)?;
         run.finish(ctx)?;
     }
     Ok(answer::Kind::Done(Done {}))

@@ -68,7 +68,7 @@ impl Owner for Run {
         let started_event_id = record_started(ctx, &mut self, activity)?;
         self.record(ctx, closing_event(activity, started_event_id, end), Extras::default())?;
         if activity.pause.is_some() {
-            pause_info::update(ctx, &mut self)?;
+            pause_info::update(ctx, &mut self, &[])?;
         }
         close::enforce_buffer_limits(ctx, &mut self)?;
         task::schedule(ctx, &mut self, 0)?;

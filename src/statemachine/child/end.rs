@@ -14,7 +14,7 @@ use crate::reject::Decided;
 use crate::state::Child;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close, request_cancel, Run};
-use crate::{external, outbox, Context};
+use crate::{external, outbox, Context, Rule};
 
 const REASON: &str = "by parent close policy";
 
@@ -90,6 +90,7 @@ pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decid
         }),
         parent: Some(external::sender(run, child.initiated_event_id)),
         cancel,
+        orphan: false,
     };
     outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::EndChild(end))?;
     Ok(())
@@ -100,6 +101,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &EndChild) -> Decided<()> {
     let child = message.child.clone().unwrap_or_default();
     let Some(mut run) = run::find(ctx.txn, &child.namespace_id, &child.workflow_id, "")? else { return Ok(()) };
     if !run.is_open() || run.row.first_run_id != child.first_run_id {
+        return Ok(());
+    }
+    if message.orphan && !run.row.first_task_withheld && ctx.has(Rule::Resync) {
         return Ok(());
     }
     if message.cancel {

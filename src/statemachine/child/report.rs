@@ -10,7 +10,7 @@ use proto::temporal::api::history::v1::{
     StartChildWorkflowExecutionFailedEventAttributes, StartChildWorkflowExecutionInitiatedEventAttributes as Initiated,
 };
 
-use super::stored_attributes;
+use super::{end, stored_attributes};
 use crate::op::op::Kind;
 use crate::op::{ChildRef, EndChild, ReportChildClose, ReportChildStart, ScheduleFirstTask, Sender};
 use crate::reject::Decided;
@@ -67,9 +67,29 @@ fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Dec
         return Ok(());
     }
     let (namespace_id, workflow_id) = (child.namespace_id.clone(), child.workflow_id.clone());
-    let end = EndChild { child: Some(child), parent: Some(parent), cancel: false };
-    outbox::send(ctx, &namespace_id, &workflow_id, Kind::EndChild(end))?;
+    let orphan = ctx.has(Rule::Resync);
+    if let Some((run, recorded)) = orphan.then(|| recorded_by_closed(ctx, &parent, &child)).transpose()?.flatten() {
+        // The report is a repeated one. What the parent has sent since may be lost.
+        outbox::send(
+            ctx,
+            &namespace_id,
+            &workflow_id,
+            Kind::ScheduleFirstTask(ScheduleFirstTask { child: Some(child) }),
+        )?;
+        // A run that was reset has left its children to the new run.
+        return if run.row.reset_run_id.is_empty() { end::apply_policy(ctx, &run, recorded) } else { Ok(()) };
+    }
+    let message = EndChild { child: Some(child), parent: Some(parent), cancel: false, orphan };
+    outbox::send(ctx, &namespace_id, &workflow_id, Kind::EndChild(message))?;
     Ok(())
+}
+
+/// Returns the closed parent and its row of the child, if it had recorded the start.
+fn recorded_by_closed(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
+    let found = run::find(ctx.txn, &parent.namespace_id, &parent.workflow_id, &parent.run_id)?;
+    let Some(run) = found.filter(|run| !run.is_open()) else { return Ok(None) };
+    let child = tables::child(ctx.txn, run.key, parent.initiated_event_id)?;
+    Ok(child.filter(|child| child.run_id == reported.first_run_id).map(|child| (run, child)))
 }
 
 fn wake(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {

@@ -7,7 +7,7 @@ use proto::temporal::api::enums::v1::{
 };
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
-use super::again;
+use super::{again, ask, end};
 use crate::activity::options::merged_priority;
 use crate::op::op::Kind;
 use crate::op::{ChildRef, ReportChildStart, ScheduleFirstTask, Sender, StartChild};
@@ -55,6 +55,22 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
     }
     child.first_run_id.clone_from(&child.run_id);
     report(ctx, parent, child, failed)
+}
+
+/// Reports a child whose start is dropped as terminated, since a failed start has no cause for this.
+pub fn discard(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
+    let namespace_id = message.namespace.as_ref().map(|namespace| namespace.id.clone()).unwrap_or_default();
+    let workflow_id = message.initiated.as_ref().map(|initiated| initiated.workflow_id.clone()).unwrap_or_default();
+    let parent = message.parent.clone().unwrap_or_default();
+    let latest = run::find(ctx.txn, &namespace_id, &workflow_id, "")?;
+    // A repeated start does not end a child that exists.
+    if latest
+        .is_some_and(|run| end::parent_of(&run).as_ref() == Some(&parent) || run.row.first_run_id == message.run_id)
+    {
+        return Ok(());
+    }
+    let run_id = if message.run_id.is_empty() { ctx.new_id() } else { message.run_id.clone() };
+    ask::report_gone(ctx, &parent, ChildRef { namespace_id, workflow_id, first_run_id: run_id.clone(), run_id })
 }
 
 pub(super) fn is_namespace_deleted(ctx: &Context<'_, '_>, child: &ChildRef) -> Decided<bool> {

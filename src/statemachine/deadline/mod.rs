@@ -5,18 +5,17 @@ use crate::op::{answer, Tick, TickAnswer};
 use crate::quarantine::{self, About, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::{activity, batch, callback, paging, resync, schedule, standalone, timer, workflow, Context};
+use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;
 
 pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
-    quarantine::check_refused_entries(ctx, op.refused_entries)?;
     let max = op.max.clamp(1, ROWS_MAX) as usize;
     let due = DeadlineKey::due(ctx.txn, ctx.now, ctx.items_max(max))?;
     let fired = paging::each_item(ctx, &due, |ctx, (key, name)| {
         key.delete(ctx.txn);
-        match owner(key.kind) {
+        match owner(key) {
             Some(kind) => quarantine::guard_deadline(ctx, About::Row(kind, key.run), key, name, fire),
             None => {
                 ctx.txn.suspect.clear();
@@ -29,15 +28,16 @@ pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
 }
 
 /// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.
-fn owner(kind: DeadlineKind) -> Option<SubjectKind> {
+fn owner(key: &DeadlineKey) -> Option<SubjectKind> {
     use DeadlineKind::*;
-    match kind {
+    match key.kind {
         FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer | RunTimeout
         | Retention | CallbackRetry | Cleanup | ResetDraft | ResyncRun => Some(SubjectKind::Workflow),
         Schedule | ResyncSchedule => Some(SubjectKind::Schedule),
         Batch => Some(SubjectKind::Batch),
         Standalone => Some(SubjectKind::Activity),
-        Release | RefusedEntry | Resync => None,
+        Dropped => SubjectKind::try_from(key.entity as i32).ok(),
+        Release | Resync => None,
     }
 }
 
@@ -58,7 +58,7 @@ fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()>
         DeadlineKind::Cleanup => workflow::cleanup::resume(ctx, key),
         DeadlineKind::ResetDraft => workflow::reset::expire_draft(ctx, key),
         DeadlineKind::Release => quarantine::release::resume(ctx, key, name),
-        DeadlineKind::RefusedEntry => Ok(()),
+        DeadlineKind::Dropped => namespace::remove_left_out(ctx, key),
         DeadlineKind::ResyncRun => resync::ask_for_run(ctx, key),
         DeadlineKind::ResyncSchedule => schedule::ask_again(ctx, key.run),
         DeadlineKind::Resync => resync::resume(ctx),

@@ -128,3 +128,15 @@ pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()
     }
     report(ctx, sender, &message.request_id, 0)
 }
+
+/// Answers the sender of a signal that is dropped.
+pub fn discard_signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()> {
+    let cause = SignalCause::ExternalWorkflowExecutionNotFound as i32;
+    report(ctx, &message.sender.clone().unwrap_or_default(), &message.request_id, cause)
+}
+
+/// Answers the sender of a cancel request that is dropped.
+pub fn discard_cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()> {
+    let cause = CancelCause::ExternalWorkflowExecutionNotFound as i32;
+    report(ctx, &message.sender.clone().unwrap_or_default(), &message.request_id, cause)
+}

@@ -82,6 +82,18 @@ pub(crate) fn decode(ctx: &Context<'_, '_>, encoded: Bytes) -> Decided<Op> {
     Ok(Op::decode(encoded).map_err(|error| Reject::new(code::INTERNAL, error.to_string()))?)
 }
 
+/// Drops a message. If its sender waits for an answer, the answer is that it has failed.
+pub(crate) fn discard(ctx: &mut Context<'_, '_>, encoded: Bytes) -> Decided<()> {
+    let Ok(message) = decode(ctx, encoded) else { return Ok(()) };
+    match &message.kind {
+        Some(Kind::StartChild(message)) => child::start::discard(ctx, message),
+        Some(Kind::SignalExternal(message)) => external::receive::discard_signal(ctx, message),
+        Some(Kind::CancelExternal(message)) => external::receive::discard_cancel(ctx, message),
+        Some(Kind::Schedule(message)) => schedule::workflow::discard(ctx, message),
+        _ => Ok(()),
+    }
+}
+
 /// Applies a message to its target.
 pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {

@@ -92,6 +92,7 @@ pub fn guard<'a, 'b>(
         decided => decided?,
     };
     if !row.releasing && !has_open_run(ctx, &subject)? {
+        release::drop_moot_deadlines(ctx, &row)?;
         release::begin(ctx, row, release::Messages::Apply);
     }
     Ok(answer)
@@ -197,9 +198,13 @@ pub fn guard_deadline<'a, 'b>(
     fire: impl FnOnce(&mut Context<'a, 'b>, &DeadlineKey, &str) -> Decided<()>,
 ) -> Decided<()> {
     if let Some(row) = enter(ctx, about.clone())? {
-        // The parked messages may be the answers that a resync would ask for.
-        if !row.releasing || matches!(key.kind, DeadlineKind::ResyncRun | DeadlineKind::ResyncSchedule) {
+        if !row.releasing {
             tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &key.encode(), name.into());
+            return Ok(());
+        }
+        // The parked messages may be the answers that a resync would ask for.
+        if matches!(key.kind, DeadlineKind::ResyncRun | DeadlineKind::ResyncSchedule) {
+            DeadlineKey { due: ctx.now.saturating_add(release::RETRY_DELAY), ..*key }.put(ctx.txn, name);
             return Ok(());
         }
         release::put_back_work(ctx, &row)?;
@@ -231,7 +236,8 @@ pub(crate) fn guard_message<'a, 'b>(
         return leave(ctx, received);
     };
     row.messages += 1;
-    tables::put_parked(ctx.txn, row.number, Shelf::Messages, &row.messages.to_be_bytes(), encoded.to_vec());
+    let key = [ctx.now.to_be_bytes(), row.messages.to_be_bytes()].concat();
+    tables::put_parked(ctx.txn, row.number, Shelf::Messages, &key, encoded.to_vec());
     tables::put_quarantine(ctx.txn, &row);
     Ok(())
 }
@@ -250,6 +256,8 @@ pub enum Swept {
     Yes,
     /// Nothing: sweeps keep failing on it.
     LeftOut,
+    /// Nothing, and a sweep has failed even after leaving it out, so its row in the list must not be read.
+    Unreadable,
 }
 
 /// Does the work of a sweep on one row of a list. Being quarantined does not keep a subject from that.
@@ -258,24 +266,35 @@ pub fn guard_sweep<'a, 'b>(
     key: &VisibleKey,
     work: impl FnOnce(&mut Context<'a, 'b>) -> Decided<()>,
 ) -> Decided<Swept> {
-    if enter(ctx, About::listed(key))?.is_some_and(|row| row.failed_sweeps >= FAILED_SWEEPS_MAX) {
-        return Ok(Swept::LeftOut);
+    let failed_sweeps = enter(ctx, About::listed(key))?.map_or(0, |row| row.failed_sweeps);
+    if failed_sweeps >= FAILED_SWEEPS_MAX {
+        return Ok(if failed_sweeps == FAILED_SWEEPS_MAX { Swept::LeftOut } else { Swept::Unreadable });
     }
     let done = work(ctx);
     leave(ctx, done).map(|()| Swept::Yes)
 }
 
-/// Deletes a subject with its namespace. Its quarantine ends too, without the parked messages.
+/// Deletes a subject with its namespace. Its quarantine ends too, without the parked messages. One that is left out is deleted
+/// after its release.
 pub(crate) fn remove_with_namespace<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     key: &VisibleKey,
     remove: impl FnOnce(&mut Context<'a, 'b>) -> Decided<()>,
 ) -> Decided<Swept> {
-    guard_sweep(ctx, key, |ctx| {
+    let swept = guard_sweep(ctx, key, |ctx| {
         let Some(row) = enter(ctx, About::listed(key))? else { return remove(ctx) };
         release::put_back_work(ctx, &row)?;
         remove(ctx)?;
         release::begin(ctx, row, release::Messages::Discard);
         Ok(())
-    })
+    })?;
+    if let Some(row) = (swept != Swept::Yes).then(|| enter(ctx, About::listed(key))).transpose()?.flatten() {
+        let entity = row.subject.as_ref().map_or(0, |subject| subject.kind).into();
+        let removal = DeadlineKey { entity, ..DeadlineKey::new(row.since, DeadlineKind::Dropped, key.run) };
+        match row.releasing {
+            true => removal.put(ctx.txn, ""),
+            false => tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &removal.encode(), Vec::new()),
+        }
+    }
+    Ok(swept)
 }

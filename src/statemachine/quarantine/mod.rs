@@ -26,8 +26,7 @@ use subject::Role;
 
 use crate::op::{answer, op::Kind};
 use crate::reject::{code, Decided};
-use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey};
-use crate::{op_facts, text, Context, Effect, Fault, Reject, Rule};
+use crate::{op_facts, tables, text, Context, Effect, Reject};
 
 /// Number of refused entries that a shard remembers, for replicas that were away.
 const REFUSED_ENTRIES_KEPT: u64 = 10_000;
@@ -38,13 +37,13 @@ pub const REASON_BYTES_MAX: usize = 500;
 pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -> Decided<answer::Kind> {
     let mut totals = tables::quarantine_totals(ctx.txn)?;
     totals.refused_entries += 1;
+    totals.last_refused = refusal.index;
     tables::put_quarantine_totals(ctx.txn, &totals);
     tables::put_refused_entry(ctx.txn, refusal);
     if totals.refused_entries > REFUSED_ENTRIES_KEPT {
         tables::delete_oldest_refused_entry(ctx.txn)?;
     }
     ctx.txn.effect(Effect::EntryRefused(Box::new(refusal.clone())));
-    announce(ctx)?;
     for other in &refusal.others {
         impose(ctx, &other.subject.clone().unwrap_or_default(), &refusal.op, &other.reason, Role::Work)?;
     }
@@ -62,22 +61,6 @@ pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -
     }
     let row = impose(ctx, subject, &refusal.op, &refusal.reason, role)?;
     Ok(refusal_of_call(&row).into())
-}
-
-/// Makes the leader of a data shard propose a Tick, which tells every replica the number of refused entries.
-fn announce(ctx: &mut Context<'_, '_>) -> Decided<()> {
-    if tables::cluster(ctx.txn)?.is_none() {
-        DeadlineKey::new(ctx.now, DeadlineKind::RefusedEntry, RunKey::NONE).put(ctx.txn, "");
-    }
-    Ok(())
-}
-
-/// Fails if the leader has refused more entries than this replica, which must then have applied one of them.
-pub fn check_refused_entries(ctx: &Context<'_, '_>, at_leader: u64) -> Result<(), Fault> {
-    if at_leader > 0 && ctx.has(Rule::Quarantine) && tables::quarantine_totals(ctx.txn)?.refused_entries < at_leader {
-        return Err(Fault::Diverged);
-    }
-    Ok(())
 }
 
 /// Refuses an op that has exceeded the budget and was rolled back. If the leader would propose it again, what it was working

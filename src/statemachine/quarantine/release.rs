@@ -1,4 +1,4 @@
-//! Ends a quarantine: puts the parked rows back, and applies the parked messages in order. Calls are accepted again at once; the
+//! Ends a quarantine: puts the parked rows back, and lets deadlines and messages take effect in the order of their times. Calls are accepted again at once; the
 //! rest continues in later entries.
 
 use proto::everstep::quarantine::v1::Release;
@@ -6,12 +6,12 @@ use proto::everstep::quarantine::v1::Release;
 use super::{describe, gate, About, Quarantine, Subject};
 use crate::op::{answer, Done};
 use crate::reject::{Decided, Stop};
-use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, Table};
+use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, KeyReader, ReadyKey, RunKey, Shelf, Table};
 use crate::time::SECOND;
-use crate::{paging, task_queue, Context, Effect, Reject};
+use crate::{outbox, paging, standalone, task_queue, Context, Effect, Reject};
 
 /// Delay before a parked message is applied again that its target has refused, such as a signal to a run that is closing.
-const RETRY_DELAY: i64 = SECOND;
+pub(super) const RETRY_DELAY: i64 = SECOND;
 
 /// What happens to the parked messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +41,30 @@ pub(super) fn begin(ctx: &mut Context<'_, '_>, mut row: Quarantine, messages: Me
     continue_at(ctx, &row, ctx.now);
 }
 
+/// Drops the parked deadlines that mean nothing once the subject has ended. One of them may be what failed.
+pub(super) fn drop_moot_deadlines(ctx: &mut Context<'_, '_>, row: &Quarantine) -> Decided<()> {
+    use DeadlineKind::*;
+    let prefix = tables::shelf_key(row.number, Shelf::Deadlines);
+    // Those beyond the budget are put back, and do nothing.
+    paging::each_row(ctx, &prefix, &[], |ctx, parked, _| {
+        let key = DeadlineKey::decode(parked.get(prefix.len()..).unwrap_or_default())?;
+        let is_moot = match key.kind {
+            FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer => true,
+            RunTimeout | ResyncRun | ResyncSchedule => true,
+            Schedule => tables::schedule(ctx.txn, key.run)?.is_none_or(|schedule| schedule.wake_time != key.due),
+            Standalone => key.entity != standalone::REMOVAL,
+            Retention | CallbackRetry | Batch | Cleanup | ResetDraft | Dropped | DeadlineKind::Release | Resync => {
+                false
+            }
+        };
+        if is_moot {
+            ctx.txn.delete(parked);
+        }
+        Ok(())
+    })?;
+    Ok(())
+}
+
 fn continue_at(ctx: &mut Context<'_, '_>, row: &Quarantine, due: i64) {
     let Subject { kind, namespace_id, id } = row.subject.clone().unwrap_or_default();
     let key = DeadlineKey { entity: row.number as i64, ..DeadlineKey::new(due, DeadlineKind::Release, RunKey::NONE) };
@@ -59,9 +83,10 @@ pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decid
     let row = tables::quarantine(ctx.txn, &subject)?;
     let Some(row) = row.filter(|row| row.releasing && row.number as i64 == key.entity) else { return Ok(()) };
     ctx.txn.suspect.set(About::Named(subject.clone()));
-    let is_put_back =
-        put_back(ctx, &row, Shelf::Work, &[])?.is_none() && put_back(ctx, &row, Shelf::Deadlines, &[])?.is_none();
-    let delay = if is_put_back { apply_message(ctx, &row, &subject)? } else { Some(0) };
+    let delay = match put_back(ctx, &row, Shelf::Work, &[])? {
+        Some(_) => Some(0),
+        None => advance(ctx, &row, &subject)?,
+    };
     if let Some(delay) = delay {
         continue_at(ctx, &row, ctx.now.saturating_add(delay));
         return Ok(());
@@ -73,20 +98,56 @@ pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decid
     Ok(())
 }
 
-/// Applies the first parked message. Returns the delay before the next one, or `None` if there was none.
-fn apply_message(ctx: &mut Context<'_, '_>, row: &Quarantine, subject: &Subject) -> Decided<Option<i64>> {
-    let shelf = tables::shelf_key(row.number, Shelf::Messages);
-    let Some((key, message)) = tables::first_row(ctx.txn, &shelf, &prefix_end(&shelf))? else { return Ok(None) };
+/// Applies the first parked message, or puts back the deadlines that were due before it came. Returns the delay before the next step,
+/// or `None` if nothing is parked any more.
+fn advance(ctx: &mut Context<'_, '_>, row: &Quarantine, subject: &Subject) -> Decided<Option<i64>> {
+    let Some((key, message)) = first_on(ctx, row, Shelf::Messages)? else {
+        return Ok(put_back(ctx, row, Shelf::Deadlines, &[])?.map(|_| 0));
+    };
+    let mut parts = KeyReader::new(&key)?;
+    parts.raw(size_of::<u64>() + 1)?; // The number of the quarantine, and the shelf.
+    let (time, number) = (parts.u64()? as i64, parts.u64()?);
+    if put_back_deadlines_until(ctx, row, time)? {
+        return Ok(Some(0));
+    }
     let mark = ctx.mark();
-    let is_discarded = key.last_chunk().is_some_and(|number| u64::from_be_bytes(*number) <= row.discarded);
     ctx.txn.delete(key);
-    match if is_discarded { Ok(()) } else { gate::receive_parked(ctx, subject, message) } {
+    tables::put_quarantine(ctx.txn, &Quarantine { handled: number, ..row.clone() });
+    let handled = match number <= row.discarded {
+        true => outbox::discard(ctx, message.into()),
+        false => gate::receive_parked(ctx, subject, message),
+    };
+    match handled {
+        // The message may wait for a timeout.
         Err(Stop::Reject(_)) => {
             ctx.roll_back_to(mark);
+            put_back(ctx, row, Shelf::Deadlines, &[])?;
             Ok(Some(RETRY_DELAY))
         }
-        received => received.map(|()| Some(0)),
+        handled => handled.map(|()| Some(0)),
     }
+}
+
+fn first_on(ctx: &Context<'_, '_>, row: &Quarantine, shelf: Shelf) -> Decided<Option<(Vec<u8>, Vec<u8>)>> {
+    let prefix = tables::shelf_key(row.number, shelf);
+    Ok(tables::first_row(ctx.txn, &prefix, &prefix_end(&prefix))?)
+}
+
+/// Puts back the deadlines up to a time, while the budget lasts. Returns whether there were any.
+fn put_back_deadlines_until(ctx: &mut Context<'_, '_>, row: &Quarantine, time: i64) -> Decided<bool> {
+    let (skipped, mut has_any) = (tables::shelf_key(row.number, Shelf::Deadlines).len(), false);
+    while let Some((parked, value)) = first_on(ctx, row, Shelf::Deadlines)? {
+        let key = parked.get(skipped..).unwrap_or_default().to_vec();
+        let due = DeadlineKey::decode(&key)?.due;
+        if due > time || (has_any && ctx.txn.budget.is_low()) {
+            break;
+        }
+        ctx.txn.delete(parked);
+        ctx.txn.put(key, value);
+        ctx.txn.effect(Effect::DeadlineSet { due });
+        has_any = true;
+    }
+    Ok(has_any)
 }
 
 /// Puts back all rows that make the leader act. A run has a limited number of them.

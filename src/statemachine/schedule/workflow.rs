@@ -29,6 +29,18 @@ pub fn start(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<()> {
         }
         Err(fault) => return Err(fault),
     };
+    report_start(ctx, message, run_id)
+}
+
+/// Reports a start that is dropped as refused.
+pub fn discard(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
+    match &message.kind {
+        Some(Kind::Start(message)) => report_start(ctx, message, String::new()),
+        _ => Ok(()),
+    }
+}
+
+fn report_start(ctx: &mut Context<'_, '_>, message: &Start, run_id: String) -> Decided<()> {
     let namespace_id = message.namespace.as_ref().map(|namespace| namespace.id.clone()).unwrap_or_default();
     let report = ReportStart { namespace_id, action: message.action.clone(), run_id, time: ctx.now };
     let schedule_id = message.action.as_ref().map(|action| action.schedule_id.clone()).unwrap_or_default();

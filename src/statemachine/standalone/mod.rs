@@ -31,7 +31,7 @@ pub use list_entry::activity_status;
 pub use task::{decide as decide_task, has_task};
 
 /// Entity of the deadline at which a closed execution is removed. Entity 0 is that of the attempts.
-const REMOVAL: i64 = 1;
+pub(crate) const REMOVAL: i64 = 1;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {

@@ -40,8 +40,8 @@ pub enum DeadlineKind {
     ResetDraft = 14,
     /// The release from a quarantine continues. Entity: its number; value: its subject.
     Release = 15,
-    /// An entry was refused. The Tick that follows lets every replica check that it has refused the entry too.
-    RefusedEntry = 16,
+    /// A subject that the deletion of its namespace has failed on is deleted, once it is released. Entity: its kind.
+    Dropped = 16,
     /// A run asks again for what it waits for. Entity: the first initiated event to ask about.
     ResyncRun = 17,
     /// A schedule asks again about its workflows. Entity: 0.
@@ -69,7 +69,7 @@ impl DeadlineKind {
             Cleanup,
             ResetDraft,
             Release,
-            RefusedEntry,
+            Dropped,
             ResyncRun,
             ResyncSchedule,
             Resync,

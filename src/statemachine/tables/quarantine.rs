@@ -7,7 +7,7 @@
 //! | Parked       | number u64 of the quarantine, shelf u8, the row's key | the row's value        |
 //! | RefusedEntry | index u64                                             | quarantine::Refusal    |
 //!
-//! A parked message has its number, u64, instead of a key.
+//! A parked message has its time, i64, and its number, u64, instead of a key.
 
 use prost::Message;
 use proto::everstep::quarantine::v1::{Quarantine, Refusal, Subject, Totals};

@@ -112,6 +112,21 @@ pub fn activities(kv: &dyn Kv, key: RunKey) -> Result<Vec<state::Activity>, Faul
     read_all(kv, "activity row", &key.in_table(Table::Activity).done(), usize::MAX)
 }
 
+/// Returns the first activities of a run, for as long as `goes_on` allows, and whether it has ended the scan.
+pub fn activities_while(
+    kv: &dyn Kv,
+    key: RunKey,
+    goes_on: impl Fn() -> bool,
+) -> Result<(Vec<state::Activity>, bool), Fault> {
+    let (prefix, mut rows, mut is_cut) = (key.in_table(Table::Activity).done(), Vec::new(), false);
+    kv.scan(&prefix, &prefix_end(&prefix), &mut |_, value| {
+        rows.push(decode("activity row", value));
+        is_cut = !goes_on();
+        !is_cut
+    })?;
+    Ok((rows.into_iter().collect::<Result<_, _>>()?, is_cut))
+}
+
 pub fn put_activity(txn: &mut Txn<'_>, key: RunKey, row: &state::Activity) {
     txn.put(key.in_table(Table::Activity).i64(row.scheduled_event_id).done(), row.encode_to_vec());
 }

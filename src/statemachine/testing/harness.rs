@@ -193,7 +193,7 @@ impl Harness {
             let alarm = self.known().alarm;
             let wakes = first.is_none_or(|due| alarm.is_some_and(|alarm| alarm <= due));
             assert!(wakes, "something is due at {first:?}, and the alarm is set for {alarm:?}");
-            let outcome = self.propose(Kind::Tick(crate::op::Tick { max: 16, ..Default::default() }));
+            let outcome = self.propose(Kind::Tick(crate::op::Tick { max: 16 }));
             self.known.alarm = DeadlineKey::first(&self.kv).expect("no fault").map(|key| key.due);
             effects.extend(outcome.effects);
             match outcome.answer.kind {

@@ -36,7 +36,7 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseWorkflow) -> Decided<answer::K
     };
     run.record(ctx, Attributes::WorkflowExecutionPausedEventAttributes(paused), Extras::default())?;
     close::enforce_buffer_limits(ctx, &mut run)?;
-    pause_info::update(ctx, &mut run)?;
+    pause_info::update(ctx, &mut run, &[])?;
     task::withhold(ctx, &mut run);
     activity::withhold_all(ctx, &mut run)?;
     run.finish(ctx)?;
@@ -61,7 +61,7 @@ pub fn unpause(ctx: &mut Context<'_, '_>, op: &UnpauseWorkflow) -> Decided<answe
     };
     run.record(ctx, Attributes::WorkflowExecutionUnpausedEventAttributes(unpaused), Extras::default())?;
     close::enforce_buffer_limits(ctx, &mut run)?;
-    pause_info::update(ctx, &mut run)?;
+    pause_info::update(ctx, &mut run, &[])?;
     activity::hand_out_all(ctx, &mut run)?;
     task::hand_out(ctx, &mut run);
     if run.row.first_task_deadline == 0 {

@@ -9,18 +9,28 @@ use crate::reject::Decided;
 use crate::{tables, Context, Rule};
 
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
+const TYPE_PREFIX: &str = "property:activityType=";
 
 /// Updates the attribute after an activity was paused or unpaused, or closed while paused. No event records that.
-pub fn update(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<()> {
+///
+/// If the activities are too large for the budget, the listed types stay, and those of the `changed` activities that are paused are added.
+pub fn update(ctx: &Context<'_, '_>, run: &mut Run, changed: &[i64]) -> Decided<()> {
     if !ctx.has(Rule::PausedActivitiesListed) {
         return Ok(());
     }
-    let activities = tables::activities(ctx.txn, run.key)?;
-    let types: BTreeSet<_> = activities
-        .into_iter()
-        .filter(|activity| activity.pause.is_some())
-        .map(|activity| activity.activity_type)
-        .collect();
+    let (mut activities, is_cut) = tables::activities_while(ctx.txn, run.key, || !ctx.txn.budget.is_half_spent())?;
+    let mut types = BTreeSet::new();
+    if is_cut {
+        let listed = run.row.search_attributes.as_ref().and_then(|all| all.indexed_fields.get(ATTRIBUTE));
+        let listed: Vec<String> = listed.and_then(|list| serde_json::from_slice(&list.data).ok()).unwrap_or_default();
+        types.extend(listed.iter().filter_map(|entry| entry.strip_prefix(TYPE_PREFIX)).map(str::to_owned));
+        for scheduled_event_id in changed {
+            activities.extend(tables::activity(ctx.txn, run.key, *scheduled_event_id)?);
+        }
+    }
+    types.extend(
+        activities.into_iter().filter(|activity| activity.pause.is_some()).map(|activity| activity.activity_type),
+    );
     write(run, &types.into_iter().collect::<Vec<_>>());
     Ok(())
 }
@@ -31,7 +41,7 @@ pub fn write(run: &mut Run, activity_types: &[String]) {
     if let Some(pause) = &run.row.pause {
         entries.extend([format!("Workflow:{}", run.row.workflow_id), format!("Reason:{}", pause.reason)]);
     }
-    entries.extend(activity_types.iter().map(|name| format!("property:activityType={name}")));
+    entries.extend(activity_types.iter().map(|name| format!("{TYPE_PREFIX}{name}")));
     let fields = &mut run.row.search_attributes.get_or_insert_default().indexed_fields;
     let payload = (!entries.is_empty()).then(|| keyword_list_payload(&entries));
     if fields.get(ATTRIBUTE) == payload.as_ref() {

@@ -28,8 +28,7 @@ pub fn tick(world: &mut World, choices: &mut Choices<'_>) {
         Some(due) if !choices.one_in(3) => due.max(world.now),
         _ => END.min(world.now + choices.of(&[SECOND, 11 * SECOND, 31 * MINUTE, 25 * HOUR, 400 * DAY])),
     };
-    let refused_entries = tables::quarantine_totals(&world.data.kv).expect("no fault").refused_entries;
-    world.propose(Kind::Tick(Tick { max: choices.of(&[16, 1, 256]), refused_entries }));
+    world.propose(Kind::Tick(Tick { max: choices.of(&[16, 1, 256]) }));
 }
 
 /// Delivers some messages, in any order. An acknowledgement may be lost.

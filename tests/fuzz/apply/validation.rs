@@ -119,13 +119,16 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         }
         Kind::UpdateNamespace(op) => validate::namespace_name(&sent(&mut op.request)?.namespace),
         Kind::UpdateQueueConfig(op) => api::task_queue_config::check(sent(&mut op.request)?),
+        Kind::Key(op) => match sent(&mut op.kind)? {
+            proto::everstep::key::v1::op::Kind::Create(create) => sent(&mut create.key).map(drop),
+            proto::everstep::key::v1::op::Kind::Revoke(_) => Ok(()),
+        },
         // The other ops of the system shard are taken as they are generated.
         Kind::DeprecateNamespace(_)
         | Kind::DeleteNamespace(_)
         | Kind::ChangeSearchAttributes(_)
         | Kind::EndSweep(_)
         | Kind::SetNamespaceLimits(_)
-        | Kind::Key(_)
         | Kind::InitCluster(_)
         | Kind::PutNode(_)
         | Kind::JoinNode(_)

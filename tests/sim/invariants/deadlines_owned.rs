@@ -21,7 +21,7 @@ const OF_PENDING: [DeadlineKind; 3] = [DeadlineKind::ActivityTimeout, DeadlineKi
 /// Kinds that no row refers to. They are due at once, or within a second.
 const UNOWNED: [DeadlineKind; 5] = [
     DeadlineKind::Release,
-    DeadlineKind::RefusedEntry,
+    DeadlineKind::Dropped,
     DeadlineKind::Resync,
     DeadlineKind::ResyncRun,
     DeadlineKind::ResyncSchedule,

@@ -30,7 +30,7 @@ pub fn check(view: &ShardView<'_>) -> Checked {
 /// Checks an entry before its rows are written.
 pub fn check_entry(kv: &MemoryKv, kind: &Kind, outcome: &Outcome, writes: &Writes) -> Checked {
     if outcome.answer.entry_refused {
-        let own = [Table::Quarantine, Table::RefusedEntry, Table::Deadline, Table::ShardTime].map(|table| table as u8);
+        let own = [Table::Quarantine, Table::RefusedEntry, Table::ShardTime].map(|table| table as u8);
         let other = writes.iter().find(|(key, value)| !own.contains(&key[2]) || value.is_none());
         require(other.is_none(), NAME, || format!("the refused {kind:?} wrote {other:?}"))?;
     }

@@ -4,7 +4,7 @@ use statemachine::op::{answer, op::Kind, Tick};
 use statemachine::tables;
 use statemachine::time::{DAY, HOUR, MINUTE, SECOND};
 
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World};
 
 pub fn advance(world: &mut World, random: &mut Random) -> Checked {
     world.now += random.between(0, 5 * SECOND);
@@ -24,8 +24,7 @@ pub fn tick(world: &mut World, random: &mut Random) -> Checked {
         return Ok(());
     }
     let max = random.one_of([1, 3, 64]);
-    let refused_entries = sound(tables::quarantine_totals(&world.shards[shard].kv))?.refused_entries;
-    let answer = world.call(random, shard, Kind::Tick(Tick { max, refused_entries }))?;
+    let answer = world.call(random, shard, Kind::Tick(Tick { max }))?;
     if !matches!(answer.kind, Some(answer::Kind::Tick(tick)) if tick.more) {
         // Like a real leader, reads the next deadline from the table.
         let first = tables::DeadlineKey::first(&world.shards[shard].kv).ok().flatten();

@@ -147,7 +147,7 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
                     sound(DeadlineKey::first(&world.shards[shard].kv))?.is_some_and(|first| first.due <= world.now);
                 if is_due {
                     moved = true;
-                    world.call(random, shard, Kind::Tick(Tick { max: 256, ..Default::default() }))?;
+                    world.call(random, shard, Kind::Tick(Tick { max: 256 }))?;
                 }
                 Ok(is_due)
             })?;

@@ -1,0 +1,27 @@
+//! Asks the operator before a command loses data.
+
+use std::io::Write;
+
+use anyhow::ensure;
+
+#[derive(clap::Args)]
+pub(super) struct Confirm {
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Confirm {
+    /// Prints a warning, and fails unless the operator agrees.
+    pub(super) fn ask(&self, warning: &str) -> anyhow::Result<()> {
+        print!("{warning}");
+        if !self.yes {
+            print!("Type `yes` to continue: ");
+            std::io::stdout().flush()?;
+            let mut answer = String::new();
+            std::io::stdin().read_line(&mut answer)?;
+            ensure!(answer.trim() == "yes", "cancelled, nothing was changed");
+        }
+        Ok(())
+    }
+}
