@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use openraft::EntryPayload;
 use prost::Message;
 use statemachine::op::{op::Kind, Op, Proposal, Tick};
-use statemachine::quarantine::Refusal;
+use statemachine::quarantine::{FailedDeadline, Refusal};
 use statemachine::tables::{self, DeadlineKey};
 use statemachine::{shard_row_for, Fault, Kv, Txn};
 
@@ -29,7 +29,7 @@ pub(super) fn find(
     rows: &dyn Kv,
     entry: &RaftEntry,
     first: &Refusal,
-) -> Result<Vec<Refusal>, Fault> {
+) -> Result<Vec<FailedDeadline>, Fault> {
     match tick_of_one(entry).filter(|_| first.subject.is_some()) {
         Some(proposal) => try_each(program, rows, &proposal, first, TIME_MAX),
         None => Ok(Vec::new()),
@@ -42,8 +42,8 @@ fn try_each(
     proposal: &Proposal,
     first: &Refusal,
     time_max: Duration,
-) -> Result<Vec<Refusal>, Fault> {
-    let mut found: Vec<Refusal> = Vec::new();
+) -> Result<Vec<FailedDeadline>, Fault> {
+    let mut found: Vec<FailedDeadline> = Vec::new();
     let (began, mut bytes, mut untried) = (Instant::now(), 0, Txn::new(rows));
     let now = shard_row_for(proposal, tables::shard_row(rows)?)?.time;
     for (key, _) in DeadlineKey::due(rows, now, TRIED_MAX)? {
@@ -52,7 +52,9 @@ fn try_each(
         }
         let failure = try_first(program, &untried, proposal)?;
         key.delete(&mut untried);
-        let is_new = |failure: &Refusal| found.iter().chain([first]).all(|known| known.subject != failure.subject);
+        let is_new = |failure: &FailedDeadline| {
+            failure.subject != first.subject && found.iter().all(|known| known.subject != failure.subject)
+        };
         if let Some(failure) = failure.filter(is_new) {
             bytes += failure.encoded_len();
             found.push(failure);
@@ -71,7 +73,7 @@ fn tick_of_one(entry: &RaftEntry) -> Option<Proposal> {
 }
 
 /// Returns the failure of the first due deadline, if it fails on a subject.
-fn try_first(program: &Program, rows: &dyn Kv, proposal: &Proposal) -> Result<Option<Refusal>, Fault> {
+fn try_first(program: &Program, rows: &dyn Kv, proposal: &Proposal) -> Result<Option<FailedDeadline>, Fault> {
     let mut txn = Txn::new(rows);
     let reason = match program.try_apply(&mut txn, proposal) {
         Ok(_) => return Ok(None),
@@ -79,7 +81,7 @@ fn try_first(program: &Program, rows: &dyn Kv, proposal: &Proposal) -> Result<Op
         Err(Cause::Entry(reason)) => reason,
     };
     let subject = txn.suspect.about().map(|about| about.subject(rows)).transpose()?;
-    Ok(subject.map(|subject| Refusal { reason, subject: Some(subject), ..Default::default() }))
+    Ok(subject.map(|subject| FailedDeadline { subject: Some(subject), reason }))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use proto::everstep::quarantine::v1::Release;
 use statemachine::op::{op::Kind, AckOutbox, Proposal, Resync};
-use statemachine::quarantine::{Refusal, Subject};
+use statemachine::quarantine::{FailedDeadline, Refusal, Subject};
 use statemachine::{apply, op_facts, tables, Txn};
 
 use crate::values::texts;
@@ -25,7 +25,7 @@ pub fn refusal(world: &World, random: &mut Random, call: &Call, proposal: &Propo
     sound(apply(&mut txn, proposal))?;
     let subject = random.pick(&subjects.borrow()).cloned();
     let later = subjects.take().into_iter().filter(|_| matches!(call.kind, Kind::Tick(_))).take(random.index(3));
-    let others = later.map(|subject| Refusal { subject: Some(subject), ..Default::default() });
+    let others = later.map(|subject| FailedDeadline { subject: Some(subject), ..Default::default() });
     let bytes = random.one_of([7, 7, 501]);
     Ok(Refusal {
         index: world.ops,
