@@ -25,7 +25,7 @@ pub(super) fn handle(
     let Some(last) = run::find(ctx.txn, &child.namespace_id, &child.workflow_id, "")?.filter(is_this_child) else {
         return Ok(false);
     };
-    let was_ended_as_orphan = !last.is_open() && last.row.first_task_withheld;
+    let was_ended_as_orphan = end::was_ended_as_orphan(ctx, &last)?;
     let run_id = if was_ended_as_orphan { ctx.new_id() } else { last.row.first_run_id.clone() };
     if was_ended_as_orphan && start::is_namespace_deleted(ctx, child)? {
         return Ok(false);

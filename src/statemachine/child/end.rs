@@ -12,6 +12,7 @@ use crate::op::op::Kind;
 use crate::op::{ChildRef, EndChild, ReportChildClose, Sender};
 use crate::reject::Decided;
 use crate::state::Child;
+use crate::tables;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close, request_cancel, Run};
 use crate::{external, outbox, Context, Rule};
@@ -94,6 +95,16 @@ pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decid
     };
     outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::EndChild(end))?;
     Ok(())
+}
+
+/// Returns whether a child was terminated before its first task because no parent waited for it.
+pub(super) fn was_ended_as_orphan(ctx: &Context<'_, '_>, run: &Run) -> Decided<bool> {
+    if run.is_open() || !run.row.first_task_withheld {
+        return Ok(false);
+    }
+    let closing = tables::event(ctx.txn, run.key, run.row.next_event_id - 1)?.attributes;
+    Ok(matches!(closing, Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated))
+        if terminated.reason == REASON && terminated.identity == close::SERVER_IDENTITY))
 }
 
 /// Terminates or cancels the open run of a child's chain, because its parent has closed.
