@@ -16,7 +16,7 @@ pub(super) type Client = WorkflowServiceClient<ApiChannel>;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Separate connections for starting workflows and for workers.
+/// Connections for starting workflows and for workers. An SDK uses the same for both.
 pub(super) struct Clients {
     pub(super) starters: Vec<Client>,
     pub(super) workers: Vec<Client>,
@@ -24,7 +24,9 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) async fn connect(options: &Options) -> anyhow::Result<Self> {
-        Ok(Self { starters: clients(options).await?, workers: clients(options).await? })
+        let starters = clients(options).await?;
+        let workers = if options.is_like_sdk() { starters.clone() } else { clients(options).await? };
+        Ok(Self { starters, workers })
     }
 }
 
@@ -41,7 +43,7 @@ async fn clients(options: &Options) -> anyhow::Result<Vec<Client>> {
                 .connect_timeout(Duration::from_secs(5));
             let channel = connector.connect(&endpoint).await.with_context(|| format!("cannot connect to {address}"))?;
             let mut client = Client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            if options.gzip {
+            if options.gzip || options.is_like_sdk() {
                 client = client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
             }
             clients.push(client);

@@ -6,13 +6,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
-use proto::temporal::api::workflowservice::v1::{SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest};
+use proto::temporal::api::enums::v1::HistoryEventFilterType;
+use proto::temporal::api::workflowservice::v1::{
+    GetWorkflowExecutionHistoryRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
+};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connect::{Client, Clients};
+use super::histories::Histories;
 use super::options::Options;
 use super::recorder::Recorder;
 use super::scenario::{self, Plan, Scenario};
@@ -48,12 +52,12 @@ pub(super) struct Bench {
     pub(super) plan: Plan,
     pub(super) recorder: Arc<Recorder>,
     clients: Vec<Client>,
-    /// Separate connections, so that workers never wait behind starts.
     worker_clients: Vec<Client>,
     next: AtomicU64,
     /// Number of idle workflows that have completed their first task and now wait forever.
     idle: AtomicUsize,
     running: Mutex<HashMap<String, Running>>,
+    pub(super) histories: Histories,
 }
 
 struct Running {
@@ -74,6 +78,7 @@ impl Bench {
             next: AtomicU64::new(0),
             idle: AtomicUsize::new(0),
             running: Mutex::default(),
+            histories: Histories::default(),
         }
     }
 
@@ -134,14 +139,46 @@ impl Bench {
         let done = self.start(&workflow_id, scenario::WORKFLOW, &self.queue(number as usize), due).await
             && self.signal(&workflow_id).await
             && self.update(&workflow_id).await
-            && self.await_completion(completed).await;
+            && self.await_completion(&workflow_id, completed).await;
         if !done {
             self.running.lock().expect("nothing panics while it is held").remove(&workflow_id);
         }
         done
     }
 
-    async fn await_completion(&self, completed: oneshot::Receiver<()>) -> bool {
+    /// Returns whether the client that has started this workflow asks the server for its result, and records it then.
+    pub(super) fn awaits_result(&self, workflow_id: &str) -> bool {
+        self.options.is_like_sdk()
+            && self.running.lock().expect("nothing panics while it is held").contains_key(workflow_id)
+    }
+
+    async fn await_result(&self, workflow_id: &str) {
+        let mut request = GetWorkflowExecutionHistoryRequest {
+            namespace: self.options.namespace.clone(),
+            execution: Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() }),
+            wait_new_event: true,
+            history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
+            ..Default::default()
+        };
+        loop {
+            match self.client().get_workflow_execution_history(request.clone()).await.map(|page| page.into_inner()) {
+                Ok(page) if page.next_page_token.is_empty() => return self.completed(workflow_id),
+                Ok(page) => request.next_page_token = page.next_page_token,
+                Err(status) => {
+                    self.recorder.failed("result", &status);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn await_completion(&self, workflow_id: &str, completed: oneshot::Receiver<()>) -> bool {
+        let completed = async {
+            if self.options.is_like_sdk() {
+                self.await_result(workflow_id).await;
+            }
+            completed.await
+        };
         let in_time = matches!(tokio::time::timeout(WORKFLOW_TIMEOUT, completed).await, Ok(Ok(())));
         if !in_time {
             self.recorder.failed("end", &tonic::Status::deadline_exceeded("a workflow did not complete in time"));

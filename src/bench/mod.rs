@@ -6,12 +6,14 @@
 //!    └ open loop: starts workflows at fixed times; latency counts from the time at which a start was due ◄─────────────┘
 //! ```
 //!
-//! A workflow counts as completed once the server has acknowledged its last workflow task. The generator uses only the server's public API;
-//! for the cost it reads /proc, data directories and metrics, if they are given.
+//! A workflow counts as completed once its client has the result; with `--style raw`, once the server has acknowledged its last workflow
+//! task. The generator uses only the server's public API; for the cost it reads /proc,
+//! data directories and metrics, if they are given.
 
 mod batch;
 mod connect;
 mod histogram;
+mod histories;
 mod html;
 mod load;
 pub mod options;

@@ -29,6 +29,34 @@ pub(super) enum What {
     Raft(RaftOptions),
 }
 
+#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Style {
+    /// As the SDKs at their defaults: one connection, gzip, two pollers of each kind, sticky queues, eager activities, waiting for results
+    Sdk,
+    /// As fast as the API allows: eight connections, sixteen pollers of each kind, whole histories, no waiting for results
+    Raw,
+}
+
+#[derive(clap::ValueEnum, Debug, Clone, Copy)]
+pub enum Shape {
+    /// One activity; 32 in flight
+    Hello,
+    /// Five activities with 1 KB, one after the other; 32 in flight
+    Order,
+    /// A hundred activities at the same time; 2 in flight
+    Fanout,
+    /// Ten children at the same time, with one activity each; 4 in flight
+    Children,
+    /// Twenty updates, one after the other; 8 in flight
+    Updates,
+}
+
+/// Returns the defaults of a flag for hello, order, fanout, children and updates.
+fn by_shape(values: [&'static str; 5]) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    let shapes = ["hello", "order", "fanout", "children", "updates"];
+    shapes.into_iter().zip(values).map(|(shape, value)| ("shape", shape, value))
+}
+
 #[derive(clap::Args, Debug, Clone)]
 pub struct Options {
     /// API addresses of the servers; clients and workers are spread over them. Repeatable, or separated by commas.
@@ -47,15 +75,23 @@ pub struct Options {
     /// An existing namespace.
     #[arg(long, default_value = "default")]
     pub namespace: String,
+    /// How clients and workers behave.
+    #[arg(long, value_enum, default_value = "sdk")]
+    pub style: Style,
+    /// A typical workflow; it sets the defaults of --scenario, --steps, --payload and --in-flight.
+    #[arg(long, value_enum)]
+    pub shape: Option<Shape>,
     /// Scenario that each workflow runs.
     #[arg(long, value_enum, default_value = "activities")]
+    #[arg(default_value_ifs = by_shape(["activities", "activities", "parallel", "parallel-children", "updates"]))]
     pub scenario: Scenario,
     /// Number of activities, timers, signals, updates, children or markers per workflow; with 0, workflows complete at once.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, default_value_ifs = by_shape(["1", "5", "100", "10", "20"]))]
     pub steps: usize,
     /// Closed loop: number of workflows running at the same time. Several values, separated by commas, are measured one after the other.
     /// With 0, there are only those that schedules start.
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "64")]
+    #[arg(default_value_ifs = by_shape(["32", "32", "2", "4", "8"]))]
     pub in_flight: Vec<usize>,
     /// Open loop instead: starts per second, at fixed times. Latency is counted from the time at which a start was due. Several values are
     /// separated by commas.
@@ -70,22 +106,23 @@ pub struct Options {
     /// Number of measurements for each load; the report shows the medians.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub runs: usize,
-    /// Number of parallel polls for workflow tasks.
-    #[arg(long, value_name = "N", default_value_t = 16)]
-    pub workflow_pollers: usize,
-    /// Number of parallel polls for activity tasks.
-    #[arg(long, value_name = "N", default_value_t = 16)]
-    pub activity_pollers: usize,
+    /// Number of parallel polls for workflow tasks. With `--style sdk` it is rounded up to an even number, and half of them are sticky.
+    /// [default: 2 for each connection or task queue; 16 with `--style raw`]
+    #[arg(long, value_name = "N")]
+    workflow_pollers: Option<usize>,
+    /// Number of parallel polls for activity tasks. [default: as for workflow tasks]
+    #[arg(long, value_name = "N")]
+    activity_pollers: Option<usize>,
     /// Number of task queues over which workflows and polls are spread.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub task_queues: usize,
-    /// Number of HTTP/2 connections to each address for starting workflows, and as many for workers.
-    #[arg(long, value_name = "N", default_value_t = 4)]
+    /// Number of HTTP/2 connections to each address. With `--style raw`, the default is 4, and workers have as many of their own.
+    #[arg(long, value_name = "N", default_value_t = 1, default_value_if("style", "raw", "4"))]
     pub connections: usize,
     /// Size of each input, result and signal in bytes.
-    #[arg(long, value_name = "BYTES", default_value_t = 64)]
+    #[arg(long, value_name = "BYTES", default_value_t = 64, default_value_ifs = by_shape(["16", "1024", "64", "64", "64"]))]
     pub payload: usize,
-    /// Compress requests and accept compressed responses, as the SDKs do by default. Payloads are random, like encrypted ones.
+    /// Compress requests and accept compressed responses, also with `--style raw`. Payloads are random, like encrypted ones.
     #[arg(long)]
     pub gzip: bool,
     /// Number of workflows to open before the measurement that then wait forever.
@@ -150,10 +187,10 @@ impl Options {
         ensure!(self.runs > 0, "--runs must be at least 1");
         ensure!(self.connections > 0, "--connections must be at least 1");
         ensure!(
-            self.workflow_pollers > 0 && self.activity_pollers > 0,
+            self.workflow_pollers() > 0 && self.activity_pollers() > 0,
             "--workflow-pollers and --activity-pollers must be at least 1"
         );
-        let pollers = self.workflow_pollers.min(self.activity_pollers);
+        let pollers = self.workflow_pollers().min(self.activity_pollers());
         ensure!(
             (1..=pollers).contains(&self.task_queues),
             "--task-queues must be at least 1, with at least one poller of each kind per queue"
@@ -170,10 +207,52 @@ impl Options {
         Ok(())
     }
 
+    pub(super) fn is_like_sdk(&self) -> bool {
+        self.style == Style::Sdk
+    }
+
+    pub(super) fn workflow_pollers(&self) -> usize {
+        self.workflow_pollers.unwrap_or(self.default_pollers())
+    }
+
+    pub(super) fn activity_pollers(&self) -> usize {
+        self.activity_pollers.unwrap_or(self.default_pollers())
+    }
+
+    fn default_pollers(&self) -> usize {
+        match self.style {
+            Style::Sdk => 2 * self.task_queues.max(self.connections * self.address.len()),
+            Style::Raw => 16,
+        }
+    }
+
     pub(super) fn loads(&self) -> Vec<Load> {
         match self.rate.is_empty() {
             true => self.in_flight.iter().map(|&count| Load::Closed(count)).collect(),
             false => self.rate.iter().map(|&rate| Load::Open(rate)).collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    #[test]
+    fn style_and_shape_set_the_defaults_of_other_flags() {
+        let parse = |flags: &str| Line::parse_from(["bench"].into_iter().chain(flags.split_whitespace())).options;
+        let of = |options: Options| (options.connections, options.workflow_pollers(), options.steps, options.in_flight);
+        assert_eq!(of(parse("")), (1, 2, 1, vec![64]));
+        assert_eq!(of(parse("--style raw")), (4, 16, 1, vec![64]));
+        assert_eq!(of(parse("--shape fanout --task-queues 8 --in-flight 3")), (1, 16, 100, vec![3]));
+        assert_eq!(parse("--shape children").scenario, Scenario::ParallelChildren);
     }
 }

@@ -138,8 +138,8 @@ impl Report {
             "{label}: {} {scenario} of {} bytes, {} + {} pollers, {} x {} s",
             options.steps,
             options.payload,
-            options.workflow_pollers,
-            options.activity_pollers,
+            options.workflow_pollers(),
+            options.activity_pollers(),
             options.runs,
             options.duration.as_secs_f64(),
         );

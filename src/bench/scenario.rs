@@ -26,12 +26,16 @@ pub enum Scenario {
     Updates,
     /// Child workflows, one after the other
     Children,
+    /// Child workflows of one activity, all at the same time
+    ParallelChildren,
     /// Long histories: all markers in one workflow task, then an activity
     Long,
 }
 
 /// Type of workflows that complete at once.
 const CHILD: &str = "bench-child";
+/// Type of workflows with one activity.
+const WORKING_CHILD: &str = "bench-working-child";
 /// Type of workflows that wait forever.
 pub(super) const IDLE: &str = "bench-idle";
 pub(super) const WORKFLOW: &str = "bench";
@@ -53,6 +57,10 @@ impl Plan {
     pub(super) fn next(&self, workflow_type: &str, queue: &str, events: &[HistoryEvent]) -> (Vec<Command>, bool) {
         match workflow_type {
             CHILD => (vec![self.complete()], true),
+            WORKING_CHILD => match events.iter().any(|event| event.event_type() == EventType::ActivityTaskCompleted) {
+                true => (vec![self.complete()], true),
+                false => (vec![self.activity(queue, 0)], false),
+            },
             IDLE => (Vec::new(), false),
             _ => self.next_step(queue, events),
         }
@@ -67,7 +75,7 @@ impl Plan {
             Scenario::Timers => (count(EventType::TimerStarted), count(EventType::TimerFired)),
             Scenario::Signals => (self.steps, count(EventType::WorkflowExecutionSignaled)),
             Scenario::Updates => (self.steps, count(EventType::WorkflowExecutionUpdateCompleted)),
-            Scenario::Children => (
+            Scenario::Children | Scenario::ParallelChildren => (
                 count(EventType::StartChildWorkflowExecutionInitiated),
                 count(EventType::ChildWorkflowExecutionCompleted),
             ),
@@ -81,20 +89,21 @@ impl Plan {
             return (vec![self.complete()], true);
         }
         let wanted = match self.scenario {
-            Scenario::Parallel => self.steps,
+            Scenario::Parallel | Scenario::ParallelChildren => self.steps,
             _ => ended + 1,
         };
         ((begun..wanted).map(|step| self.step(queue, step)).collect(), false)
     }
 
     fn step(&self, queue: &str, step: usize) -> Command {
+        let child = if self.scenario == Scenario::Children { CHILD } else { WORKING_CHILD };
         match self.scenario {
-            Scenario::Children => command(
+            Scenario::Children | Scenario::ParallelChildren => command(
                 CommandType::StartChildWorkflowExecution,
                 Attributes::StartChildWorkflowExecutionCommandAttributes(
                     StartChildWorkflowExecutionCommandAttributes {
                         workflow_id: format!("child-{}", uuid::Uuid::new_v4().simple()),
-                        workflow_type: Some(WorkflowType { name: CHILD.into() }),
+                        workflow_type: Some(WorkflowType { name: child.into() }),
                         input: Some(self.payloads.clone()),
                         ..Default::default()
                     },
