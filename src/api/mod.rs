@@ -18,7 +18,6 @@ pub mod call;
 mod compression;
 mod connections;
 mod errors;
-mod fast_lane;
 mod frontend;
 mod gathered_writes;
 mod health;

@@ -16,13 +16,12 @@ use tonic_reflection::server::Builder as Reflection;
 use tower::Layer;
 
 use super::authorization::Authorization;
-use super::connections;
-use super::fast_lane::FastLane;
 use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
 use super::interceptor::InterceptorLayer;
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
+use super::{connections, memory};
 use crate::listener::Listener;
 use crate::telemetry::requests::MetricsLayer;
 
@@ -50,10 +49,10 @@ pub async fn serve(
 ) -> anyhow::Result<()> {
     let (healthy, seen) = watch::channel(false);
     let frontend = Arc::new(Frontend::new(parts.clone()));
-    let workflow = workflow_service(&parts, frontend.clone());
-    let routes = routes(&parts, frontend.clone(), workflow.clone(), seen)?;
+    let routes = routes(&parts, frontend.clone(), seen)?;
+    let routed = tower::service_fn(move |request| memory::route(routes.clone(), frontend.clone(), request));
     let interceptor = InterceptorLayer { authorization: Authorization::new(&parts) };
-    let service = MetricsLayer::default().layer(interceptor.layer(FastLane::new(workflow, frontend).layer(routes)));
+    let service = MetricsLayer::default().layer(interceptor.layer(routed));
     let server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(parts.memory.windows.stream)
@@ -102,13 +101,9 @@ fn workflow_service(parts: &ApiParts, frontend: Arc<Frontend>) -> WorkflowServic
         .max_encoding_message_size(ANSWER_BYTES_MAX)
 }
 
-fn routes(
-    parts: &ApiParts,
-    frontend: Arc<Frontend>,
-    workflow: WorkflowServiceServer<WorkflowService>,
-    serving: watch::Receiver<bool>,
-) -> anyhow::Result<Routes> {
+fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bool>) -> anyhow::Result<Routes> {
     let message_bytes_max = parts.config.frontend.message_bytes_max;
+    let workflow = workflow_service(parts, frontend.clone());
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(message_bytes_max)

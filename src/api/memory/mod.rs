@@ -6,6 +6,7 @@ mod answer;
 mod pool;
 mod repeat;
 mod request;
+mod route;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ pub(super) use self::answer::hold_until_sent;
 use self::pool::{Pool, Reservation};
 use self::repeat::HasRoom;
 pub(super) use self::repeat::Repeat;
+pub(super) use self::route::route;
 use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::CALL_TIMEOUT;

@@ -99,11 +99,8 @@ impl Incoming {
         self.received.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize)
     }
 
-    /// The prefix gets a frame of its own. tonic reserves the message's length in addition to what it has buffered, so it would copy a
-    /// message in the same frame a second time.
-    fn into_body(mut self) -> Body {
-        let prefix = self.received.split_to(self.received.len().min(PREFIX_BYTES));
-        let frames = [prefix, self.received].map(|data| Ok::<_, Status>(Frame::data(data)));
+    fn into_body(self) -> Body {
+        let frames = [Ok::<_, Status>(Frame::data(self.received))];
         let rest = http_body_util::BodyStream::new(self.body);
         Body::new(StreamBody::new(futures::StreamExt::chain(stream::iter(frames), rest)))
     }
