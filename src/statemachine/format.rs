@@ -148,6 +148,14 @@ rules! {
     /// Workflows and schedules can ask again for what they wait for, and ignore reports about something else.
     Resync since V3;
 
+    // Load
+    /// One entry delivers several messages to a workflow.
+    DeliveryInBatches since V3;
+    /// A backfill whose workflows may overlap starts them at a limited rate.
+    BackfillHasRate since V3;
+    /// Pausing a schedule ends its backfills.
+    PauseEndsBackfills since V3;
+
     // Backups
     /// The cluster's record says that it was restored, and whether it is frozen.
     RestoreIsRecorded since V3;

@@ -10,7 +10,7 @@ use super::spec::{Next, Time};
 use super::{Schedule, WAITING_MAX};
 use crate::budget::{Budget, Cost};
 use crate::time::{nanos_or_zero, MILLISECOND, SECOND};
-use crate::{Context, ScheduleEvent};
+use crate::{Context, Rule, ScheduleEvent};
 
 /// Maximum number of times that one operation handles.
 const TIMES_MAX: usize = 1000;
@@ -18,6 +18,10 @@ const TIMES_MAX: usize = 1000;
 const STARTING_MAX: usize = 64;
 /// Number of waiting actions that are looked at in one step of the budget.
 const WAITING_COUNTED_PER_STEP: usize = 16;
+/// Time between two workflows of backfills that may overlap (Temporal starts 10 a second in a namespace), and the number of them that
+/// start without waiting.
+const BACKFILL_INTERVAL: i64 = 100 * MILLISECOND;
+const BACKFILL_BURST: i64 = 100;
 /// Due time of a schedule without further times.
 const NEVER: i64 = i64::MAX;
 /// Pause before a search continues that has run out of budget, so that one schedule never occupies its shard.
@@ -87,13 +91,17 @@ pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Sea
     for _ in 0..TIMES_MAX {
         let Some(backfill) = schedule.row.backfills.first().copied() else { break };
         ctx.txn.budget.spend(Cost { steps: (schedule.row.waiting.len() / WAITING_COUNTED_PER_STEP) as u64, bytes: 0 });
-        if !has_room_for_backfill(schedule, &backfill) {
+        if !has_room_for_backfill(schedule, &backfill) || ctx.now < next_backfill_time(schedule, &backfill) {
             break;
         }
         let reached = match search.next(&ctx.txn.budget, backfill.after, backfill.end) {
             Next::Time(Time { nominal, due }) if due <= backfill.end => {
-                schedule
-                    .wait(ctx, WaitingStart { nominal, due, overlap_policy: backfill.overlap_policy, manual: true });
+                let (overlap_policy, backfilled) = (backfill.overlap_policy, ctx.has(Rule::PauseEndsBackfills));
+                schedule.wait(ctx, WaitingStart { nominal, due, overlap_policy, manual: true, backfilled });
+                if ctx.has(Rule::BackfillHasRate) && may_overlap(schedule, &backfill) {
+                    let until = &mut schedule.row.backfilled_until;
+                    *until = ctx.now.max(*until).saturating_add(BACKFILL_INTERVAL);
+                }
                 Some(nominal)
             }
             Next::NoneUntil(reached) if reached < backfill.end => Some(reached),
@@ -117,6 +125,26 @@ fn room(schedule: &Schedule, policy: Policy) -> Option<usize> {
     is_overlapping(policy).then(|| starts_left(schedule).saturating_sub(waiting()))
 }
 
+fn may_overlap(schedule: &Schedule, backfill: &Backfill) -> bool {
+    schedule.resolved(backfill.overlap_policy()) == Policy::AllowAll
+}
+
+/// Returns the time from which the rate allows another action of the backfill. Other policies run one workflow at a time anyway.
+fn next_backfill_time(schedule: &Schedule, backfill: &Backfill) -> i64 {
+    match may_overlap(schedule, backfill) && schedule.row.backfilled_until != 0 {
+        true => schedule.row.backfilled_until.saturating_sub((BACKFILL_BURST - 1) * BACKFILL_INTERVAL),
+        false => i64::MIN,
+    }
+}
+
+/// Ends the backfills in progress, because a user has paused the schedule.
+pub fn end_backfills(ctx: &Context<'_, '_>, schedule: &mut Schedule) {
+    if ctx.has(Rule::PauseEndsBackfills) {
+        schedule.row.backfills.clear();
+        schedule.row.waiting.retain(|start| !start.backfilled);
+    }
+}
+
 fn has_room_for_backfill(schedule: &Schedule, backfill: &Backfill) -> bool {
     match room(schedule, backfill.overlap_policy()) {
         Some(room) => room > 0,
@@ -137,17 +165,17 @@ pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: S
     }
     let soon =
         |searched| if searched == Searched::OutOfBudget { ctx.now.saturating_add(SEARCH_PAUSE) } else { ctx.now };
-    if schedule.row.backfills.first().is_some_and(|backfill| has_room_for_backfill(schedule, backfill)) {
-        return Some(soon(searched));
-    }
-    if !schedule.may_act() {
-        return None;
+    let backfill = schedule.row.backfills.first().filter(|backfill| has_room_for_backfill(schedule, backfill));
+    let backfill = backfill.map(|backfill| next_backfill_time(schedule, backfill).max(soon(searched)));
+    if backfill == Some(soon(searched)) || !schedule.may_act() {
+        return backfill;
     }
     if schedule.row.next_due == 0 && searched == Searched::Enough {
         let next = Search::new(ctx, schedule).next(&ctx.txn.budget, schedule.row.handled, NEVER);
         searched = note_next(schedule, next, ctx.now);
     }
-    (schedule.row.next_due != NEVER).then(|| schedule.row.next_due.max(soon(searched)))
+    let own = (schedule.row.next_due != NEVER).then(|| schedule.row.next_due.max(soon(searched)));
+    own.into_iter().chain(backfill).min()
 }
 
 /// Lets a schedule act from now on, after a pause or with other times.

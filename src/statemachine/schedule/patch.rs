@@ -24,13 +24,16 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Patch) -> Decided<answer::Kind> {
 
 /// Applies a patch. The caller continues with [`advance::advance`].
 pub fn apply(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, patch: &SchedulePatch) -> Decided<()> {
+    if !patch.pause.is_empty() {
+        due::end_backfills(ctx, schedule);
+    }
     if schedule.row.backfills.len() + patch.backfill_request.len() > BACKFILLS_MAX {
         return Err(Reject::failed_precondition("too many concurrent backfillers").into());
     }
     if let Some(trigger) = &patch.trigger_immediately {
         let time = trigger.scheduled_time.as_ref().map_or(ctx.now, nanos_of_timestamp);
         let overlap_policy = trigger.overlap_policy;
-        schedule.wait(ctx, WaitingStart { nominal: time, due: time, overlap_policy, manual: true });
+        schedule.wait(ctx, WaitingStart { nominal: time, due: time, overlap_policy, manual: true, backfilled: false });
     }
     schedule.row.backfills.extend(patch.backfill_request.iter().map(|request| Backfill {
         after: request.start_time.as_ref().map(nanos_of_timestamp).unwrap_or_default().saturating_sub(1),

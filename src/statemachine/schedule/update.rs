@@ -20,13 +20,16 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
         return Err(Reject::failed_precondition("mismatched conflict token").into());
     }
     due::take(ctx, &mut schedule);
-    let (spec, acted) = (schedule.spec(), schedule.may_act());
+    let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
     schedule.row.schedule = Some(create::with_defaults(request.schedule.clone()));
     if request.search_attributes.is_some() {
         schedule.row.search_attributes.clone_from(&request.search_attributes);
     }
     if request.memo.is_some() {
         schedule.row.memo.clone_from(&request.memo);
+    }
+    if schedule.is_paused() && !was_paused {
+        due::end_backfills(ctx, &mut schedule);
     }
     if !acted || schedule.spec() != spec {
         due::resume(ctx, &mut schedule);

@@ -444,7 +444,9 @@ impl Script {
             any = true;
             let effects = print::effects(&outcome.effects, now);
             let said = format!("{}: {}", print::message(&op), print::answer(&outcome.answer));
-            self.say(&if effects.is_empty() { said } else { format!("{said}; {effects}") });
+            if !words.has("quietly") {
+                self.say(&if effects.is_empty() { said } else { format!("{said}; {effects}") });
+            }
             if words.has("one") || matches!(outcome.answer.kind, Some(answer::Kind::Reject(_))) {
                 break;
             }
