@@ -5,6 +5,7 @@
 //! TMPDIR=/on/a/disk cargo bench --bench stack
 //! ```
 
+use std::collections::BTreeSet;
 use std::sync::mpsc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
 use everstep::matching::{Call, Limits, Matching, PollRequest, PollResult, ReadyBacklog, Reply, Task};
-use everstep::matching::{TaskSource, Topology};
+use everstep::matching::{Lanes, Page, TaskSource, Topology};
 use everstep::reads::{self, visibility::PageRequest};
 use everstep::storage::{LogEntry, LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig};
 use futures::future::BoxFuture;
@@ -263,8 +264,12 @@ impl Topology for Alone {
         Some(1)
     }
 
-    fn leader_of(&self, _: &TaskRef) -> Option<u64> {
+    fn leader_of(&self, _shard: u32) -> Option<u64> {
         Some(1)
+    }
+
+    fn leaders(&self) -> BTreeSet<u64> {
+        [1].into()
     }
 
     fn alive_nodes(&self) -> Vec<u64> {
@@ -277,7 +282,19 @@ impl Topology for Alone {
 }
 
 impl TaskSource for Alone {
-    fn ready_tasks(&self, _queue: &QueueKey, _max: usize) -> BoxFuture<'static, Vec<Task>> {
+    fn lanes(&self, _queue: &QueueKey, _from: Vec<u8>, _max: usize) -> BoxFuture<'static, Lanes> {
+        Box::pin(async { Lanes::default() })
+    }
+
+    fn pages(&self, _queue: &QueueKey, _pages: Vec<Page>) -> BoxFuture<'static, Vec<Task>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    fn is_started(&self, _shard: u32, _task: &TaskRef) -> bool {
+        false
+    }
+
+    fn first_tasks(&self, _queue: &QueueKey, _max: usize) -> BoxFuture<'static, Vec<Task>> {
         Box::pin(async { Vec::new() })
     }
 
@@ -309,11 +326,13 @@ fn pair(criterion: &mut Criterion) {
                 task_type: TaskType::Activity as i32,
                 scheduled_event_id: number,
                 attempt: 1,
+                ready_time: everstep::cluster::now(),
                 ..Default::default()
             };
             matching.offer(vec![Task::ready(queue.clone(), task, false)]);
             let request = PollRequest {
                 sticky: false,
+                normal_queue: String::new(),
                 queue: queue.clone(),
                 poller: Poller::default(),
                 max_tasks_per_second: None,

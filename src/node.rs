@@ -55,7 +55,7 @@ use crate::raft::{Groups, Identity, RaftOptions};
 use crate::storage::{self, StorageConfig};
 use crate::telemetry::traces;
 use crate::tls::Connector;
-use crate::{frames, telemetry, web};
+use crate::{telemetry, web};
 
 const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent calls on a peer connection. Every poll registered at a queue's home is one.
@@ -439,7 +439,7 @@ impl PeerServer {
             .max_concurrent_streams(Some(PEER_STREAMS_MAX))
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .layer(tower::util::MapFutureLayer::new(crate::panics::answer_internal))
-            .add_routes(routes.clone())
+            .add_routes(routes)
             .add_service(LifecycleService::server(phase, None))
             .add_service(AdminServer::new(AdminService::new(core.router.clone(), audit.clone())))
             .add_service(
@@ -447,7 +447,7 @@ impl PeerServer {
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
             );
         let (stop, cut) = (CancellationToken::new(), CancellationToken::new());
-        let connections = frames::serve(listener.cut_by(cut.clone()).into_stream(), routes);
+        let connections = listener.cut_by(cut.clone()).into_stream();
         let (tasks, stopped) = (core.tasks.clone(), stop.clone().cancelled_owned());
         let task = tokio::spawn(async move {
             if let Err(error) = server.serve_with_incoming_shutdown(connections, stopped).await {

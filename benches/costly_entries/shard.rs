@@ -136,7 +136,14 @@ impl Shard {
     /// Delivers all messages, and those that result from them.
     pub fn deliver(&mut self) {
         while let Some(row) = tables::outbox_after(&self.harness.kv, 0, 1).expect("no fault").pop() {
-            self.commit(Kind::Deliver(op::Deliver { from_shard: 1, id: row.id, floor: row.id, op: row.op, sent: 0 }));
+            self.commit(Kind::Deliver(op::Deliver {
+                from_shard: 1,
+                id: row.id,
+                floor: row.id,
+                op: row.op,
+                sent: 0,
+                later: Vec::new(),
+            }));
             self.commit(Kind::AckOutbox(op::AckOutbox { ids: vec![row.id] }));
         }
     }

@@ -293,10 +293,10 @@ impl AdminService {
 
     async fn refuse_entry(&self, request: admin::RefuseEntryRequest) -> Result<admin::ChangeResponse, Status> {
         let refusal = self.router.refuse_entry(request.shard, request.index).await;
-        refusal.map_err(refused)?;
+        let note = refusal.map_err(refused)?;
         let applied = self.router.wait_applied(request.shard, request.index, Instant::now() + REQUEST_TIMEOUT).await;
         applied.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(admin::ChangeResponse::default())
+        Ok(admin::ChangeResponse { note })
     }
 
     async fn list_quarantined(

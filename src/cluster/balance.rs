@@ -1,5 +1,5 @@
-//! Spreads the leaderships of data shards over the nodes. Each node transfers only its own leaderships, one at a time,
-//! and never to a replica that lags.
+//! Moves the leaderships of data shards to the node that their clients call, if there is one (`callers`), and otherwise spreads them over
+//! the nodes. Each node transfers only its own leaderships, one at a time, and never to a replica that lags.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep_until, Instant};
 
+use super::callers::MainCaller;
 use super::{Router, SYSTEM_SHARD};
 use crate::periodic;
 use crate::raft::FollowerStatus;
@@ -43,9 +44,11 @@ struct Shard {
     leader: Option<u64>,
     /// The other voters. Known only for shards that this node leads.
     followers: Vec<Follower>,
+    /// The node that its clients call.
+    wanted: Option<u64>,
 }
 
-/// Returns a shard and its new leader, if a voter that could take it over leads at least two shards fewer than this
+/// Returns a shard and its new leader: the node that its clients call, or else a voter that leads at least two shards fewer than this
 /// node.
 fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
     let mut led: BTreeMap<u64, usize> = BTreeMap::new();
@@ -54,7 +57,14 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
     }
     let count = |node: u64| led.get(&node).copied().unwrap_or_default();
     let own = shards.iter().filter(|shard| shard.leader == Some(this_node));
-    let moves = own.flat_map(|shard| {
+    let can_follow = |shard: &Shard| {
+        let to = shard.followers.iter().find(|follower| Some(follower.node) == shard.wanted && caught_up(follower))?;
+        Some((shard.shard, to.node))
+    };
+    if let Some(found) = own.clone().find_map(can_follow) {
+        return Some(found);
+    }
+    let moves = own.filter(|shard| shard.wanted != Some(this_node)).flat_map(|shard| {
         shard.followers.iter().filter(|follower| caught_up(follower)).map(|follower| (shard.shard, follower.node))
     });
     let (shard, to) = moves.min_by_key(|&(shard, to)| (count(to), shard, to))?;
@@ -65,23 +75,28 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
 pub async fn balance(router: Arc<Router>) {
     let mut next_round = Instant::now();
     let mut before: Option<Vec<(u32, u64, Option<u64>)>> = None;
+    let (this_node, mut callers) = (router.directory.this_node(), BTreeMap::<u32, MainCaller>::new());
     loop {
         sleep_until(next_round).await;
         next_round = periodic::next(BALANCE_INTERVAL);
+        let mut calls = router.proposer.calls.take();
+        for shard in router.directory.data_shards() {
+            callers.entry(shard).or_default().end_round(this_node, &calls.remove(&shard).unwrap_or_default());
+        }
         if router.draining.is_set() {
             continue;
         }
-        if router.directory.rows().avoided().contains(&router.directory.this_node()) {
+        if router.directory.rows().avoided().contains(&this_node) {
             continue;
         }
-        let shards = read_shards(&router);
+        let shards = read_shards(&router, &callers);
         let now: Vec<_> = shards.iter().map(|shard| (shard.shard, shard.term, shard.leader)).collect();
         let stable = before.as_ref() == Some(&now);
         before = Some(now);
         if !stable {
             continue;
         }
-        let Some((shard, to)) = choose(router.directory.this_node(), &shards) else { continue };
+        let Some((shard, to)) = choose(this_node, &shards) else { continue };
         let Some(group) = router.groups.group(shard) else { continue };
         match tokio::time::timeout(BALANCE_INTERVAL, group.transfer_leader(to)).await {
             Ok(Ok(())) => tracing::info!(shard, to, "leadership transferred to balance the nodes"),
@@ -91,7 +106,7 @@ pub async fn balance(router: Arc<Router>) {
     }
 }
 
-fn read_shards(router: &Router) -> Vec<Shard> {
+fn read_shards(router: &Router, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shard> {
     let rows = router.directory.rows();
     let avoided = rows.avoided();
     let data = router.groups.groups().into_iter().filter(|group| group.shard() != SYSTEM_SHARD);
@@ -109,6 +124,7 @@ fn read_shards(router: &Router) -> Vec<Shard> {
             term: status.term,
             leader: status.leader,
             followers: followers.filter(|_| !is_preferred).map(Follower::from).collect(),
+            wanted: callers.get(&status.shard).and_then(|caller| caller.wanted(router.directory.this_node())),
         }
     })
     .collect()
@@ -127,6 +143,7 @@ mod tests {
             term: 2,
             leader: Some(leader),
             followers: if leader == 1 { vec![follower(2), follower(3)] } else { Vec::new() },
+            wanted: None,
         };
         leaders.iter().enumerate().map(shard).collect()
     }
@@ -151,6 +168,18 @@ mod tests {
         assert_eq!(choose(1, &shards(&[1, 1, 1], three_lags)), Some((1, 2)));
         let silent = |node| Follower { node, silent_millis: None, ..NEAR };
         assert_eq!(choose(1, &shards(&[1, 1, 1], silent)), None);
+    }
+
+    #[test]
+    fn a_shard_goes_to_the_node_that_its_clients_call_and_stays_there() {
+        let wanted_at = |node, leaders: &[u64]| {
+            let mut shards = shards(leaders, near);
+            shards.iter_mut().for_each(|shard| shard.wanted = Some(node));
+            choose(1, &shards)
+        };
+        assert_eq!(wanted_at(3, &[2, 1, 3]), Some((2, 3)));
+        assert_eq!(wanted_at(1, &[1, 1, 1]), None);
+        assert_eq!(wanted_at(4, &[1, 1, 1]), Some((1, 2)), "that node is no voter");
     }
 
     #[test]

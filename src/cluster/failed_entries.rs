@@ -9,7 +9,7 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::NodeStatus;
 use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
-use statemachine::quarantine::Refusal;
+use statemachine::quarantine::{self, describe, Refusal};
 use statemachine::{tables, Rule};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout, Instant};
@@ -78,15 +78,19 @@ fn index_of(failed: &Option<FailedEntry>) -> Option<u64> {
 }
 
 impl Router {
-    /// Refuses an entry at an operator's request, although some members cannot be asked.
-    pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<(), String> {
+    /// Refuses an entry at an operator's request, although some members cannot be asked. Returns a note for the operator.
+    pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<String, String> {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
             Some(failed) if failed == index => {
+                let note = self.bystanders(&group).await;
+                if !note.is_empty() {
+                    tracing::warn!(shard, index, note, "an operator refuses an entry that is about several workflows");
+                }
                 self.decide(&group, index, Needs::Majority)
                     .await
                     .map_err(|why| format!("the entry is not refused: {why}"))?;
-                self.wait_until_most_have_refused(&group, index).await
+                self.wait_until_most_have_refused(&group, index).await.map(|()| note)
             }
             Some(failed) => Err(format!("{} waits at entry {failed}, not at {index}", shard_name(shard))),
             None => Err(format!(
@@ -95,6 +99,26 @@ impl Router {
                 self.directory.this_node()
             )),
         }
+    }
+
+    /// Names what the waiting entry works on besides the subject that it has failed on.
+    async fn bystanders(&self, group: &Group) -> String {
+        let entries = group.failed_entries();
+        let (Some(failed), Some(proposal)) = (entries.current(), entries.proposal().await) else {
+            return String::new();
+        };
+        let mut subjects = match quarantine::bystanders(&group.snapshot(), &proposal) {
+            Ok(subjects) => subjects,
+            Err(fault) => return format!("what else the entry is about cannot be read: {fault}"),
+        };
+        subjects.retain(|subject| Some(subject) != failed.failure.subject.as_ref());
+        if subjects.is_empty() {
+            return String::new();
+        }
+        let line =
+            |subject| format!("\n  {} in namespace {:?}", describe(subject), self.directory.namespace_of(subject));
+        let lines: String = subjects.iter().map(line).collect();
+        format!("if a missing node had applied the entry, these are set back too, and their activities may run again:{lines}")
     }
 
     /// Until then, the others may still go on with the missing node, and apply the entry.
@@ -110,24 +134,6 @@ impl Router {
         }
         Err("this node has refused the entry, but no majority has confirmed that yet, so its change may be lost or kept: see `everstep cluster status`"
             .into())
-    }
-
-    /// Ends this node if an operator has had other replicas refuse an entry that it has applied, or the other way round.
-    pub(super) fn end_if_diverged(&self, others: &[NodeStatus]) {
-        for group in self.groups.groups() {
-            let (shard, rows) = (group.shard(), group.snapshot());
-            let (Ok(Some(applied)), Ok(own)) = (rows.applied(), tables::quarantine_totals(&rows)) else { continue };
-            let own = Refusals { applied: applied.index, count: own.refused_entries, last: own.last_refused };
-            let of_node = |node: &NodeStatus| {
-                let replica = node.replicas.iter().find(|replica| replica.shard == shard)?;
-                let (applied, count, last) = (replica.applied, replica.refused_entries, replica.last_refused);
-                Some((node.node_id, Refusals { applied, count, last }))
-            };
-            let all = others.iter().filter_map(of_node).chain([(self.directory.this_node(), own)]).collect();
-            if let Some(what) = diverged(own, &all, &group.status().voters) {
-                self.tasks.fail(format!("the replica of {} has {what}", shard_name(shard)));
-            }
-        }
     }
 
     /// Keeps the logs of shards in which replicas of other nodes wait.
@@ -279,34 +285,6 @@ impl Router {
     }
 }
 
-/// The entries that a replica has refused, up to the last one that it has applied.
-#[derive(Clone, Copy)]
-struct Refusals {
-    applied: u64,
-    count: u64,
-    last: u64,
-}
-
-/// Says how a replica differs from the others, if it has to give way. A refusal stands unless a majority has applied the entry.
-fn diverged(own: Refusals, all: &BTreeMap<u64, Refusals>, voters: &BTreeSet<u64>) -> Option<&'static str> {
-    let has_applied = |one: &Refusals, refuser: &Refusals| one.applied >= refuser.last && one.count < refuser.count;
-    let most = |holds: &dyn Fn(&Refusals) -> bool| {
-        voters.iter().filter_map(|node| all.get(node)).filter(|one| holds(one)).count() * 2 > voters.len()
-    };
-    let is_overruled = |refuser: &Refusals| most(&|one| has_applied(one, refuser));
-    if is_overruled(&own) {
-        Some("refused an entry that most others have applied; replace this node")
-    } else if most(&|other| has_applied(&own, other)) {
-        Some("applied an entry that the others have refused; replace this node")
-    } else {
-        // Going on would acknowledge changes that may be lost.
-        all.values().any(|other| has_applied(&own, other) && !is_overruled(other)).then_some(
-            "applied an entry that another node has refused, and too few voters answer to tell which is right; keep its data \
-             directory, and start all voters at the same time",
-        )
-    }
-}
-
 /// Returns whether a node works in all shards, and will go on. One that is shutting down still answers, with fewer and fewer replicas.
 fn stays(node: &NodeStatus, shards: usize) -> bool {
     let working = node.replicas.iter().filter(|replica| replica.failed.is_none() && replica.stopped.is_empty());
@@ -322,24 +300,6 @@ mod tests {
     use proto::everstep::admin::v1::ReplicaStatus;
 
     use super::*;
-
-    #[test]
-    fn a_refusal_stands_unless_a_majority_has_applied_the_entry() {
-        let (refused, applied) =
-            (Refusals { applied: 9, count: 1, last: 6 }, Refusals { applied: 9, count: 0, last: 0 });
-        let behind = Refusals { applied: 5, ..applied };
-        let ending = |nodes: [Refusals; 3]| {
-            let all: BTreeMap<u64, Refusals> = (1..).zip(nodes).collect();
-            nodes.map(|own| diverged(own, &all, &[1, 2, 3].into()).is_some())
-        };
-        assert_eq!(ending([refused, refused, applied]), [false, false, true]);
-        assert_eq!(ending([refused, behind, applied]), [false, false, true]);
-        assert_eq!(ending([refused, applied, applied]), [true, false, false]);
-        assert_eq!(ending([refused, behind, behind]), [false; 3]);
-        let advice = |second| diverged(applied, &(1..).zip([refused, second, applied]).collect(), &[1, 2, 3].into());
-        assert!(advice(refused).is_some_and(|text| text.ends_with("replace this node")));
-        assert!(advice(behind).is_some_and(|text| text.contains("keep its data")));
-    }
 
     #[test]
     fn a_node_that_is_about_to_end_is_not_counted_on() {

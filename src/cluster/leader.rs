@@ -14,6 +14,7 @@ use statemachine::limits::Limits;
 use statemachine::op_facts::{self, Purpose};
 use statemachine::{op, Format, Rule};
 
+use super::callers::Calls;
 use super::target::{Buffered, Committed, Queries, QueryResults};
 use crate::raft::{Applied, Command, Group, ProposeError, Work};
 use crate::telemetry::traces;
@@ -78,6 +79,8 @@ pub(super) struct EncodedOp {
     /// Format by which the op is applied.
     pub(super) format: Format,
     pub(super) work: Work,
+    /// The node whose client has caused the op, or 0.
+    pub(super) caller: u64,
 }
 
 impl EncodedOp {
@@ -94,7 +97,7 @@ impl EncodedOp {
         };
         let format = op_facts::switched_format(op).unwrap_or(format);
         let op = proto::buffer::encode(op);
-        Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work }
+        Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work, caller: 0 }
     }
 
     /// Creates a request for the node that leads in `term`.
@@ -109,6 +112,7 @@ impl EncodedOp {
             term,
             format: self.format.number(),
             work: self.work.number(),
+            caller: self.caller,
             trace_parent: traces::current_parent(),
         }
     }
@@ -124,6 +128,7 @@ impl EncodedOp {
             hints: request.hints,
             format: Format::from_number(request.format).unwrap_or_default().max(format),
             work: Work::from_number(request.work),
+            caller: request.caller,
         }
     }
 }
@@ -134,12 +139,13 @@ pub(super) struct Proposer {
     limits: Option<op::Limits>,
     pub(super) hooks: Arc<dyn LeaderHooks>,
     reservations: Arc<dyn Reservations>,
+    pub(super) calls: Calls,
 }
 
 impl Proposer {
     pub(super) fn new(limits: &Limits, hooks: Arc<dyn LeaderHooks>, reservations: Arc<dyn Reservations>) -> Self {
         let limits = (*limits != Limits::default()).then(|| limits.to_proposal());
-        Self { limits, hooks, reservations }
+        Self { limits, hooks, reservations, calls: Calls::default() }
     }
 
     /// Stamps the op and proposes it to the local group. Fails if this node does not lead it, or not in the given term.
@@ -149,6 +155,7 @@ impl Proposer {
         call: &EncodedOp,
         term: Option<u64>,
     ) -> Result<Committed, ProposeError> {
+        self.calls.count(call.shard, call.caller);
         let mut seed = [0; 16];
         rand::rng().fill_bytes(&mut seed);
         let reservations = self.reserve(group, call);

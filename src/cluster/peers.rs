@@ -9,13 +9,14 @@ use statemachine::state;
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::Interceptor;
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::node_addresses::NodeAddresses;
 use super::test_partition::TestPartition;
-use crate::frames::{self, Channel, Settings};
 use crate::raft::{Identity, PeerDirectory};
 use crate::tls::Connector;
+use crate::transport::{self, Settings};
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };
@@ -174,7 +175,7 @@ impl Peers {
                 return Ok(channel.clone());
             }
         }
-        let channel = Channel::new(&address, SETTINGS, self.connector.opener());
+        let channel = transport::channel(&address, SETTINGS, self.connector.opener());
         let channel = channel.map_err(|error| Status::unavailable(format!("node {node}: {error}")))?;
         channels.insert((node, lane), (address, channel.clone()));
         Ok(channel)
@@ -199,7 +200,7 @@ impl PeerDirectory for Peers {
         self.test_partition.is_cut(node)
     }
 
-    fn opener(&self) -> frames::Open {
+    fn opener(&self) -> transport::Open {
         self.connector.opener()
     }
 }

@@ -131,9 +131,11 @@ impl Router {
         query_results: QueryResults,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {
-        let call = self
-            .check_ready(target)
-            .map(|()| EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format()));
+        let caller = if matches!(op.kind, Some(op::op::Kind::Deliver(_))) { 0 } else { self.directory.this_node() };
+        let call = self.check_ready(target).map(|()| {
+            let call = EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format());
+            EncodedOp { caller, ..call }
+        });
         if let Some(refused) = call.as_ref().ok().and_then(|call| self.refusal(op, call)) {
             return Box::pin(std::future::ready(refused));
         }

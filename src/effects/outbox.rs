@@ -1,6 +1,6 @@
 //! Delivers the messages of a shard's outbox to other shards. Each message is retried until the target shard has
-//! applied it. Messages to different workflows are delivered concurrently, those to the same workflow in order. Applied
-//! messages are removed in batches.
+//! applied it. Messages to different workflows are delivered concurrently, those to the same workflow in order and in
+//! batches. Applied messages are removed in batches.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::pending;
@@ -9,16 +9,26 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use statemachine::op::{answer, op, AckOutbox, Deliver, Op};
-use statemachine::{state, tables, Fault};
+use statemachine::op::{answer, deliver::Later, op, AckOutbox, Deliver, Op};
+use statemachine::{state, tables, Fault, Rule};
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
 
 use crate::cluster::{Router, Target};
 
-/// Maximum number of messages in memory: those being delivered and those queued behind them. The rest stays in the
-/// table.
-const MESSAGES_MAX: usize = 512;
+/// Maximum number of workflows to which messages are being delivered.
+const TARGETS_MAX: usize = 512;
+/// Maximum number of messages that are being delivered or queued behind those. Only their ids are in memory, so that many messages
+/// for one workflow hide none for others. The rest stays in the table.
+const MESSAGES_MAX: usize = 1_000_000;
+/// Maximum number of messages that are read at once.
+const READ_MAX: usize = 256;
+/// Maximum number of messages in one delivery, and their size. A workflow task fails when 100 events
+/// have arrived during it, so a batch stays well below that.
+const BATCH_MAX: usize = 32;
+const BATCH_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of messages that one entry removes.
+const ACKNOWLEDGED_MAX: usize = 512;
 /// Timeout of one proposal to the target's shard.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the first retry. It doubles up to `RETRY_DELAY_MAX`.
@@ -29,8 +39,16 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Target workflow of a message: namespace id, workflow id.
 type TargetWorkflow = (String, String);
-/// Ends with the time of the target's shard if the message was applied.
-type Delivery = BoxFuture<'static, (TargetWorkflow, u64, Option<i64>)>;
+type Delivery = BoxFuture<'static, (TargetWorkflow, Delivered)>;
+
+#[derive(Default)]
+struct Delivered {
+    /// Number of messages that need no further delivery, from the first on.
+    count: usize,
+    /// Those of them that are still in the table, and the time of the target's shard when it applied them.
+    applied: Vec<u64>,
+    time: i64,
+}
 
 /// Runs while this node leads the shard.
 pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>) {
@@ -41,9 +59,9 @@ pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>)
     let mut scans = interval(SCAN_INTERVAL);
     scans.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        sender.read();
+        let has_more = sender.read();
         if acknowledging.is_none() && !applied.is_empty() {
-            let ids = std::mem::take(&mut applied);
+            let ids = applied.drain(..applied.len().min(ACKNOWLEDGED_MAX)).collect();
             acknowledging = Some(acknowledge(shard, sender.router.clone(), ids, applied_at).boxed());
         }
         let acknowledged = async {
@@ -55,12 +73,11 @@ pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>)
         tokio::select! {
             () = ready.notified() => {}
             _ = scans.tick() => {}
-            Some((workflow, id, time)) = sender.under_way.next() => {
-                sender.start_next(workflow);
-                if let Some(time) = time {
-                    applied_at = time.max(applied_at);
-                    applied.push(id);
-                }
+            () = tokio::task::yield_now(), if has_more => {}
+            Some((workflow, delivered)) = sender.under_way.next() => {
+                sender.start_next(workflow, delivered.count);
+                applied_at = delivered.time.max(applied_at);
+                applied.extend(delivered.applied);
             }
             left = acknowledged => {
                 acknowledging = None;
@@ -77,45 +94,46 @@ struct OutboxSender {
     /// Id of the last message read. Ids only grow.
     after: u64,
     known: usize,
-    /// Messages queued behind the one that is being delivered to the same workflow.
+    /// Messages for each workflow. The first ones are being delivered.
     queued: HashMap<TargetWorkflow, VecDeque<u64>>,
     under_way: FuturesUnordered<Delivery>,
 }
 
 impl OutboxSender {
-    /// Reads new messages from the table, as many as there is room for.
-    fn read(&mut self) {
-        let room = MESSAGES_MAX - self.known.min(MESSAGES_MAX);
-        let Some(rows) = self.router.directory.local(self.shard).filter(|_| room > 0) else { return };
-        let new = match tables::outbox_after(&rows, self.after, room) {
-            Ok(new) => new,
-            Err(fault) => return unreadable(self.shard, &fault),
-        };
+    /// Reads new messages from the table, as many as there is room for. Returns whether more could be read at once.
+    fn read(&mut self) -> bool {
+        let room = (TARGETS_MAX - self.queued.len()).min(MESSAGES_MAX - self.known).min(READ_MAX);
+        let Some(rows) = self.router.directory.local(self.shard).filter(|_| room > 0) else { return false };
+        let new = tables::outbox_after(&rows, self.after, room).inspect_err(|fault| unreadable(self.shard, fault));
+        let (new, mut idle) = (new.unwrap_or_default(), Vec::new());
+        let has_more = new.len() == room;
         for state::Outbox { id, namespace_id, workflow_id, .. } in new {
             self.after = id;
             self.known += 1;
-            let workflow = (namespace_id, workflow_id);
-            if let Some(queue) = self.queued.get_mut(&workflow) {
-                queue.push_back(id);
-            } else {
-                self.queued.insert(workflow.clone(), VecDeque::new());
-                self.start(workflow, id);
-            }
+            let queued = self.queued.entry((namespace_id, workflow_id)).or_insert_with_key(|workflow| {
+                idle.push(workflow.clone());
+                VecDeque::new()
+            });
+            queued.push_back(id);
         }
+        for workflow in idle {
+            self.start_next(workflow, 0);
+        }
+        has_more
     }
 
-    fn start(&self, workflow: TargetWorkflow, id: u64) {
-        self.under_way.push(deliver_message(self.shard, self.router.clone(), workflow, id).boxed());
-    }
-
-    fn start_next(&mut self, workflow: TargetWorkflow) {
-        self.known -= 1;
-        match self.queued.get_mut(&workflow).and_then(VecDeque::pop_front) {
-            Some(id) => self.start(workflow, id),
-            None => {
-                self.queued.remove(&workflow);
-            }
+    /// Starts the next delivery to a workflow, after its first `done` messages.
+    fn start_next(&mut self, workflow: TargetWorkflow, done: usize) {
+        let queued = self.queued.get_mut(&workflow).expect("a workflow stays until its messages are delivered");
+        queued.drain(..done);
+        self.known -= done;
+        if queued.is_empty() {
+            self.queued.remove(&workflow);
+            return;
         }
+        let max = if self.router.directory.format().has(Rule::DeliveryInBatches) { BATCH_MAX } else { 1 };
+        let ids = queued.iter().take(max).copied().collect();
+        self.under_way.push(deliver_messages(self.shard, self.router.clone(), workflow, ids).boxed());
     }
 }
 
@@ -123,43 +141,55 @@ fn unreadable(shard: u32, fault: &Fault) {
     tracing::error!(shard, %fault, "cannot read the outbox");
 }
 
-/// Delivers a message, retrying until it is applied or no longer in the table.
-async fn deliver_message(
+/// Delivers the first of these messages, retrying until they are applied or no longer in the table.
+async fn deliver_messages(
     shard: u32,
     router: Arc<Router>,
     workflow: TargetWorkflow,
-    id: u64,
-) -> (TargetWorkflow, u64, Option<i64>) {
+    mut ids: Vec<u64>,
+) -> (TargetWorkflow, Delivered) {
     let mut delay = RETRY_DELAY_MIN;
     loop {
-        match message(shard, &router, id) {
-            Ok(Some(op)) => {
+        match delivery(shard, &router, &ids) {
+            Ok((count, Some(deliver))) => {
+                let applied = [deliver.id].into_iter().chain(deliver.later.iter().map(|later| later.id)).collect();
                 let target = Target::Workflow { namespace_id: &workflow.0, workflow_id: &workflow.1 };
-                match router
-                    .propose(target, op, Instant::now() + PROPOSE_TIMEOUT)
-                    .await
-                    .map(|done| (done.answer.kind, done.time))
-                {
-                    Ok((Some(answer::Kind::Done(_)), time)) => return (workflow, id, Some(time)),
-                    Ok((refused, _)) => tracing::debug!(shard, id, ?refused, "the target refused a message; retrying"),
-                    Err(error) => tracing::debug!(shard, id, %error, "cannot deliver a message; retrying"),
+                let op = Op { kind: Some(op::Kind::Deliver(deliver)) };
+                match router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {
+                    Ok(done) if matches!(done.answer.kind, Some(answer::Kind::Done(_))) && !done.answer.repeat => {
+                        return (workflow, Delivered { count, applied, time: done.time });
+                    }
+                    Ok(done) => tracing::debug!(shard, ?ids, ?done.answer, "the target refused a message; retrying"),
+                    Err(error) => tracing::debug!(shard, ?ids, %error, "cannot deliver a message; retrying"),
                 }
             }
-            Ok(None) => return (workflow, id, None),
+            Ok((count, None)) => return (workflow, Delivered { count, ..Default::default() }),
             Err(fault) => unreadable(shard, &fault),
         }
+        // The refusal of a later message must not keep those before it in the table.
+        ids.truncate(1);
         sleep(delay).await;
         delay = delay.saturating_mul(2).min(RETRY_DELAY_MAX);
     }
 }
 
-/// Returns the op that delivers the message, or `None` if its row is gone.
-fn message(shard: u32, router: &Router, id: u64) -> Result<Option<Op>, Fault> {
-    let Some(rows) = router.directory.local(shard) else { return Ok(None) };
-    let Some(row) = tables::outbox(&rows, id)? else { return Ok(None) };
-    let floor = tables::outbox_floor(&rows)?;
-    let deliver = Deliver { from_shard: shard, id, floor, op: row.op, sent: tables::shard_time(&rows)? };
-    Ok(Some(Op { kind: Some(op::Kind::Deliver(deliver)) }))
+/// Returns the op that delivers the first so many messages, or `None` if their rows are gone.
+fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<Deliver>), Fault> {
+    let Some(rows) = router.directory.local(shard) else { return Ok((ids.len(), None)) };
+    let (mut messages, mut count, mut bytes) = (VecDeque::new(), 0, 0);
+    for &id in ids {
+        if let Some(row) = tables::outbox(&rows, id)? {
+            bytes += row.op.len();
+            if bytes > BATCH_BYTES_MAX && !messages.is_empty() {
+                break;
+            }
+            messages.push_back(Later { id, op: row.op });
+        }
+        count += 1;
+    }
+    let Some(Later { id, op }) = messages.pop_front() else { return Ok((count, None)) };
+    let (floor, sent) = (tables::outbox_floor(&rows)?, tables::shard_time(&rows)?);
+    Ok((count, Some(Deliver { from_shard: shard, id, floor, op, sent, later: messages.into() })))
 }
 
 /// Removes applied messages. Returns the ids that could not be removed.

@@ -1,13 +1,13 @@
 //! Finds the home of a task queue: the node that leads the data shard the queue hashes to.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
-use statemachine::op::TaskRef;
 use statemachine::QueueKey;
 
 use crate::cluster::tasks::Tasks;
-use crate::cluster::{Directory, Lane, Target};
+use crate::cluster::{Directory, Lane};
 use crate::matching::{send, Call, Matching, Reply, Topology};
 
 pub struct QueueHomes {
@@ -59,8 +59,12 @@ impl Topology for QueueHomes {
         self.directory.leader_of(shard_of(queue, data_shards)?)
     }
 
-    fn leader_of(&self, task: &TaskRef) -> Option<u64> {
-        self.directory.leader_of(self.directory.shard_of(Target::of_task(task)))
+    fn leader_of(&self, shard: u32) -> Option<u64> {
+        self.directory.leader_of(shard)
+    }
+
+    fn leaders(&self) -> BTreeSet<u64> {
+        self.directory.data_shards().into_iter().filter_map(|shard| self.leader_of(shard)).collect()
     }
 
     fn alive_nodes(&self) -> Vec<u64> {

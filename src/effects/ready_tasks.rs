@@ -8,29 +8,27 @@ use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;
 use statemachine::{state, Fault, Kv, QueueKey};
 use tokio::sync::mpsc;
-use tokio::time::{interval_at, Instant, MissedTickBehavior};
+use tokio::time::{sleep, Instant};
 
 use super::LeaderContext;
-use crate::matching::{Matching, Task};
+use crate::matching::Task;
 use crate::storage::blocking;
 
 const BATCH_MAX: usize = 1024;
 /// Interval of scans of the ready table while it may contain rows.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum age of tasks found by a scan, ns. Younger ones are still being offered by their effect.
+/// The same after leaders have changed, until all lanes have been offered anew.
+const SHORT_SCAN_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum age of tasks found by a regular scan, ns. Younger ones are still being offered by their effect.
 const AGE_MIN: i64 = 1_000_000_000;
-/// Maximum numbers of queues, and of tasks per queue, in one scan. The next scan continues with the following queues.
-const QUEUES_MAX: usize = 256;
-const TASKS_OF_QUEUE_MAX: usize = 64;
+/// Maximum number of lanes in one scan. The next scan continues with the following ones.
+const LANES_MAX: usize = 512;
 
 /// Runs while this node leads the shard.
 pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut arriving: mpsc::Receiver<Task>) {
-    let mut table = ReadyTable::default();
+    let mut table = ReadyTable::anew();
     let mut home_moves = context.matching.home_moves();
-    // Tasks that became ready before this node was the leader.
-    scan(shard, &context, &mut table, 0);
-    let mut scans = interval_at(Instant::now() + SCAN_INTERVAL, SCAN_INTERVAL);
-    scans.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next_scan = std::pin::pin!(sleep(Duration::ZERO));
     let mut batch = Vec::new();
     loop {
         tokio::select! {
@@ -38,64 +36,59 @@ pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut ar
                 if received == 0 {
                     return;
                 }
-                table.waiting = true;
+                if !std::mem::replace(&mut table.waiting, true) {
+                    next_scan.as_mut().reset(Instant::now() + SCAN_INTERVAL);
+                }
                 context.matching.offer(std::mem::take(&mut batch));
             }
-            _ = scans.tick(), if table.waiting => scan(shard, &context, &mut table, AGE_MIN),
-            Ok(()) = home_moves.changed() => scan(shard, &context, &mut table, 0),
+            () = &mut next_scan, if table.waiting => {
+                scan(shard, &context, &mut table);
+                next_scan.as_mut().reset(Instant::now() + if table.is_anew { SHORT_SCAN_INTERVAL } else { SCAN_INTERVAL });
+            }
+            Ok(()) = home_moves.changed() => {
+                table = ReadyTable::anew();
+                next_scan.as_mut().reset(Instant::now());
+            }
         }
     }
 }
 
-fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable, age_min: i64) {
+fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable) {
     let Some(rows) = context.router.directory.local(shard) else { return };
-    let until = context.router.directory.time(shard) - age_min;
-    match blocking::in_place(|| table.scan(&rows, until, &|queue| context.matching.has_room_for(queue))) {
-        Ok(tasks) => offer(&context.matching, tasks),
-        Err(fault) => tracing::error!(shard, %fault, "cannot read the ready tasks"),
-    }
-}
-
-fn offer(matching: &Matching, tasks: Vec<Task>) {
-    if !tasks.is_empty() {
-        matching.offer(tasks);
+    let (is_anew, until) = (table.is_anew, context.router.directory.time(shard) - AGE_MIN);
+    match blocking::in_place(|| table.scan(&rows)) {
+        Ok(tasks) if is_anew => context.matching.offer_anew(tasks),
+        Ok(tasks) => context.matching.offer(tasks.into_iter().filter(|task| task.ready_time <= until).collect()),
+        Err(fault) => {
+            table.is_anew = false;
+            tracing::error!(shard, %fault, "cannot read the ready tasks");
+        }
     }
 }
 
 /// Progress of the scans of a shard's ready table.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ReadyTable {
     /// `false` if the table is known to be empty.
     waiting: bool,
+    /// Leaders have changed since the scans last reached the end of the table.
+    is_anew: bool,
     /// Key at which the next scan begins.
-    from: Option<Vec<u8>>,
+    from: Vec<u8>,
 }
 
 impl ReadyTable {
-    /// Returns the first tasks of the next queues that were ready at `until`.
-    fn scan(
-        &mut self,
-        rows: &dyn Kv,
-        until: i64,
-        has_room_for: &dyn Fn(&QueueKey) -> bool,
-    ) -> Result<Vec<Task>, Fault> {
-        let mut tasks = Vec::new();
-        let from_start = self.from.is_none();
-        for visited in 0..QUEUES_MAX {
-            let Some((first, _)) = ReadyKey::first_of_shard(rows, self.from.as_deref())? else {
-                self.from = None;
-                self.waiting = !(from_start && visited == 0);
-                return Ok(tasks);
-            };
-            if has_room_for(&first.queue) {
-                let page = ReadyKey::page(rows, &first.queue, TASKS_OF_QUEUE_MAX)?;
-                let old_enough = page.iter().filter(|(key, _)| key.ready_time <= until);
-                tasks.extend(old_enough.map(|(key, row)| task_of_row(key, row)));
-            }
-            self.from = Some(first.after_queue());
-        }
-        self.waiting = true;
-        Ok(tasks)
+    fn anew() -> Self {
+        Self { waiting: true, is_anew: true, from: Vec::new() }
+    }
+
+    /// Returns the first task of each of the next lanes. Their homes pull the others.
+    fn scan(&mut self, rows: &dyn Kv) -> Result<Vec<Task>, Fault> {
+        let (first, next) = ReadyKey::first_of_lanes(rows, None, &self.from, LANES_MAX)?;
+        self.waiting = !(self.from.is_empty() && first.is_empty());
+        self.is_anew &= next.is_some();
+        self.from = next.unwrap_or_default();
+        Ok(first.iter().map(|(key, row)| task_of_row(key, row)).collect())
     }
 }
 
@@ -149,31 +142,29 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_takes_the_first_tasks_of_every_queue() {
-        let kv = store(&[("a", 100), ("bb", 2), ("c", 1)]);
-        let mut table = ReadyTable::default();
-        let tasks = table.scan(&kv, 100, &|_| true).expect("readable");
-        let count = |name: &str| tasks.iter().filter(|task| task.queue.name == name).count();
-        assert_eq!((count("a"), count("bb"), count("c")), (TASKS_OF_QUEUE_MAX, 2, 1));
-        assert!(table.waiting);
-        assert!(table.scan(&kv, 99, &|_| true).expect("readable").is_empty());
-        assert!(table.scan(&kv, 100, &|_| false).expect("readable").is_empty());
+    fn a_scan_takes_the_first_task_of_every_queue() {
+        let mut table = ReadyTable::anew();
+        let tasks = table.scan(&store(&[("a", 100), ("bb", 2), ("c", 1)])).expect("readable");
+        let found: Vec<_> = tasks.iter().map(|task| (task.queue.name.as_str(), task.task.scheduled_event_id)).collect();
+        assert_eq!(found, [("a", 0), ("c", 0), ("bb", 0)]);
+        assert!(table.waiting && !table.is_anew);
     }
 
     #[test]
     fn more_queues_than_one_scan_visits_are_visited_by_the_next() {
-        let names: Vec<String> = (0..QUEUES_MAX + 10).map(|at| format!("queue-{at:04}")).collect();
+        let names: Vec<String> = (0..LANES_MAX + 10).map(|at| format!("queue-{at:04}")).collect();
         let kv = store(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>());
-        let mut table = ReadyTable::default();
-        assert_eq!(table.scan(&kv, 100, &|_| true).expect("readable").len(), QUEUES_MAX);
-        assert_eq!(table.scan(&kv, 100, &|_| true).expect("readable").len(), 10);
-        assert!(table.waiting);
+        let mut table = ReadyTable::anew();
+        assert_eq!(table.scan(&kv).expect("readable").len(), LANES_MAX);
+        assert!(table.is_anew);
+        assert_eq!(table.scan(&kv).expect("readable").len(), 10);
+        assert!(table.waiting && !table.is_anew);
     }
 
     #[test]
     fn an_empty_table_is_not_scanned_again() {
-        let mut table = ReadyTable { waiting: true, from: None };
-        assert!(table.scan(&MemoryKv::default(), 100, &|_| true).expect("readable").is_empty());
+        let mut table = ReadyTable::anew();
+        assert!(table.scan(&MemoryKv::default()).expect("readable").is_empty());
         assert!(!table.waiting);
     }
 }

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, FutureExt};
 use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::TaskRef;
-use statemachine::tables::ReadyKey;
+use statemachine::tables::{id_bytes, ReadyKey, RunKey};
+use statemachine::workflow::{run, task};
 use statemachine::{Fault, QueueKey};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;
 use crate::cluster::Directory;
-use crate::matching::{ReadyBacklog, Task, TaskSource};
+use crate::matching::{merge_pages, Lanes, Page, ReadyBacklog, Task, TaskSource};
 use crate::raft::Snapshot;
 
 /// Maximum number of rows counted per shard for a backlog.
@@ -29,18 +30,60 @@ impl ReadyTaskSource {
         Self { directory, requests }
     }
 
-    fn led_shards(&self) -> Vec<Snapshot> {
+    fn led_shards(&self) -> Vec<(u32, Snapshot)> {
         let shards = self.directory.data_shards().into_iter().filter(|&shard| self.directory.leads(shard));
-        shards.filter_map(|shard| self.directory.local(shard)).collect()
+        shards.filter_map(|shard| Some((shard, self.directory.local(shard)?))).collect()
     }
 }
 
 impl TaskSource for ReadyTaskSource {
-    fn ready_tasks(&self, queue: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
+    /// The position in the list is the number of a shard, followed by a key of its table.
+    fn lanes(&self, queue: &QueueKey, from: Vec<u8>, max: usize) -> BoxFuture<'static, Lanes> {
+        let (led_shards, queue) = (self.led_shards(), queue.clone());
+        on_blocking_thread(move || {
+            let (first, key) =
+                from.split_first_chunk().map_or((0, &[][..]), |(shard, key)| (u32::from_be_bytes(*shard), key));
+            let mut tasks = Vec::new();
+            for (shard, rows) in led_shards.iter().filter(|(shard, _)| *shard >= first) {
+                let from = if *shard == first { key } else { &[] };
+                let (found, next) = ReadyKey::first_of_lanes(rows, Some(&queue), from, max - tasks.len())?;
+                tasks.extend(found.iter().map(|(key, row)| task_of_row(key, row)));
+                if let Some(key) = next {
+                    return Ok(Lanes { tasks, next: Some([&shard.to_be_bytes()[..], &key].concat()) });
+                }
+            }
+            Ok(Lanes { tasks, next: None })
+        })
+        .boxed()
+    }
+
+    fn pages(&self, queue: &QueueKey, pages: Vec<Page>) -> BoxFuture<'static, Vec<Task>> {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
             let mut tasks = Vec::new();
-            for rows in &led_shards {
+            for (_, rows) in &led_shards {
+                for page in &pages {
+                    let Some(from) = first_key(&queue, page) else { continue };
+                    tasks.extend(from.rest_of_lane(rows, page.max)?.iter().map(|(key, row)| task_of_row(key, row)));
+                }
+                tasks = merge_pages(&pages, tasks).into_iter().flatten().collect();
+            }
+            Ok(tasks)
+        })
+        .boxed()
+    }
+
+    fn is_started(&self, shard: u32, task: &TaskRef) -> bool {
+        let Some(rows) = self.directory.local(shard) else { return false };
+        let run = run::find(&rows, &task.namespace_id, &task.workflow_id, &task.run_id);
+        run.is_ok_and(|run| run.is_some_and(|run| run.is_open() && task::is_running(&run, task)))
+    }
+
+    fn first_tasks(&self, queue: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
+        let (led_shards, queue) = (self.led_shards(), queue.clone());
+        on_blocking_thread(move || {
+            let mut tasks = Vec::new();
+            for (_, rows) in &led_shards {
                 let page = ReadyKey::page(rows, &queue, max)?;
                 // Merges the pages fairly: the first task of each shard, then the second of each, and so on.
                 tasks.extend(page.iter().enumerate().map(|(at, (key, row))| (at, task_of_row(key, row))));
@@ -74,7 +117,7 @@ impl TaskSource for ReadyTaskSource {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
             let mut backlog = ReadyBacklog::default();
-            for rows in &led_shards {
+            for (_, rows) in &led_shards {
                 let mut counted = 0;
                 ReadyKey::count(rows, &queue, &mut |priority, ready_time| {
                     backlog.add(i32::from(priority), 1, ready_time);
@@ -86,6 +129,17 @@ impl TaskSource for ReadyTaskSource {
         })
         .boxed()
     }
+}
+
+fn first_key(queue: &QueueKey, Page { lane, from, .. }: &Page) -> Option<ReadyKey> {
+    Some(ReadyKey {
+        queue: queue.clone(),
+        priority: lane.priority.try_into().ok()?,
+        lane: lane.fairness_key.clone(),
+        ready_time: from.ready_time,
+        run: RunKey { slot: from.slot, run: id_bytes(&from.run_id)? },
+        scheduled_event_id: from.event_id,
+    })
 }
 
 /// Reads on a blocking thread, as pages may be long and not cached. Logs a failed read and returns an empty result.

@@ -1,82 +1,82 @@
-//! What the core does with a ready task: gives it to a poller, buffers it, or leaves it in the table of its shard.
+//! What the core does with a ready task: gives it to a poller, adds it to the backlog, or leaves it in the table of its shard.
 
 use statemachine::QueueKey;
 
-use super::buffer::Insertion;
-use super::core::{queue, Core};
+use super::backlog::Page;
+use super::core::{Core, SHARE_MIN};
 use super::messages::{Delivery, Offered, PollerId, QueueHome, Reason};
-use super::queue::Queue;
-use super::types::{span, Task};
-
-/// Pulled tasks come in the order of their table, pushed ones as they become ready.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Arrival {
-    Pushed,
-    Pulled,
-}
+use super::queue::{Listing, Queue};
+use super::types::{span, LaneKey, Task};
 
 impl Core {
-    /// Dispatches or buffers a ready task of a shard that `node` leads.
-    pub(super) fn offer(&mut self, now: i64, node: u64, task: Task, reason: Reason, home: QueueHome) -> Offered {
-        self.offer_from(now, (node, Arrival::Pushed), task, reason, home)
+    /// Dispatches or keeps a ready task.
+    pub(super) fn offer(&mut self, now: i64, task: Task, reason: Reason, home: QueueHome) -> Offered {
+        // Tasks are offered as they become ready, so an old one was found by a scan of its table.
+        let is_found = reason == Reason::Listed || (reason == Reason::Ready && task.is_aged(now + self.skew));
+        match home {
+            QueueHome::Here => self.offer_at_home(now, task, reason, is_found),
+            QueueHome::Elsewhere if is_found => Offered::Away(Box::new(task)),
+            QueueHome::Elsewhere => self.offer_to_own_pollers(now, task, reason),
+        }
     }
 
-    fn offer_from(
-        &mut self,
-        now: i64,
-        (node, arrival): (u64, Arrival),
-        mut task: Task,
-        reason: Reason,
-        home: QueueHome,
-    ) -> Offered {
-        if !self.queues.contains_key(&task.queue) {
-            match home {
-                QueueHome::Elsewhere => return Offered::Away(Box::new(task)),
-                QueueHome::Here if self.room_for_queue(&task.queue).is_err() => return Offered::Full,
-                QueueHome::Here => {}
+    fn offer_to_own_pollers(&mut self, now: i64, task: Task, reason: Reason) -> Offered {
+        let queue = self.queues.get_mut(&task.queue).filter(|queue| queue.may_skip_home());
+        let Some((poller, queue)) = queue.and_then(|queue| Some((queue.first_local()?, queue))) else {
+            return Offered::Away(Box::new(task));
+        };
+        if reason == Reason::Ready {
+            queue.added.count(now, task.priority);
+        }
+        queue.count_dispatched(now, &task);
+        self.serve(now, poller, Delivery::Task(Box::new(task)));
+        Offered::Taken
+    }
+
+    fn offer_at_home(&mut self, now: i64, mut task: Task, reason: Reason, is_found: bool) -> Offered {
+        let (key, id) = (task.queue.clone(), task.key());
+        if task.sticky && is_unpolled(self.queues.get(&key), now, self.homes_settled_at <= now) {
+            if let Some(queue) = self.queues.get_mut(&key) {
+                queue.backlog.retain(&task.lane(), |other| other.key() != id);
             }
-        }
-        let (settled, time) = (self.homes_settled_at <= now, now + self.skew);
-        let queue = queue(&mut self.queues, &mut self.namespace_usage, &self.settings, now, &task.queue);
-        queue.last_use = now;
-        task.fairness_weight = queue.rate_limits.weight(&task);
-        let key = task.key();
-        match reason {
-            Reason::Returned => queue.recent_tasks.remove(&key),
-            Reason::Ready if queue.recent_tasks.contains(now, &key) => return Offered::Known,
-            Reason::Ready => {}
-        }
-        if home == QueueHome::Here && task.sticky && is_unpolled(queue, now, settled) {
-            self.buffered -= usize::from(queue.buffer.remove(&key).is_some());
             return Offered::Unpolled(Box::new(task));
         }
-        if queue.buffer.contains(&key) {
-            return Offered::Known;
+        // The first poll of a queue looks for its tasks in the tables.
+        if !self.queues.contains_key(&key) && (is_found || self.room_for_queue(&key).is_err()) {
+            return Offered::Full;
         }
-        if home == QueueHome::Here && reason == Reason::Ready && arrival == Arrival::Pushed {
-            if would_overtake(queue, &task) {
-                queue.pulls.has_more_at(node);
-                self.revisit(now, &task.queue);
-                return Offered::Full;
-            }
-            // Fresh tasks are offered as they become ready; an old one is the first of a page of the ready table.
-            if task.is_aged(time) {
-                queue.pulls.has_more_at(node);
-            }
+        let (tasks_max, has_room_for_lanes) = (self.tasks_max(), self.has_room_for_lanes());
+        let queue = self.queue(now, &key);
+        queue.set_home(QueueHome::Here);
+        if !is_found || queue.last_poll(now).is_some() {
+            queue.last_use = now;
         }
-        if let Some(poller) = poller_for(queue, now, home, &task) {
-            if reason == Reason::Ready {
-                queue.added.count(now, task.priority);
-            }
-            queue.count_dispatched(now, &task);
-            let key = task.queue.clone();
-            self.serve(now, poller, Delivery::Task(Box::new(task)));
-            self.revisit(now, &key);
-            return Offered::Taken;
+        task.fairness_weight = queue.rate_limits.weight(&task);
+        if reason == Reason::Returned {
+            queue.recent_tasks.remove(&id);
         }
-        match home {
-            QueueHome::Elsewhere => Offered::Away(Box::new(task)),
-            QueueHome::Here => self.keep(now, node, task, reason),
+        let lane = task.lane();
+        let is_query = lane == LaneKey::QUERIES;
+        let is_known = queue.recent_tasks.contains(now, &id) || queue.backlog.contains(&task);
+        if !is_known && reason == Reason::Ready && !is_found {
+            queue.added.count(now, task.priority);
+        }
+        if !(has_room_for_lanes || is_query || queue.backlog.has_lane(&lane) || queue.backlog.lanes().len() < SHARE_MIN)
+        {
+            return Offered::Full;
+        }
+        if reason == Reason::Listed || (is_found && !is_known) {
+            queue.backlog.expect_more_after(&task);
+        }
+        if !is_known {
+            let has_room = is_query || queue.backlog.loaded() < tasks_max;
+            queue.backlog.insert(task, has_room);
+        }
+        self.revisit(now, &key);
+        match is_known {
+            true => Offered::Known,
+            false if self.queues[&key].recent_tasks.contains(now, &id) => Offered::Taken,
+            false => Offered::Kept,
         }
     }
 
@@ -90,81 +90,41 @@ impl Core {
         limited
     }
 
-    fn keep(&mut self, now: i64, node: u64, task: Task, reason: Reason) -> Offered {
-        let (key, priority) = (task.queue.clone(), task.priority);
-        let queue = self.queues.get_mut(&key).expect("the caller made the queue");
-        let room =
-            if self.buffered < self.limits.buffered { self.limits.buffered_per_queue } else { queue.buffer.len() };
-        match queue.buffer.insert(node, task, room) {
-            Insertion::Full => {
-                queue.pulls.left_behind_at(node, priority);
-                return Offered::Full;
-            }
-            Insertion::Replaced { node, priority } => queue.pulls.left_behind_at(node, priority),
-            Insertion::Added => self.buffered += 1,
-        }
-        if reason == Reason::Ready {
-            queue.added.count(now, priority);
-        }
-        self.revisit(now, &key);
-        Offered::Kept
-    }
-
     /// Delivers a task from the queue's home to a poller parked here, or to another if that one is gone or reserved. Returns the task
     /// if none waits.
     pub(super) fn deliver(&mut self, now: i64, poller: PollerId, task: Task) -> Result<(), Box<Task>> {
         let waits = self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_none());
         let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
-        let Some(poller) = waits.then_some(poller).or_else(|| queue.first_local()) else { return Err(Box::new(task)) };
-        queue.recent_tasks.insert(now, task.key());
-        queue.remote_home.task_arrived(now, self.pollers[&poller].since + self.skew - task.ready_time);
+        let poller = waits.then_some(poller).or_else(|| queue.first_local());
+        queue.home_has_backlog = task.backlog > 0 || poller.is_none();
+        let Some(poller) = poller else { return Err(Box::new(task)) };
         self.serve(now, poller, Delivery::Task(Box::new(task)));
         Ok(())
     }
 
-    /// Offers the tasks that a pull of at most `requested` tasks got from `node`; `None` if the call failed.
-    pub(super) fn pulled(&mut self, now: i64, node: u64, key: &QueueKey, tasks: Option<Vec<Task>>, requested: usize) {
-        let Some(queue) = self.queues.get_mut(key) else { return };
-        queue.pulls.answered(node);
-        match tasks.as_deref() {
-            Some(page @ [.., last]) if page.len() >= requested => queue.pulls.left_behind_at(node, last.priority),
-            Some(_) => {}
-            None => queue.pulls.has_more_at(node),
-        }
-        for task in tasks.into_iter().flatten().filter(|task| task.queue == *key) {
-            self.offer_from(now, (node, Arrival::Pulled), task, Reason::Ready, QueueHome::Here);
-        }
-        if let Some(queue) = self.queues.get_mut(key) {
-            queue.pulls.end(node);
-        }
+    /// Takes the tasks that the leaders have for these pages. Those of a leader that did not answer are found by its scans.
+    pub(super) fn pulled(&mut self, now: i64, key: &QueueKey, pages: &[Page], tasks: Vec<Task>) {
+        let Some(Queue { backlog, rate_limits, recent_tasks, .. }) = self.queues.get_mut(key) else { return };
+        backlog.pulled(pages, tasks, |task| {
+            task.fairness_weight = rate_limits.weight(task);
+            !recent_tasks.contains(now, &task.key())
+        });
         self.revisit(now, key);
+    }
+
+    /// Lets a queue dispatch, once the first task of each of its lanes has been offered.
+    pub(super) fn listed(&mut self, now: i64, key: &QueueKey) {
+        if let Some(queue) = self.queues.get_mut(key).filter(|queue| queue.listing == Listing::UnderWay) {
+            queue.listing = Listing::Done;
+            self.revisit(now, key);
+        }
     }
 }
 
-/// Returns the parked poller for an offered task. Buffered tasks come first. A rate limit holds for the whole queue, so
-/// only the home dispatches tasks of a limited queue.
-fn poller_for(queue: &mut Queue, now: i64, home: QueueHome, task: &Task) -> Option<PollerId> {
-    let poller = match home {
-        QueueHome::Here => queue.first()?,
-        QueueHome::Elsewhere if queue.rate_limits.is_limited() => return None,
-        QueueHome::Elsewhere => queue.first_local()?,
-    };
-    let may_go = queue.rate_limits.allows(now) && queue.rate_limits.allows_task(now, task);
-    (queue.buffer.is_empty() && may_go).then_some(poller)
-}
-
-/// Returns whether a new task must stay in its table, behind those for which the buffer had no room. With fairness keys, age does not
-/// decide the order, and a query has no table.
-fn would_overtake(queue: &Queue, task: &Task) -> bool {
-    queue.pulls.come_before(task.priority)
-        && task.fairness_key.is_empty()
-        && task.expires().is_none()
-        && !queue.buffer.has_fairness_keys()
-}
-
-fn is_unpolled(queue: &Queue, now: i64, settled: bool) -> bool {
-    match queue.last_poll(now) {
+/// `settled`: pollers have had time to register at this home.
+fn is_unpolled(queue: Option<&Queue>, now: i64, settled: bool) -> bool {
+    match queue.and_then(|queue| queue.last_poll(now)) {
         Some(last) => settled && last + span::STICKY_WINDOW <= now,
-        None => settled || queue.worker_gone,
+        None => settled || queue.is_some_and(|queue| queue.worker_gone),
     }
 }

@@ -4,12 +4,16 @@ use std::collections::{BTreeSet, HashMap};
 
 use statemachine::{op, QueueKey, TaskType};
 
-use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueDescription};
+use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueDescription, QueueHome};
 use super::namespace_usage::{self, NamespaceUsage};
-use super::queue::Queue;
+use super::queue::{Listing, Queue};
 use super::rate_limits::Settings;
 use super::reservations::{Holder, Reserved};
-use super::types::{span, Exhausted, Limits};
+use super::stranded::HeldElsewhere;
+use super::types::{span, Exhausted, LaneKey, Limits, Place, Task};
+
+/// Number of tasks, and of lanes, that a queue may have in memory even if the node has no room.
+pub(super) const SHARE_MIN: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct ParkedPoller {
@@ -18,8 +22,6 @@ pub(super) struct ParkedPoller {
     pub(super) poller: op::Poller,
     pub(super) reservation: Option<u64>,
     pub(super) since: i64,
-    /// The poller is also registered at the queue's home.
-    pub(super) at_home: bool,
     /// The worker stopped while the poller was reserved: the poller must not be parked again.
     pub(super) stopped: bool,
 }
@@ -38,7 +40,9 @@ pub(super) struct Core {
     pub(super) stopped_workers: HashMap<(String, String), i64>,
     /// Queues to revisit, by time.
     pub(super) due: BTreeSet<(i64, QueueKey)>,
-    pub(super) buffered: usize,
+    /// Tasks and lanes of all backlogs.
+    buffered: usize,
+    pub(super) held_elsewhere: HeldElsewhere,
     pub(super) namespace_usage: NamespaceUsage,
     pub(super) next_id: u64,
     next_eviction: i64,
@@ -63,6 +67,7 @@ impl Core {
             stopped_workers: HashMap::new(),
             due: BTreeSet::new(),
             buffered: 0,
+            held_elsewhere: HeldElsewhere::default(),
             namespace_usage: NamespaceUsage::default(),
             next_id: 1,
             next_eviction: now,
@@ -104,38 +109,37 @@ impl Core {
     pub(super) fn poll(&mut self, now: i64, poll: Poll) -> Result<Polled, Exhausted> {
         let goes = self.draining && poll.origin == Origin::Local;
         if goes || self.is_shut_down(now, &poll.queue.namespace_id, &poll.poller) {
-            return Ok(Polled::ShutDown);
+            return Ok(Polled::Empty);
         }
         if !self.queues.contains_key(&poll.queue) && self.room_for_queue(&poll.queue).is_err() {
             self.evict_abandoned(now);
             self.room_for_queue(&poll.queue)?;
         }
-        let queue = queue(&mut self.queues, &mut self.namespace_usage, &self.settings, now, &poll.queue);
+        let time = now + self.skew;
+        let queue = self.queue(now, &poll.queue);
+        queue.set_home(poll.home);
         queue.polled(now);
+        queue.expire_queries(time);
+        if let Some(priority) = poll.more_urgent_than {
+            return Ok(self.take_next(now, &poll.queue, priority).map_or(Polled::Empty, Polled::Task));
+        }
         queue.sticky |= poll.sticky;
         queue.poller_history.record(now, &poll.poller, poll.rate);
         if poll.queue.task_type == TaskType::Activity {
             queue.rate_limits.request(now, poll.rate);
         }
-        self.buffered -= queue.buffer.expire(now + self.skew);
-        let mut is_free = true;
-        if poll.origin == Origin::Local {
-            if let Some(started) = queue.held_task(&poll.poller, self.skew) {
-                queue.expected_polls.count_served(now, &poll.poller, 0);
-                return Ok(Polled::Started(Box::new(started)));
-            }
-            is_free = !queue.gets_started_task(now, &poll.poller, queue.locals(), &self.pollers);
-            if is_free {
-                queue.remote_home.poll_was_free(now);
-            }
-        }
-        if let Some(task) = is_free.then(|| queue.next_task(now, self.skew)).flatten() {
-            if poll.origin == Origin::Local {
+        let is_local = poll.origin == Origin::Local;
+        let held = is_local.then(|| queue.expected_polls.take_held(&poll.poller)).flatten();
+        let served = match held {
+            Some(started) => Some(Polled::Started(Box::new(started))),
+            None => self.take_next(now, &poll.queue, i32::MAX).map(Polled::Task),
+        };
+        let queue = self.queues.get_mut(&poll.queue).expect("made above");
+        if let Some(served) = served {
+            if is_local {
                 queue.expected_polls.count_served(now, &poll.poller, 0);
             }
-            self.buffered -= 1;
-            self.revisit(now, &poll.queue);
-            return Ok(Polled::Task(Box::new(task)));
+            return Ok(served);
         }
         if queue.parked() >= self.limits.pollers_per_queue {
             return Err(Exhausted::QueuePollers);
@@ -156,13 +160,63 @@ impl Core {
             poller: poll.poller,
             reservation: None,
             since: now,
-            at_home: false,
             stopped: false,
         };
         self.pollers.insert(id, parked);
         self.namespace_usage.add(&key.namespace_id, namespace_usage::pollers);
         self.revisit(now, &key);
         Ok(Polled::Parked(id))
+    }
+
+    /// Takes the task whose turn it is, if it is more urgent than `priority`.
+    fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
+        let next = self.queues.get_mut(key)?.next(now).filter(|(lane, _)| lane.priority < priority);
+        let task = next.and_then(|next| self.take(now, key, &next));
+        self.revisit(now, key);
+        task.map(Box::new)
+    }
+
+    /// Takes a task out of a backlog. While there is no room for lanes, those that have had their turn make way for others.
+    pub(super) fn take(&mut self, now: i64, key: &QueueKey, next: &(LaneKey, Place)) -> Option<Task> {
+        let is_crowded = !self.has_room_for_lanes();
+        let queue = self.queues.get_mut(key)?;
+        let task = queue.take(now, now + self.skew, next);
+        if is_crowded && queue.backlog.lanes().len() >= SHARE_MIN {
+            queue.backlog.evict(&next.0);
+        }
+        task
+    }
+
+    /// Returns the priority that a poll of this sticky queue should first look for tasks beyond, in the normal queue.
+    pub(super) fn begin_look(&mut self, now: i64, sticky: &QueueKey) -> Option<i32> {
+        let queue = self.queues.get_mut(sticky).filter(|queue| queue.next_look <= now)?;
+        let priority = queue.last_priority.take().filter(|priority| *priority > 1)?;
+        queue.next_look = now + span::SECOND;
+        Some(priority)
+    }
+
+    /// Notes what a poll of a sticky queue got: a task of this priority, or else a more urgent one from the normal queue. While there
+    /// are such tasks, every second poll takes one.
+    pub(super) fn sticky_served(&mut self, now: i64, sticky: &QueueKey, priority: Option<i32>) {
+        let Some(queue) = self.queues.get_mut(sticky) else { return };
+        match priority {
+            Some(_) => queue.last_priority = priority,
+            None => queue.next_look = now,
+        }
+    }
+
+    /// Returns the number of tasks that a backlog may load.
+    pub(super) fn tasks_max(&self) -> usize {
+        let tasks = self.limits.buffered_per_queue;
+        if self.buffered < self.limits.buffered {
+            tasks
+        } else {
+            tasks.min(SHARE_MIN)
+        }
+    }
+
+    pub(super) fn has_room_for_lanes(&self) -> bool {
+        self.buffered < 2 * self.limits.buffered
     }
 
     /// Returns whether the worker was shut down a moment ago.
@@ -194,7 +248,7 @@ impl Core {
         self.queues.retain(|key, queue| {
             let goes = can_go(queue);
             if goes {
-                self.buffered -= queue.buffer.len();
+                self.buffered -= queue.counted;
                 self.namespace_usage.remove(&key.namespace_id, namespace_usage::queues);
             }
             !goes
@@ -227,21 +281,6 @@ impl Core {
     pub(super) fn end(&mut self, now: i64, poller: PollerId, delivery: Delivery) {
         if self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_none()) {
             self.serve(now, poller, delivery);
-        }
-    }
-
-    /// Returns whether a poller should register at the queue's home at once. Most are served here before that would
-    /// help.
-    pub(super) fn registers_at_once(&self, now: i64, key: &QueueKey) -> bool {
-        self.queues.get(key).is_none_or(|queue| queue.home_wants_poller(now))
-    }
-
-    /// Notes that the poller is now also registered at its queue's home.
-    pub(super) fn registered_at_home(&mut self, now: i64, poller: PollerId) {
-        let Some(parked) = self.pollers.get_mut(&poller) else { return };
-        parked.at_home = true;
-        if let Some(queue) = self.queues.get_mut(&parked.queue) {
-            queue.registered_at_home(now, poller);
         }
     }
 
@@ -279,8 +318,7 @@ impl Core {
         let name = sticky_queue.to_owned();
         let key = QueueKey { namespace_id: namespace_id.to_owned(), task_type: TaskType::Workflow, name };
         if let Some(queue) = self.queues.get_mut(&key) {
-            self.buffered -= queue.buffer.len();
-            queue.buffer = Default::default();
+            queue.forget_backlog();
             queue.forget_polls();
             let held = queue.expected_polls.stop_all(now);
             self.outputs.extend(held.into_iter().map(|started| Output::ReturnTask(Box::new(started))));
@@ -291,7 +329,7 @@ impl Core {
     pub(super) fn forget_polls(&mut self, now: i64, keys: Vec<QueueKey>) {
         for key in keys {
             if self.queues.contains_key(&key) || self.room_for_queue(&key).is_ok() {
-                let queue = queue(&mut self.queues, &mut self.namespace_usage, &self.settings, now, &key);
+                let queue = self.queue(now, &key);
                 queue.last_use = now;
                 queue.forget_polls();
             }
@@ -307,19 +345,17 @@ impl Core {
         let mut moved = Vec::new();
         let mut waiting = Vec::new();
         for (key, queue) in &mut self.queues {
-            self.buffered -= queue.buffer.expire(now + self.skew);
+            queue.expire_queries(now + self.skew);
             queue.recent_tasks.prune(now);
             queue.poller_history.prune(now);
-            if is_home(key) {
+            queue.set_home(if is_home(key) { QueueHome::Here } else { QueueHome::Elsewhere });
+            if !queue.is_home() {
+                moved.extend(queue.remotes());
+            } else if queue.is_polled(now) {
                 waiting.push(key.clone());
-                continue;
             }
-            if queue.prefetched_until.is_none() {
-                self.buffered -= queue.buffer.len();
-                queue.buffer = Default::default();
-                queue.pulls = Default::default();
-            }
-            moved.extend(queue.remotes());
+            queue.unload_if_unpolled(now);
+            recount(&mut self.buffered, queue);
         }
         moved.sort_unstable();
         for poller in moved {
@@ -329,7 +365,10 @@ impl Core {
         for key in waiting {
             self.revisit(now, &key);
         }
-        self.drop_queues(|queue| queue.idle(now));
+        match self.buffered < self.limits.buffered {
+            true => self.drop_queues(|queue| queue.idle(now)),
+            false => self.drop_queues(|queue| queue.is_abandoned(now)),
+        }
     }
 
     /// Returns the time of the next [`Core::wake`] that has something to do.
@@ -355,17 +394,13 @@ impl Core {
         last.is_some_and(|last| last + window > now)
     }
 
-    pub(super) fn is_full(&self, key: &QueueKey) -> bool {
-        self.queues.get(key).is_some_and(|queue| queue.buffer.len() >= self.limits.buffered_per_queue)
-    }
-
     pub(super) fn describe(&self, now: i64, key: &QueueKey) -> QueueDescription {
         let Some(queue) = self.queues.get(key) else { return QueueDescription::default() };
         QueueDescription {
             poller_history: queue.poller_history.all(now),
             last_poll: queue.last_poll(now),
-            buffered: queue.buffer.len(),
-            oldest: queue.buffer.oldest(),
+            buffered: queue.backlog.loaded(),
+            oldest: queue.backlog.next_ready_time(),
             added: queue.added.rates(now),
             dispatched: queue.dispatched.rates(now),
             requested: queue.rate_limits.requested(),
@@ -374,40 +409,46 @@ impl Core {
 
     // ---- internals ----
 
-    /// Dispatches buffered tasks to parked pollers as far as the rate allows, then pulls more if few are left.
+    /// Returns the queue; creates it with its configuration when it is first used.
+    pub(super) fn queue(&mut self, now: i64, key: &QueueKey) -> &mut Queue {
+        self.queues.entry(key.clone()).or_insert_with(|| {
+            self.namespace_usage.add(&key.namespace_id, namespace_usage::queues);
+            let mut queue = Queue::new(now);
+            if let Some(settings) = self.settings.get(key) {
+                queue.rate_limits.configure(now, settings.clone());
+            }
+            queue
+        })
+    }
+
+    /// Dispatches waiting tasks to parked pollers as far as the rate allows, then pulls those whose turn is near.
     pub(super) fn revisit(&mut self, now: i64, key: &QueueKey) {
-        let mut served = Vec::new();
-        self.return_prefetched(now, key);
+        let dispatchable = |queue: &mut Queue| Some((queue.first()?, queue.next(now)?));
+        while let Some((poller, next)) = self.queues.get_mut(key).and_then(dispatchable) {
+            let task = self.take(now, key, &next).expect("it was just found");
+            self.serve(now, poller, Delivery::Task(Box::new(task)));
+        }
+        let turns = self.tasks_max();
         let Some(queue) = self.queues.get_mut(key) else { return };
         let overdue = queue.expected_polls.take_overdue(now);
         self.outputs.extend(overdue.into_iter().map(|started| Output::ReturnTask(Box::new(started))));
-        let mut later = earlier(queue.expected_polls.next_overdue(), queue.prefetched_until);
-        while let Some(poller) = queue.first_free(now, &self.pollers) {
-            let Some(task) = queue.next_task(now, self.skew) else {
-                later = earlier(later, queue.throttled_until(now));
-                break;
-            };
-            queue.unpark(now, poller);
-            self.buffered -= 1;
-            served.push((poller, task));
+        if queue.is_home() && queue.is_polled(now) {
+            if queue.listing == Listing::Due {
+                queue.listing = Listing::UnderWay;
+                self.outputs.push(Output::List(key.clone()));
+            } else if queue.listing == Listing::Done {
+                let pages = queue.begin_pull(now, turns);
+                self.outputs.extend((!pages.is_empty()).then(|| Output::Pull { queue: key.clone(), pages }));
+            }
         }
-        if !queue.buffer.is_empty() && queue.parked() > 0 {
-            later = earlier(later, queue.expected_polls.next_late_start(now));
-        }
-        if queue.buffer.len() < self.limits.low_water {
-            let max = self.limits.buffered_per_queue;
-            let (nodes, next) = queue.pulls.begin(now);
-            self.outputs.extend(nodes.into_iter().map(|node| Output::Pull { queue: key.clone(), node, max }));
-            later = earlier(later, next);
-        }
+        recount(&mut self.buffered, queue);
+        let throttled = queue.first().and_then(|_| queue.throttled_until(now));
+        let later = queue.expected_polls.next_overdue().into_iter().chain(throttled).min();
         if let Some(time) = later.filter(|&time| queue.due.is_none_or(|due| time < due)) {
             if let Some(due) = queue.due.replace(time) {
                 self.due.remove(&(due, key.clone()));
             }
             self.due.insert((time, key.clone()));
-        }
-        for (poller, task) in served {
-            self.serve(now, poller, Delivery::Task(Box::new(task)));
         }
     }
 
@@ -428,27 +469,8 @@ impl Core {
     }
 }
 
-/// Returns the queue; creates it with its configuration when it is first used.
-pub(super) fn queue<'q>(
-    queues: &'q mut HashMap<QueueKey, Queue>,
-    namespace_usage: &mut NamespaceUsage,
-    settings: &HashMap<QueueKey, Settings>,
-    now: i64,
-    key: &QueueKey,
-) -> &'q mut Queue {
-    queues.entry(key.clone()).or_insert_with(|| {
-        namespace_usage.add(&key.namespace_id, namespace_usage::queues);
-        let mut queue = Queue::default();
-        if let Some(settings) = settings.get(key) {
-            queue.rate_limits.configure(now, settings.clone());
-        }
-        queue
-    })
-}
-
-fn earlier(a: Option<i64>, b: Option<i64>) -> Option<i64> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
-    }
+/// Brings the node's total up to date with the size of a backlog.
+fn recount(total: &mut usize, queue: &mut Queue) {
+    let size = queue.backlog.loaded() + queue.backlog.lanes().len();
+    *total = *total + size - std::mem::replace(&mut queue.counted, size);
 }

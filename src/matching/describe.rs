@@ -88,7 +88,8 @@ impl Matching {
     }
 
     pub(super) async fn describe_here(&self, queue: &QueueKey, detail: Detail) -> peer::DescribeQueueResponse {
-        let (known, skew) = self.with_inner(|inner, now| (inner.core.describe(now, queue), inner.core.skew));
+        let (known, skew, epoch) =
+            self.with_inner(|inner, now| (inner.core.describe(now, queue), inner.core.skew, inner.core.epoch));
         let ready = match detail {
             Detail::All => timeout(CALL_TIMEOUT, self.shared.source.backlog(queue)).await.unwrap_or_default(),
             Detail::Polls => ReadyBacklog::default(),
@@ -101,6 +102,7 @@ impl Matching {
             deployment: seen.poller.deployment,
         });
         peer::DescribeQueueResponse {
+            epoch,
             pollers: pollers.collect(),
             last_poll: known.last_poll.map_or(0, |last_poll| last_poll + skew),
             buffered: known.buffered as i64,

@@ -7,41 +7,31 @@ use statemachine::QueueKey;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::home_calls::{CallEnd, HomeCall};
 use super::messages::{Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
-use super::service::Matching;
+use super::service::{Matching, Registered, CALL_TIMEOUT};
 use super::topology::{Call, Reply};
+use super::types::Task;
 use super::wire;
 
 /// Interval for checking where the home is. Known moves are noticed at once.
 const HOME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is unreachable, or does not know yet that it is the home.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Time for which a cancelled call may still return a task.
-const CANCEL_GRACE: Duration = Duration::from_secs(1);
-/// Time for which a poll waits for tasks of this node's own shards before it registers at the home.
-const LOCAL_WAIT: Duration = Duration::from_millis(5);
+/// Interval for checking whether a proposal still needs a reserved poller.
+const RESERVED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Matching {
-    /// Keeps the poller registered at the home, even when the home moves. Never returns. When the future is dropped, `call` holds the
-    /// open call, if there is one.
-    pub(super) async fn register_at_home(
-        &self,
-        id: PollerId,
-        poll: &Poll,
-        deadline: Instant,
-        call: &mut Option<HomeCall>,
-    ) {
+    /// Keeps the poller registered at the home, even when the home moves. Never returns.
+    pub(super) async fn register_at_home(&self, id: PollerId, poll: &Poll, deadline: Instant) {
         let topology = &self.shared.topology;
-        self.wait_locally(id, &poll.queue).await;
         loop {
             let home = topology.home(&poll.queue);
             let moved = self.wait_for_home_move(&poll.queue, home);
             match home.filter(|&home| home != topology.this_node()) {
                 Some(home) => tokio::select! {
-                    () = self.wait_at(home, id, poll, deadline, call) => {}
-                    () = moved => *call = None,
+                    () = self.wait_at(home, id, poll, deadline) => {}
+                    () = moved => {}
                 },
                 None => moved.await,
             }
@@ -56,91 +46,77 @@ impl Matching {
         }
     }
 
-    /// Gives proposals of this node a moment to reserve the poll, which is what usually happens to polls of a busy
-    /// worker.
-    async fn wait_locally(&self, id: PollerId, queue: &QueueKey) {
-        if self.home_of(queue) == QueueHome::Here {
-            return;
+    /// Registers the poller once. Returns when it can be registered again.
+    async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
+        let request = self.poll_request(id, poll, deadline.saturating_duration_since(Instant::now()));
+        // The spawned task outlives a cancellation, so that it can return a task that the home is already sending.
+        let (_cancel, cancelled) = oneshot::channel();
+        if !tokio::spawn(self.clone().call_home(home, id, request, cancelled)).await.unwrap_or_default() {
+            sleep(RETRY_DELAY).await;
         }
-        if !self.with_inner(|inner, now| inner.core.registers_at_once(now, queue)) {
-            sleep(LOCAL_WAIT).await;
-        }
-        self.wait_until_released(id).await;
-    }
-
-    /// Registers the poller once, by a spare call or a new one. Returns when the home answers.
-    async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant, call: &mut Option<HomeCall>) {
-        self.with_inner(|inner, now| inner.core.registered_at_home(now, id));
-        let spare = self.shared.spare_calls.take(poll, home);
-        let is_spare = spare.is_some();
-        let open = call.insert(spare.unwrap_or_else(|| self.open_call(home, id, poll, deadline)));
-        let end = (&mut open.end).await;
-        *call = None;
-        match end {
-            Ok(CallEnd::TaskReceived) => self.wait_until_released(id).await,
-            // A spare call ends at the deadline of its first poll.
-            Ok(CallEnd::NoTask) if is_spare => {}
-            Ok(CallEnd::NoTask) | Err(_) => sleep(RETRY_DELAY).await,
+        while self.with_inner(|inner, _| inner.core.is_reserved(id)) {
+            sleep(RESERVED_CHECK_INTERVAL).await;
         }
     }
 
-    fn open_call(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) -> HomeCall {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let request = peer::PollTaskRequest {
+    /// Returns whether the home has sent a task.
+    async fn call_home(self, home: u64, id: PollerId, request: Call, mut cancelled: oneshot::Receiver<()>) -> bool {
+        if !matches!(cancelled.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
+            return false;
+        }
+        let mut call = self.shared.topology.call(home, request);
+        let reply = tokio::select! {
+            reply = &mut call => Some(reply),
+            _ = &mut cancelled => {
+                self.send_to(home, Outgoing::Cancel(id.0));
+                timeout(CALL_TIMEOUT, call).await.ok()
+            }
+        };
+        let Some(task) = reply.and_then(|reply| task_of(home, reply)) else { return false };
+        if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
+            self.offer_each(vec![*task], Reason::Returned);
+        }
+        true
+    }
+
+    /// Takes a task of the normal queue for a poll of a sticky queue, if it is more urgent than the latest sticky task.
+    pub(super) async fn take_urgent(&self, sticky: &Poll, normal_queue: &str) -> Option<Box<Task>> {
+        let priority = self.with_inner(|inner, now| inner.core.begin_look(now, &sticky.queue))?;
+        let queue = QueueKey { name: normal_queue.into(), ..sticky.queue.clone() };
+        let (topology, more_urgent_than) = (&self.shared.topology, Some(priority));
+        let home = topology.home(&queue)?;
+        let poll = Poll { queue, home: QueueHome::Here, sticky: false, more_urgent_than, ..sticky.clone() };
+        let task = if home == topology.this_node() {
+            let Ok(Registered::Task(task)) = self.register(poll, None) else { return None };
+            task
+        } else {
+            let call = topology.call(home, self.poll_request(PollerId(0), &poll, Duration::ZERO));
+            Box::new(task_of(home, timeout(CALL_TIMEOUT, call).await.ok()?)?)
+        };
+        self.with_inner(|inner, now| inner.core.sticky_served(now, &sticky.queue, None));
+        Some(task)
+    }
+
+    fn poll_request(&self, id: PollerId, poll: &Poll, timeout: Duration) -> Call {
+        Call::PollTask(Box::new(peer::PollTaskRequest {
             node: self.shared.topology.this_node(),
             poll_id: id.0,
             queue: Some(wire::queue(&poll.queue)),
             poller: Some(poll.poller.clone()),
             max_tasks_per_second: poll.rate,
-            timeout: remaining.as_nanos() as i64,
-        };
-        // The spawned task outlives a cancellation, so that it can return a task that the home is already sending.
-        let (_cancel, cancelled) = oneshot::channel();
-        HomeCall { home, end: tokio::spawn(self.clone().call_home(home, id, request, cancelled)), _cancel }
+            timeout: timeout.as_nanos() as i64,
+            more_urgent_than: poll.more_urgent_than,
+        }))
     }
+}
 
-    /// Waits while a proposal is starting a task for the poller. One from the home would take a log entry of its own.
-    async fn wait_until_released(&self, id: PollerId) {
-        while self.with_inner(|inner, now| inner.core.awaits_proposal(now, id)) {
-            sleep(LOCAL_WAIT).await;
+fn task_of(home: u64, reply: Result<Reply, tonic::Status>) -> Option<Task> {
+    match reply {
+        Ok(Reply::PollTask(response)) => Some(wire::task_from(response.task?).ok()?.0),
+        Ok(_) => None,
+        Err(status) => {
+            tracing::debug!(home, %status, "cannot register a poll at the home of its queue");
+            None
         }
-    }
-
-    async fn call_home(
-        self,
-        home: u64,
-        id: PollerId,
-        request: peer::PollTaskRequest,
-        mut cancelled: oneshot::Receiver<()>,
-    ) -> CallEnd {
-        if !matches!(cancelled.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
-            return CallEnd::NoTask;
-        }
-        let mut call = self.shared.topology.call(home, Call::PollTask(Box::new(request)));
-        let reply = tokio::select! {
-            reply = &mut call => reply,
-            _ = &mut cancelled => {
-                self.send_to(home, Outgoing::Cancel(id.0));
-                match timeout(CANCEL_GRACE, call).await {
-                    Ok(reply) => reply,
-                    Err(_) => return CallEnd::NoTask,
-                }
-            }
-        };
-        let response = match reply {
-            Ok(Reply::PollTask(response)) => *response,
-            Ok(_) => return CallEnd::NoTask,
-            Err(status) => {
-                tracing::debug!(home, %status, "cannot register a poll at the home of its queue");
-                return CallEnd::NoTask;
-            }
-        };
-        let Some(Ok((task, _))) = response.task.map(wire::task_from) else { return CallEnd::NoTask };
-        if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
-            // Otherwise the task would come here again for each spare call.
-            self.shared.spare_calls.cancel(&task.queue);
-            self.offer_each(vec![*task], Reason::Returned);
-        }
-        CallEnd::TaskReceived
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use statemachine::{op, QueueKey};
 
+use super::backlog::Page;
 use super::poller_history::RecentPoller;
 use super::types::{Started, Task};
 
@@ -20,20 +21,24 @@ pub(super) enum Origin {
 }
 
 /// Location of a queue's home, relative to this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum QueueHome {
     Here,
+    #[default]
     Elsewhere,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Poll {
     pub(super) queue: QueueKey,
+    pub(super) home: QueueHome,
     pub(super) origin: Origin,
     /// Set for a worker's own sticky queue. Always `false` for polls registered by another node.
     pub(super) sticky: bool,
     pub(super) poller: op::Poller,
     pub(super) rate: Option<f64>,
+    /// The poll does not wait, and takes only a task that is more urgent than this priority.
+    pub(super) more_urgent_than: Option<i32>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -42,14 +47,16 @@ pub(super) enum Polled {
     Parked(PollerId),
     /// A proposal had already started this task for the worker's next poll.
     Started(Box<Started>),
-    /// The worker was shut down.
-    ShutDown,
+    /// The worker was shut down, or no task is urgent enough.
+    Empty,
 }
 
 /// Reason for offering a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
     Ready,
+    /// The task is the first of its lane in a shard, and the home may not know those behind it.
+    Listed,
     /// The task was dispatched to a poller and came back unstarted.
     Returned,
 }
@@ -59,11 +66,11 @@ pub(super) enum Reason {
 pub(super) enum Offered {
     /// A parked poller got it.
     Taken,
-    /// It waits in the buffer.
+    /// It waits in the backlog.
     Kept,
     /// It waits here already, or was dispatched a moment ago.
     Known,
-    /// The buffer has no room; the home pulls the task later.
+    /// The home does not remember it. It finds the task in its table later.
     Full,
     /// Nobody polls this sticky queue.
     Unpolled(Box<Task>),
@@ -87,13 +94,13 @@ pub(super) enum Output {
         poller: PollerId,
         delivery: Delivery,
     },
+    /// The leaders are to be asked for these pages, and [`Core::pulled`](super::core::Core::pulled) must follow.
     Pull {
         queue: QueueKey,
-        node: u64,
-        max: usize,
+        pages: Vec<Page>,
     },
-    /// The task was dispatched to this node, which has no poller for it.
-    Offer(Box<Task>),
+    /// The leaders are to be asked for the lanes of the queue, and [`Core::listed`](super::core::Core::listed) must follow.
+    List(QueueKey),
     /// The task was started for an expected poll that did not arrive.
     ReturnTask(Box<Started>),
 }

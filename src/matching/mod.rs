@@ -4,49 +4,47 @@
 //!
 //! ```text
 //!   api: poll ──► this node: Core ◄── effects: offer (tasks of the shards this node leads)
-//!                   │   ▲  a task goes to a poller of the same node at once
-//!      PollTask     │   │        OfferTasks (batches), PullTasks, PrefetchTasks
+//!                   │   ▲  a task goes to a poller of the same node at once, unless others wait at the home
+//!      PollTask     │   │        OfferTasks, PullTasks
 //!                   ▼   │
-//!               home of the queue: Core: bounded buffer, ordered by priority, fairness and ready time
+//!               home of the queue: Core: the backlog, ordered by priority, fairness and age
 //! ```
 //!
 //! The home of a queue is the node that leads the shard the queue's name hashes to. Pollers and tasks without a match
-//! on their own node meet there. When a home moves, polls and queries follow it at once, and tasks are offered again.
+//! on their own node meet there. When a home moves, polls and queries follow it at once, and it reads the backlog anew
+//! (docs/adr/0013-backlogs.md).
 //!
 //! Starting a task in the entry of another op saves the `StartTask` (docs/adr/0006-expected-polls.md). Each part answers one question:
 //!
 //! * `reservations`: which poll gets the task that a proposal starts?
 //! * `expected_polls`: how many polls that have not arrived yet may be reserved?
 //! * `overtaking`: which waiting tasks may a proposal start?
-//! * `prefetch`: how do they get from the home to the node that proposes?
-//! * `remote_home`: when does a poll have to go to the home instead?
+//! * `stranded`: which tasks did a node hold for such polls when it died?
 //!
-//! [`core`] and the modules it uses (such as `queue` and `buffer`) are synchronous and take the time as an argument.
+//! [`core`] and the modules it uses (such as `queue` and `backlog`) are synchronous and take the time as an argument.
 //! [`Matching`] is the async shell: it waits, calls peers and keeps deadlines.
 
 mod arrivals;
-mod buffer;
+mod backlog;
 mod core;
 mod describe;
 mod expected_polls;
 mod forward;
-mod home_calls;
 mod messages;
 mod namespace_usage;
 mod offers;
 mod overtaking;
 mod peer;
 mod poller_history;
-mod prefetch;
 mod pulls;
 mod query;
 mod queue;
 mod rate_limits;
 mod rate_meter;
 mod recent_tasks;
-mod remote_home;
 mod reservations;
 mod service;
+mod stranded;
 mod task_guards;
 #[cfg(test)]
 mod tests;
@@ -55,12 +53,13 @@ mod types;
 mod wire;
 mod workers;
 
+pub use backlog::{merge_pages, Page};
 pub use describe::{PollerInfo, QueueInfo, QueueLevel};
 pub use peer::{send, PeerService, MESSAGE_BYTES_MAX};
 pub use query::{QueryAnswer, QueryError, QueryRequest};
 pub use rate_limits::RATE_UNLIMITED;
 pub use service::{Matching, PollResult};
 pub use task_guards::{UndeliveredTask, UnstartedTask};
-pub use topology::{Call, Level, ReadyBacklog, Reply, TaskSource, Topology};
-pub use types::{Exhausted, Limits, PollRequest, Reservation, Started, Task, TaskKey, TaskKind};
+pub use topology::{Call, Lanes, Level, ReadyBacklog, Reply, TaskSource, Topology};
+pub use types::{Exhausted, LaneKey, Limits, Place, PollRequest, Reservation, Started, Task, TaskKey, TaskKind};
 pub use workers::WorkerPage;

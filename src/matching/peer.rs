@@ -11,13 +11,10 @@ use tonic::{Request, Response, Status};
 use super::describe::Detail;
 use super::messages::{Delivery, Offered, Origin, Poll, QueueHome, Reason};
 use super::service::{Matching, Registered};
-use super::topology::{Call, Reply};
-use super::types::Task;
+use super::topology::{Call, Lanes, Reply};
 use super::wire;
 use crate::cluster::Peer;
 
-/// Maximum number of tasks in one answer to a pull.
-const PULL_TASKS_MAX: usize = 4096;
 /// Maximum wait of a poll registered by a peer; as long as the longest poll of a client.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(120);
 /// Maximum message size. A query's answer may be as large as a client's message.
@@ -31,7 +28,6 @@ pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
         Call::CancelPolls(request) => Reply::CancelPolls(client.cancel_polls(request).await?.into_inner()),
         Call::OfferTasks(request) => Reply::OfferTasks(client.offer_tasks(request).await?.into_inner()),
         Call::PullTasks(request) => Reply::PullTasks(client.pull_tasks(request).await?.into_inner()),
-        Call::PrefetchTasks(request) => Reply::PrefetchTasks(client.prefetch_tasks(request).await?.into_inner()),
         Call::RefundTask(request) => Reply::RefundTask(client.refund_task(*request).await?.into_inner()),
         Call::CompleteQuery(request) => Reply::CompleteQuery(client.complete_query(*request).await?.into_inner()),
         Call::EndWorkerPolls(request) => Reply::EndWorkerPolls(client.end_worker_polls(request).await?.into_inner()),
@@ -83,13 +79,6 @@ impl MatchingRpc for PeerService {
         request: Request<peer::PullTasksRequest>,
     ) -> Result<Response<peer::PullTasksResponse>, Status> {
         self.matching.pull_for_peer(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn prefetch_tasks(
-        &self,
-        request: Request<peer::PrefetchTasksRequest>,
-    ) -> Result<Response<peer::PrefetchTasksResponse>, Status> {
-        self.matching.prefetch_for_peer(request.into_inner()).map(Response::new)
     }
 
     async fn refund_task(
@@ -157,16 +146,18 @@ impl Matching {
         let deadline = Instant::now() + Duration::from_nanos(request.timeout.max(0) as u64).min(POLL_WAIT_MAX);
         let poll = Poll {
             queue,
+            home: QueueHome::Here,
             origin: Origin::Remote,
             sticky: false,
             poller: request.poller.unwrap_or_default(),
             rate: request.max_tasks_per_second,
+            more_urgent_than: request.more_urgent_than,
         };
         let registered = self.register(poll, Some((request.node, request.poll_id)));
         let delivery = match registered.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))? {
             Registered::Task(task) => Delivery::Task(task),
             Registered::Started(_) => unreachable!("tasks are only held for polls of this node's own clients"),
-            Registered::ShutDown => Delivery::Empty,
+            Registered::Empty => Delivery::Empty,
             Registered::Parked(mut ticket) => ticket.wait(deadline).await,
         };
         Ok(match delivery {
@@ -176,13 +167,6 @@ impl Matching {
             Delivery::Moved => peer::PollTaskResponse { moved: true, ..Default::default() },
             Delivery::Empty | Delivery::Started(_) => peer::PollTaskResponse::default(),
         })
-    }
-
-    fn prefetch_for_peer(&self, request: peer::PrefetchTasksRequest) -> Result<peer::PrefetchTasksResponse, Status> {
-        let queue = wire::queue_from(request.queue)?;
-        let is_led_there = |task: &Task| self.shared.topology.leader_of(&task.task) == Some(request.node);
-        let tasks = self.with_inner(|inner, now| inner.core.prefetch(now, &queue, request.max as usize, &is_led_there));
-        Ok(peer::PrefetchTasksResponse { tasks: tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect() })
     }
 
     fn cancel_for_peer(&self, request: peer::CancelPollsRequest) -> peer::CancelPollsResponse {
@@ -201,7 +185,7 @@ impl Matching {
         let homes: Vec<QueueHome> = tasks.iter().map(|(task, _)| self.home_of(&task.queue)).collect();
         let offered = self.with_inner(|inner, now| {
             let offer = |((task, reason), home)| match home {
-                QueueHome::Here => wire::offered(&inner.core.offer(now, request.node, task, reason, home)),
+                QueueHome::Here => wire::offered(&inner.core.offer(now, task, reason, home)),
                 QueueHome::Elsewhere => wire::offered(&Offered::Away(Box::new(task))),
             };
             tasks.into_iter().zip(homes).map(offer).map(|offered| offered as i32).collect()
@@ -210,10 +194,10 @@ impl Matching {
     }
 
     async fn pull_for_peer(&self, request: peer::PullTasksRequest) -> Result<peer::PullTasksResponse, Status> {
-        let queue = wire::queue_from(request.queue)?;
-        self.shared.full_queues.clear(&queue);
-        let tasks = self.shared.source.ready_tasks(&queue, (request.max as usize).min(PULL_TASKS_MAX)).await;
-        let tasks = tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect();
-        Ok(peer::PullTasksResponse { tasks })
+        let Lanes { tasks, next } = self.read_tables(request).await?;
+        Ok(peer::PullTasksResponse {
+            tasks: tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect(),
+            next: next.map(Into::into),
+        })
     }
 }

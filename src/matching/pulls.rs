@@ -1,70 +1,84 @@
-//! Nodes whose ready tables have more tasks of a queue than its home buffers, and when to ask them for the next page.
+//! Reads the backlog of a queue from the ready tables of all leaders, for the queue's home.
 
-use std::collections::BTreeMap;
+use futures::future::join_all;
+use proto::everstep::peer::v1 as peer;
+use statemachine::QueueKey;
+use tokio::time::timeout;
+use tonic::Status;
 
-use super::types::span;
+use super::backlog::Page;
+use super::messages::{QueueHome, Reason};
+use super::service::{Matching, CALL_TIMEOUT};
+use super::topology::{Call, Lanes, Reply};
+use super::types::Task;
+use super::wire;
 
-/// Minimum time between two pulls from the same node, ns.
-const INTERVAL_MIN: i64 = span::SECOND / 50;
+/// Maximum number of tasks in one answer.
+const TASKS_MAX: usize = 1024;
 
-#[derive(Debug, Default)]
-pub(super) struct Pulls(BTreeMap<u64, Source>);
+impl Matching {
+    /// Fetches the tasks whose turn is near.
+    pub(super) async fn pull(self, queue: QueueKey, pages: Vec<Page>) {
+        let request = peer::PullTasksRequest { pages: pages.iter().map(wire::page).collect(), ..request(&queue) };
+        let answers = self.shared.topology.leaders().into_iter().map(|node| self.ask(node, request.clone()));
+        let tasks = join_all(answers).await.into_iter().flat_map(|lanes| lanes.tasks).collect();
+        self.with_inner(|inner, now| inner.core.pulled(now, &queue, &pages, tasks));
+    }
 
-#[derive(Debug, Default)]
-struct Source {
-    under_way: bool,
-    last: i64,
-    /// The node has tasks that the latest pull may not have seen.
-    has_more: bool,
-    /// The most urgent priority of its tasks for which the buffer had no room.
-    left_behind: Option<i32>,
+    /// Fetches the first task of each lane in each shard.
+    pub(super) async fn list(self, queue: QueueKey) {
+        join_all(self.shared.topology.leaders().into_iter().map(|node| self.list_at(node, &queue))).await;
+        self.with_inner(|inner, now| inner.core.listed(now, &queue));
+    }
+
+    async fn list_at(&self, node: u64, queue: &QueueKey) {
+        let mut from = Some(Vec::new());
+        while from.is_some() && self.home_of(queue) == QueueHome::Here {
+            let Lanes { tasks, next } =
+                self.ask(node, peer::PullTasksRequest { list_from: from.map(Into::into), ..request(queue) }).await;
+            let has_room = self.with_inner(|inner, now| {
+                for task in tasks {
+                    inner.core.offer(now, task, Reason::Listed, QueueHome::Here);
+                }
+                inner.core.has_room_for_lanes()
+            });
+            from = next.filter(|_| has_room);
+        }
+    }
+
+    /// Returns no tasks if the node does not answer, so that it holds up those of the others only once.
+    async fn ask(&self, node: u64, request: peer::PullTasksRequest) -> Lanes {
+        let topology = &self.shared.topology;
+        let answer = async {
+            if node == topology.this_node() {
+                return self.read_tables(request).await.ok();
+            }
+            let Reply::PullTasks(response) = topology.call(node, Call::PullTasks(request)).await.ok()? else {
+                return None;
+            };
+            let tasks = response.tasks.into_iter().filter_map(|task| Some(wire::task_from(task).ok()?.0));
+            Some(Lanes { tasks: tasks.collect(), next: response.next.map(Into::into) })
+        };
+        timeout(CALL_TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Answers a pull from the tables of the shards that this node leads.
+    pub(super) async fn read_tables(&self, request: peer::PullTasksRequest) -> Result<Lanes, Status> {
+        let (queue, source) = (wire::queue_from(request.queue)?, &self.shared.source);
+        if let Some(from) = request.list_from {
+            return Ok(source.lanes(&queue, from.into(), TASKS_MAX).await);
+        }
+        let pages: Vec<Page> = request.pages.into_iter().map(wire::page_from).collect();
+        let tasks: Vec<Task> = match pages.iter().map(|page| page.max).sum() {
+            0 => source.first_tasks(&queue, TASKS_MAX.min(request.max as usize)).await,
+            1..=TASKS_MAX => source.pages(&queue, pages).await,
+            _ => return Err(Status::invalid_argument(format!("a pull has room for {TASKS_MAX} tasks"))),
+        };
+        Ok(Lanes { tasks, next: None })
+    }
 }
 
-impl Pulls {
-    pub(super) fn has_more_at(&mut self, node: u64) {
-        self.0.entry(node).or_default().has_more = true;
-    }
-
-    /// Notes that a task of this priority stays in the node's table for lack of room.
-    pub(super) fn left_behind_at(&mut self, node: u64, priority: i32) {
-        let source = self.0.entry(node).or_default();
-        source.has_more = true;
-        source.left_behind = Some(source.left_behind.map_or(priority, |known| known.min(priority)));
-    }
-
-    /// Returns whether tasks that were left behind come before a new one of this priority.
-    pub(super) fn come_before(&self, priority: i32) -> bool {
-        self.0.values().filter_map(|source| source.left_behind).any(|left_behind| left_behind <= priority)
-    }
-
-    /// Begins the pulls that are due. Returns their nodes, and the time of the next pull if others have to wait.
-    pub(super) fn begin(&mut self, now: i64) -> (Vec<u64>, Option<i64>) {
-        let mut nodes = Vec::new();
-        let mut later = None;
-        for (&node, source) in self.0.iter_mut().filter(|(_, source)| !source.under_way) {
-            let next = source.last + INTERVAL_MIN;
-            if next <= now {
-                (source.under_way, source.last, source.has_more) = (true, now, false);
-                nodes.push(node);
-            } else {
-                later = Some(later.map_or(next, |before: i64| before.min(next)));
-            }
-        }
-        (nodes, later)
-    }
-
-    /// Forgets what the node had left behind: its answer tells that anew, and a node that does not answer must hold nothing up.
-    pub(super) fn answered(&mut self, node: u64) {
-        if let Some(source) = self.0.get_mut(&node) {
-            source.left_behind = None;
-        }
-    }
-
-    /// Ends a pull, once its tasks have been offered.
-    pub(super) fn end(&mut self, node: u64) {
-        match self.0.get_mut(&node) {
-            Some(source) if source.has_more => source.under_way = false,
-            _ => drop(self.0.remove(&node)),
-        }
-    }
+/// Nodes of version 0.2.0 and earlier know only this part of a request, and answer with their first tasks.
+fn request(queue: &QueueKey) -> peer::PullTasksRequest {
+    peer::PullTasksRequest { queue: Some(wire::queue(queue)), max: TASKS_MAX as u32, ..Default::default() }
 }

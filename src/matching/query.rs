@@ -21,6 +21,8 @@ pub type QueryAnswer = RespondQueryTaskCompletedRequest;
 
 const STICKY_WINDOW: Duration = Duration::from_nanos(span::STICKY_WINDOW as u64);
 const QUERY_WINDOW: Duration = Duration::from_nanos(span::QUERY_WINDOW as u64);
+/// Shortest wait for a sticky worker after which the run leaves it.
+const STICKY_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Interval for checking whether the sticky worker has gone.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is full, unknown or unreachable.
@@ -31,7 +33,8 @@ const NO_POLLER_MARGIN: Duration = Duration::from_secs(1);
 /// A query for a worker. The sticky queue is tried first, then the normal queue.
 #[derive(Debug, Clone)]
 pub struct QueryRequest {
-    pub sticky: Option<QueueKey>,
+    /// With the time that its worker has to take a task.
+    pub sticky: Option<(QueueKey, Duration)>,
     pub normal: QueueKey,
     /// The query itself. `origin_node`, `id`, `sticky` and `deadline` are set by matching.
     pub task: peer::QueryTask,
@@ -62,15 +65,16 @@ impl Matching {
         let mut pending = self.register_query()?;
         task.origin_node = self.shared.topology.this_node();
         task.id = pending.id;
-        if let Some(sticky) = sticky {
-            let sticky_wait = (deadline.saturating_duration_since(Instant::now()) / 2).min(STICKY_WINDOW);
+        if let Some((sticky, sticky_timeout)) = sticky {
+            let sticky_wait = (deadline.saturating_duration_since(Instant::now()) / 2)
+                .min(sticky_timeout.clamp(STICKY_WAIT_MIN, STICKY_WINDOW));
             task.sticky = true;
             match self.query_at(&sticky, &mut task, Instant::now() + sticky_wait, &mut pending).await {
                 QueryOutcome::Answered(answer) => return Ok(*answer),
                 // With a short deadline, a timeout does not mean that the worker is gone.
-                QueryOutcome::TimedOut if sticky_wait < STICKY_WINDOW => {}
+                QueryOutcome::TimedOut if sticky_wait < STICKY_WAIT_MIN => {}
                 QueryOutcome::TimedOut | QueryOutcome::Unpolled => {
-                    // Spares the next query the wait for this worker.
+                    // Spares the next query and the next task the wait for this worker.
                     self.shared.source.unanswered(task.clone());
                 }
             }
@@ -178,7 +182,7 @@ impl Matching {
     async fn place_query(&self, task: &Task) -> Placed {
         let home = self.home_of(&task.queue);
         let this = self.shared.topology.this_node();
-        let offered = self.with_inner(|inner, now| inner.core.offer(now, this, task.clone(), Reason::Ready, home));
+        let offered = self.with_inner(|inner, now| inner.core.offer(now, task.clone(), Reason::Ready, home));
         let task = match (offered, home) {
             (Offered::Taken | Offered::Kept | Offered::Known, _) => return Placed::Yes,
             (Offered::Unpolled(_), _) => return Placed::Unpolled,

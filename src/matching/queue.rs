@@ -1,29 +1,40 @@
 //! State of one task queue on this node.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use statemachine::op;
-
-use super::buffer::Buffer;
-use super::core::ParkedPoller;
-use super::expected_polls::{same_worker, ExpectedPolls};
+use super::backlog::{Backlog, Page};
+use super::expected_polls::ExpectedPolls;
 use super::messages::{Origin, PollerId, QueueHome};
 use super::poller_history::PollerHistory;
-use super::pulls::Pulls;
 use super::rate_limits::RateLimits;
 use super::rate_meter::{PriorityRates, TokenBucket};
 use super::recent_tasks::RecentTasks;
-use super::remote_home::RemoteHome;
-use super::types::{span, Started, Task, TaskKey, DEFAULT_PRIORITY};
+use super::types::{span, LaneKey, Place, Started, Task, DEFAULT_PRIORITY};
 
 /// A worker is advised to add pollers if tasks wait longer than this, ns.
 const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;
 /// Maximum number of times per second that workers are advised to add pollers.
 const ADVICE_RATE: f64 = 10.0;
 
+/// Whether the home has asked the leaders for the lanes of the queue. Until then it cannot tell whose turn it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Listing {
+    #[default]
+    Due,
+    UnderWay,
+    Done,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    pub(super) buffer: Buffer,
+    home: QueueHome,
+    /// Empty unless this node is the home.
+    pub(super) backlog: Backlog,
+    pub(super) listing: Listing,
+    /// Size of the backlog that the node's total includes.
+    pub(super) counted: usize,
+    /// The latest task from the home on another node left others behind.
+    pub(super) home_has_backlog: bool,
     pub(super) recent_tasks: RecentTasks,
     pub(super) poller_history: PollerHistory,
     pub(super) added: PriorityRates,
@@ -31,33 +42,61 @@ pub(super) struct Queue {
     pub(super) rate_limits: RateLimits,
     /// Limits how often workers are advised to add pollers.
     advice: Option<TokenBucket>,
-    /// Parked pollers of this node that are not registered at the home. The three sets are served in this order, each
-    /// in order of arrival.
+    /// Parked pollers of this node, and those that other nodes registered here. They are served in this order, each set in order of
+    /// arrival.
     local: BTreeSet<PollerId>,
-    /// Parked pollers of this node that are also registered at the home.
-    local_at_home: BTreeSet<PollerId>,
-    /// Pollers that other nodes registered here.
     remote: BTreeSet<PollerId>,
     pub(super) reserved: usize,
     pub(super) expected_polls: ExpectedPolls,
-    pub(super) remote_home: RemoteHome,
-    /// The buffer of a queue with another home has prefetched tasks, which stay until this time.
-    pub(super) prefetched_until: Option<i64>,
-    /// Earliest time to ask for more of them; never while a request has no answer.
-    pub(super) next_prefetch: i64,
     /// Set for a worker's own sticky queue that was polled on this node.
     pub(super) sticky: bool,
+    /// Of a sticky queue: the priority of its latest task, and the time from which a poll looks for more urgent ones in the normal queue.
+    pub(super) last_priority: Option<i32>,
+    pub(super) next_look: i64,
+    created: i64,
     last_poll: Option<i64>,
     pub(super) last_use: i64,
     /// The worker of this sticky queue was shut down or its node is draining, and nobody has polled since.
     pub(super) worker_gone: bool,
-    /// Nodes with tasks that did not fit into the buffer.
-    pub(super) pulls: Pulls,
     /// Time of the next visit by the core.
     pub(super) due: Option<i64>,
 }
 
 impl Queue {
+    pub(super) fn new(now: i64) -> Self {
+        Self { created: now, ..Self::default() }
+    }
+
+    pub(super) fn set_home(&mut self, home: QueueHome) {
+        if std::mem::replace(&mut self.home, home) != home {
+            self.forget_backlog();
+            self.home_has_backlog = false;
+        }
+    }
+
+    pub(super) fn is_home(&self) -> bool {
+        self.home == QueueHome::Here
+    }
+
+    pub(super) fn forget_backlog(&mut self) {
+        (self.backlog, self.listing) = Default::default();
+    }
+
+    /// Drops the queries whose callers have given up. `time` is the shards' time.
+    pub(super) fn expire_queries(&mut self, time: i64) {
+        self.backlog.retain(&LaneKey::QUERIES, |query| query.expires().is_some_and(|expires| time < expires));
+    }
+
+    /// Returns whether a new task may go to a poller of this node without passing through the backlog. A rate limit holds for the whole
+    /// queue, so only the backlog applies it.
+    pub(super) fn may_skip_home(&self) -> bool {
+        let nothing_waits = match self.home {
+            QueueHome::Here => self.listing == Listing::Done && self.backlog.is_empty(),
+            QueueHome::Elsewhere => !self.home_has_backlog,
+        };
+        nothing_waits && !self.rate_limits.is_limited()
+    }
+
     pub(super) fn polled(&mut self, now: i64) {
         self.last_poll = Some(now);
         self.last_use = now;
@@ -77,7 +116,7 @@ impl Queue {
     }
 
     pub(super) fn unpark(&mut self, now: i64, poller: PollerId) {
-        if self.local.remove(&poller) || self.local_at_home.remove(&poller) || self.remote.remove(&poller) {
+        if self.local.remove(&poller) || self.remote.remove(&poller) {
             if !self.worker_gone {
                 self.last_poll = Some(now);
             }
@@ -85,55 +124,20 @@ impl Queue {
         }
     }
 
-    /// Notes that a parked poller of this node is now also registered at the home.
-    pub(super) fn registered_at_home(&mut self, now: i64, poller: PollerId) {
-        self.remote_home.poll_registered(now);
-        if self.local.remove(&poller) {
-            self.local_at_home.insert(poller);
-        }
-    }
-
     pub(super) fn parked(&self) -> usize {
-        self.local.len() + self.local_at_home.len() + self.remote.len()
+        self.local.len() + self.remote.len()
     }
 
     pub(super) fn first_local(&self) -> Option<PollerId> {
-        self.local.first().or(self.local_at_home.first()).copied()
+        self.local.first().copied()
     }
 
     pub(super) fn locals(&self) -> impl Iterator<Item = PollerId> + '_ {
-        self.local.iter().chain(&self.local_at_home).copied()
+        self.local.iter().copied()
     }
 
     pub(super) fn first(&self) -> Option<PollerId> {
         self.first_local().or(self.remote.first().copied())
-    }
-
-    /// Returns whether a poll of this worker gets a task that is being started, if the polls `ahead` of it are served
-    /// first. It then leaves the buffered tasks alone, unless some of them are more urgent.
-    pub(super) fn gets_started_task(
-        &self,
-        now: i64,
-        worker: &op::Poller,
-        ahead: impl Iterator<Item = PollerId>,
-        pollers: &HashMap<PollerId, ParkedPoller>,
-    ) -> bool {
-        let started = self.expected_polls.being_started(now, worker);
-        let is_its = |id: &PollerId| same_worker(worker, &pollers[id].poller);
-        started > 0
-            && !self.buffer.is_empty()
-            && self.buffer.is_ordered_by_age()
-            && ahead.filter(is_its).count() < started
-    }
-
-    /// Returns whether no task is being started for this parked poller.
-    pub(super) fn is_free(&self, now: i64, id: PollerId, pollers: &HashMap<PollerId, ParkedPoller>) -> bool {
-        let ahead = self.locals().take_while(|other| *other != id);
-        !self.gets_started_task(now, &pollers[&id].poller, ahead, pollers)
-    }
-
-    pub(super) fn first_free(&self, now: i64, pollers: &HashMap<PollerId, ParkedPoller>) -> Option<PollerId> {
-        self.locals().find(|id| self.is_free(now, *id, pollers)).or(self.remote.first().copied())
     }
 
     pub(super) fn remotes(&self) -> Vec<PollerId> {
@@ -162,69 +166,39 @@ impl Queue {
         self.dispatched.count(now, priority);
     }
 
-    /// Reserves the next poll of a busy worker for a new task, unless the poll has to look for older ones. Used when no poller of this node
-    /// is parked.
-    pub(super) fn reserve_expected(&mut self, now: i64, home: QueueHome) -> Option<op::Poller> {
-        let needed_at_home = home == QueueHome::Elsewhere && self.remote_home.needs_free_poll(now);
-        if needed_at_home || !self.buffer.is_ordered_by_age() {
-            None
-        } else {
-            self.expected_polls.reserve(now, self.buffer.len())
-        }
-    }
-
-    /// Takes a buffered task out of its turn.
-    pub(super) fn take(&mut self, now: i64, skew: i64, key: &TaskKey) -> Option<Task> {
-        let task = self.buffer.remove(key)?;
-        Some(self.leaves_buffer(now, skew, task))
-    }
-
-    /// Returns the task that was started for this worker's next poll, unless a buffered task comes first.
-    pub(super) fn held_task(&mut self, poller: &op::Poller, skew: i64) -> Option<Started> {
-        if !self.buffer.is_empty() && !self.buffer.is_ordered_by_age() {
+    /// Returns the task whose turn it is, if it is loaded and the rate limits allow it now.
+    pub(super) fn next(&mut self, now: i64) -> Option<(LaneKey, Place)> {
+        if self.backlog.is_empty() || !self.rate_limits.allows(now) {
             return None;
         }
-        self.expected_polls.take_held(poller, self.buffer.oldest().map(|oldest| oldest - skew))
+        let task = self.backlog.next(&mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))?;
+        (self.listing == Listing::Done || task.expires().is_some()).then(|| (task.lane(), task.place()))
     }
 
-    /// Returns whether another poller of this node should register at the home: either tasks are assumed to wait there,
-    /// or no poller of this node has been there lately to find out.
-    pub(super) fn home_wants_poller(&self, now: i64) -> bool {
-        self.remote_home.has_backlog(now) || (self.local_at_home.is_empty() && self.remote_home.is_probe_due(now))
-    }
-
-    /// Takes the next buffered task that the rate limits allow now.
-    pub(super) fn next_task(&mut self, now: i64, skew: i64) -> Option<Task> {
-        if self.buffer.is_empty() || !self.rate_limits.allows(now) {
-            return None;
-        }
-        let rate_limits = &mut self.rate_limits;
-        let task = self.buffer.pop(&mut |task| rate_limits.allows_task(now, task))?;
-        Some(self.leaves_buffer(now, skew, task))
-    }
-
-    fn leaves_buffer(&mut self, now: i64, skew: i64, mut task: Task) -> Task {
-        if self.prefetched_until.is_some() {
-            // The home has counted it.
-            self.recent_tasks.insert(now, task.key());
-            return task;
-        }
+    /// Takes a task out of the backlog to dispatch it. `time` is the shards' time.
+    pub(super) fn take(&mut self, now: i64, time: i64, (lane, place): &(LaneKey, Place)) -> Option<Task> {
+        let mut task = self.backlog.take(lane, place)?;
         self.count_dispatched(now, &task);
-        task.more_pollers = self.wants_pollers(now, skew, &task);
-        task.backlog = self.buffer.len() as u32;
-        task
+        task.more_pollers = self.wants_pollers(now, time, &task);
+        task.backlog = self.backlog.loaded().max(self.backlog.lanes().len()) as u32;
+        Some(task)
+    }
+
+    /// Returns the pages that are to be pulled for the next `turns`.
+    pub(super) fn begin_pull(&mut self, now: i64, turns: usize) -> Vec<Page> {
+        self.backlog.begin_pull(turns, &mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))
     }
 
     /// Returns whether to advise the worker to add a poller: tasks wait, or are added faster than dispatched (Temporal:
     /// matching.pollerScaling*).
-    fn wants_pollers(&mut self, now: i64, skew: i64, task: &Task) -> bool {
+    fn wants_pollers(&mut self, now: i64, time: i64, task: &Task) -> bool {
         // More pollers would only wait for the rate limit.
-        if !self.rate_limits.allows(now) || !self.rate_limits.allows_task(now, task) {
+        if !self.rate_limits.allows(now) || !self.rate_limits.allows_lane(now, &task.lane(), task.fairness_weight) {
             return false;
         }
-        let late = |ready_time: i64| ready_time + POLLERS_WANTED_AFTER < now + skew;
-        let behind = late(task.ready_time) || self.buffer.oldest().is_some_and(late);
-        if !behind && self.added.rate(now) <= self.dispatched.rate(now) * 1.2 {
+        let late = |ready_time: i64| ready_time + POLLERS_WANTED_AFTER < time;
+        let behind = late(task.ready_time) || self.backlog.next_ready_time().is_some_and(late);
+        if !behind && (self.parked() > 0 || self.added.rate(now) <= self.dispatched.rate(now) * 1.2) {
             return false;
         }
         let advice = self.advice.get_or_insert_with(|| TokenBucket::new(now, ADVICE_RATE));
@@ -235,23 +209,32 @@ impl Queue {
         given
     }
 
-    /// Returns the time at which the rate limits allow the next buffered task.
+    /// Returns the time at which the rate limits allow the next task, if they hold it back.
     pub(super) fn throttled_until(&self, now: i64) -> Option<i64> {
-        if self.buffer.is_empty() || !self.rate_limits.is_limited() {
+        if self.backlog.is_empty() || !self.rate_limits.is_limited() {
             return None;
         }
-        self.rate_limits.next(now, self.buffer.fairness_keys())
+        self.rate_limits.next(now, self.backlog.lanes().map(|lane| &lane.fairness_key)).filter(|time| now < *time)
     }
 
-    /// Returns whether the queue can leave memory. Its tasks stay in their shards, and are offered again while they exist.
+    /// Returns whether the queue can leave memory. Its tasks stay in their shards, where its next poll finds them.
     pub(super) fn idle(&self, now: i64) -> bool {
         self.is_abandoned(now) && self.last_use + span::IDLE_QUEUE <= now
     }
 
     /// Returns whether no worker polls the queue, and no query waits in it.
     pub(super) fn is_abandoned(&self, now: i64) -> bool {
-        self.last_poll(now).is_none_or(|last| last + span::QUERY_WINDOW <= now)
-            && self.expected_polls.is_idle()
-            && !self.buffer.has_queries()
+        !self.is_polled(now) && self.expected_polls.is_idle() && !self.backlog.has_lane(&LaneKey::QUERIES)
+    }
+
+    /// Leaves the tasks to the tables if no worker has come for them lately.
+    pub(super) fn unload_if_unpolled(&mut self, now: i64) {
+        if self.backlog.loaded() > 0 && !self.is_polled(now) && self.created + span::QUERY_WINDOW <= now {
+            self.backlog.unload();
+        }
+    }
+
+    pub(super) fn is_polled(&self, now: i64) -> bool {
+        self.last_poll(now).is_some_and(|last| now < last + span::QUERY_WINDOW)
     }
 }

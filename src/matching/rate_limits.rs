@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
 
 use super::rate_meter::TokenBucket;
-use super::types::{Task, TaskKind};
+use super::types::{LaneKey, Task, TaskKind};
 
 /// The rate that stands for no limit. Workers of the Go SDK send it by default.
 pub const RATE_UNLIMITED: f64 = 100_000.0;
@@ -85,9 +85,9 @@ impl RateLimits {
         self.queue.as_mut().is_none_or(|bucket| bucket.ready(now))
     }
 
-    /// Returns whether the limit of the fairness key allows this task now. Queries are never delayed.
-    pub(super) fn allows_task(&mut self, now: i64, task: &Task) -> bool {
-        matches!(task.kind, TaskKind::Query(_)) || self.key(now, task).is_none_or(|bucket| bucket.ready(now))
+    /// Returns whether the limit of the fairness key allows a task of this lane now. Queries are never delayed.
+    pub(super) fn allows_lane(&mut self, now: i64, lane: &LaneKey, weight: f32) -> bool {
+        *lane == LaneKey::QUERIES || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.ready(now))
     }
 
     pub(super) fn take(&mut self, now: i64, task: &Task) {
@@ -95,7 +95,7 @@ impl RateLimits {
             bucket.take();
         }
         if !matches!(task.kind, TaskKind::Query(_)) {
-            if let Some(bucket) = self.key(now, task) {
+            if let Some(bucket) = self.key(now, &task.fairness_key, task.fairness_weight) {
                 bucket.take();
             }
         }
@@ -107,18 +107,18 @@ impl RateLimits {
             bucket.refund();
         }
         if !matches!(task.kind, TaskKind::Query(_)) {
-            if let Some(bucket) = self.key(now, task) {
+            if let Some(bucket) = self.key(now, &task.fairness_key, task.fairness_weight) {
                 bucket.refund();
             }
         }
     }
 
-    fn key(&mut self, now: i64, task: &Task) -> Option<&mut TokenBucket> {
-        let rate = self.settings.key_rate? * f64::from(task.fairness_weight);
-        if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(&task.fairness_key) {
+    fn key(&mut self, now: i64, key: &str, weight: f32) -> Option<&mut TokenBucket> {
+        let rate = self.settings.key_rate? * f64::from(weight);
+        if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(key) {
             self.keys.clear();
         }
-        let bucket = self.keys.entry(task.fairness_key.clone()).or_insert_with(|| TokenBucket::new(now, rate));
+        let bucket = self.keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::new(now, rate));
         bucket.set_rate(now, rate);
         Some(bucket)
     }

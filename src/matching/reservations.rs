@@ -1,28 +1,25 @@
 //! Reservations: pollers set aside for a proposal that may start a task for them. The poller is either parked here or
 //! expected to arrive (see `expected_polls`).
 
-use statemachine::{op, QueueKey};
+use statemachine::{op, QueueKey, TaskType};
 
 use super::core::Core;
 use super::expected_polls::same_worker;
 use super::messages::{Delivery, Output, PollerId, QueueHome};
 use super::overtaking;
+use super::queue::{Listing, Queue};
 use super::types::{Reservation, Started, Task};
+
+/// The bit of a reservation's id that marks an expected poll. Above it is the node's epoch, below it a counter.
+const EXPECTED: u64 = 1 << 31;
 
 /// A reservation whose proposal has no outcome yet.
 #[derive(Debug)]
 pub(super) struct Reserved {
     queue: QueueKey,
     pub(super) holder: Holder,
-    waiting: Option<Waiting>,
-}
-
-/// A buffered task that the proposal starts for the poller.
-#[derive(Debug)]
-struct Waiting {
-    task: Box<Task>,
-    /// Ready time of the queue's oldest task at that time: this one counts as its first.
-    oldest: i64,
+    /// A task of the backlog that the proposal starts for the poller.
+    waiting: Option<Box<Task>>,
 }
 
 #[derive(Debug)]
@@ -40,72 +37,69 @@ enum Recipient<'r> {
     NextPoll(&'r op::Poller),
 }
 
+impl Reservation {
+    pub(super) fn is_for_expected_poll(&self) -> bool {
+        self.id & EXPECTED != 0
+    }
+}
+
 impl Core {
     /// Reserves a parked poller of this node, or else an expected poll, for a proposal that may create a task.
     pub(super) fn reserve(&mut self, now: i64, key: &QueueKey, home: QueueHome) -> Option<Reservation> {
         let id = self.new_reservation_id();
-        let queue = self.queues.get_mut(key).filter(|queue| !queue.rate_limits.is_limited())?;
-        let (holder, poller) = match queue.first_local().filter(|_| queue.buffer.is_empty()) {
-            Some(poller) => {
-                queue.unpark(now, poller);
-                queue.reserved += 1;
-                let parked = self.pollers.get_mut(&poller).expect("parked pollers are known");
-                parked.reservation = Some(id);
-                queue.expected_polls.count_served(now, &parked.poller, now - parked.since);
-                (Holder::Parked(poller), parked.poller.clone())
-            }
-            None if self.draining => return None,
-            None => {
-                let worker = queue.reserve_expected(now, home)?;
-                let poller = expected_poller(id, &worker);
-                (Holder::Expected(worker), poller)
-            }
+        let queue = self.queues.get_mut(key)?;
+        queue.set_home(home);
+        if !queue.may_skip_home() {
+            return None;
+        }
+        let Some(poller) = queue.first_local() else {
+            let worker = (!self.draining && expects_polls(key, queue)).then(|| queue.expected_polls.reserve(now))??;
+            return Some(self.reserve_expected(key, worker, None));
         };
-        self.reservations.insert(id, Reserved { queue: key.clone(), holder, waiting: None });
-        Some(Reservation { id, queue: key.clone(), poller, task: None })
+        queue.unpark(now, poller);
+        queue.reserved += 1;
+        let parked = self.pollers.get_mut(&poller).expect("parked pollers are known");
+        parked.reservation = Some(id);
+        queue.expected_polls.count_served(now, &parked.poller, now - parked.since);
+        self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Parked(poller), waiting: None });
+        Some(Reservation { id, queue: key.clone(), poller: parked.poller.clone(), task: None })
     }
 
-    /// Reserves an expected poll for a proposal that starts the oldest waiting task that `may_start` accepts.
+    /// Reserves an expected poll for a proposal that starts the first waiting task that `may_start` accepts.
     pub(super) fn reserve_for_waiting(
         &mut self,
         now: i64,
         key: &QueueKey,
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
-        let skew = self.skew;
-        let queue = self.queues.get_mut(key)?;
-        if self.draining || queue.rate_limits.is_limited() {
-            return None;
-        }
-        let oldest = queue.buffer.oldest()? - skew;
-        let next = overtaking::candidates(&queue.buffer, now + skew).find(|task| may_start(task))?.key();
-        let worker = queue.expected_polls.reserve(now, 0)?;
-        let task = queue.take(now, skew, &next).expect("it was just found");
-        self.buffered -= 1;
-        let id = self.new_reservation_id();
-        let poller = expected_poller(id, &worker);
-        let started = Some(task.task.clone());
-        let waiting = Some(Waiting { task: Box::new(task), oldest });
-        self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker), waiting });
-        Some(Reservation { id, queue: key.clone(), poller, task: started })
+        let queue = self.queues.get_mut(key).filter(|queue| !self.draining && expects_polls(key, queue))?;
+        let next = overtaking::candidates(&queue.backlog, now + self.skew).find(|task| may_start(task))?;
+        let next = (next.lane(), next.place());
+        let worker = queue.expected_polls.reserve(now)?;
+        let task = self.take(now, key, &next).expect("it was just found");
+        self.revisit(now, key);
+        Some(self.reserve_expected(key, worker, Some(Box::new(task))))
     }
 
-    /// Returns whether a proposal is starting a task that this poller will get.
-    pub(super) fn awaits_proposal(&self, now: i64, id: PollerId) -> bool {
-        let Some(parked) = self.pollers.get(&id) else { return false };
-        parked.reservation.is_some() || !self.queues[&parked.queue].is_free(now, id, &self.pollers)
+    fn reserve_expected(&mut self, key: &QueueKey, worker: op::Poller, waiting: Option<Box<Task>>) -> Reservation {
+        let id = self.new_reservation_id() | EXPECTED;
+        // Each start needs a request id of its own.
+        let poller = op::Poller { request_id: format!("{id:016x}"), ..worker.clone() };
+        let task = waiting.as_ref().map(|waiting| waiting.task.clone());
+        self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker), waiting });
+        Reservation { id, queue: key.clone(), poller, task }
     }
 
     fn new_reservation_id(&mut self) -> u64 {
         self.next_id += 1;
-        (u64::from(self.epoch) << 32) | (self.next_id & u64::from(u32::MAX))
+        (u64::from(self.epoch) << 32) | (self.next_id % EXPECTED)
     }
 
     /// Releases a reservation of a proposal that was not committed. Returns the waiting task that it should have started.
     pub(super) fn give_up(&mut self, now: i64, reservation: u64) -> Option<Task> {
         let waiting = self.reservations.get_mut(&reservation).and_then(|reserved| reserved.waiting.take());
         self.release(now, reservation);
-        waiting.map(|waiting| *waiting.task)
+        waiting.map(|task| *task)
     }
 
     /// Releases a reservation whose proposal started no task. The poller is parked again in its old place, unless its
@@ -115,12 +109,9 @@ impl Core {
         let queue = self.queues.get_mut(&key).expect("the queue of a reserved poller is known");
         let parked = &self.pollers[&id];
         queue.park(parked.origin, id);
-        if parked.at_home {
-            queue.registered_at_home(now, id);
-        }
         if parked.stopped {
             self.end(now, id, Delivery::Empty);
-        } else if let Some(started) = queue.held_task(&parked.poller, self.skew) {
+        } else if let Some(started) = queue.expected_polls.take_held(&parked.poller) {
             self.serve(now, id, Delivery::Started(Box::new(started)));
         } else {
             self.revisit(now, &key);
@@ -153,16 +144,20 @@ impl Core {
     }
 
     /// Delivers the task that a proposal started for a reservation. If the poller left, another poller of the queue
-    /// gets the task; if there is none on this node, it is returned. Tasks for reservations of other nodes are ignored.
+    /// gets the task; if there is none on this node, it is returned.
     pub(super) fn fulfil(&mut self, now: i64, mut started: Started) -> Result<(), Box<Started>> {
-        if started.answer.id >> 32 != u64::from(self.epoch) {
+        let epoch = (started.answer.id >> 32) as u32;
+        if epoch != self.epoch {
+            if started.answer.id & EXPECTED != 0 {
+                self.held_elsewhere.note(epoch, started);
+            }
             return Ok(());
         }
         let Some(reserved) = self.remove_reservation(started.answer.id) else { return Err(Box::new(started)) };
         let Some(recipient) = self.recipient(now, &reserved) else { return Err(Box::new(started)) };
         let queue = self.queues.get_mut(&reserved.queue).expect("the reservation was just removed from it");
         match &reserved.waiting {
-            Some(Waiting { task, .. }) => (started.more_pollers, started.backlog) = (task.more_pollers, task.backlog),
+            Some(task) => (started.more_pollers, started.backlog) = (task.more_pollers, task.backlog),
             None => queue.started(now, &started),
         }
         match recipient {
@@ -173,8 +168,7 @@ impl Core {
                 self.serve(now, poller, Delivery::Started(Box::new(started)));
             }
             Recipient::NextPoll(worker) => {
-                let ready = reserved.waiting.as_ref().map_or(now, |waiting| waiting.oldest);
-                queue.expected_polls.hold(now, worker, ready, started);
+                queue.expected_polls.hold(now, worker, started);
                 self.revisit(now, &reserved.queue);
             }
         }
@@ -218,7 +212,8 @@ impl Core {
     }
 }
 
-/// Returns the poller named in a proposal for an expected poll: each start needs a request id of its own.
-fn expected_poller(reservation: u64, worker: &op::Poller) -> op::Poller {
-    op::Poller { request_id: format!("{reservation:016x}"), ..worker.clone() }
+/// Returns whether tasks of a queue may be started for polls that have not arrived. Only the home sees what else these polls are
+/// needed for. An activity that dies with its node waits for its timeout, so it is never held.
+fn expects_polls(key: &QueueKey, queue: &Queue) -> bool {
+    key.task_type == TaskType::Workflow && queue.listing == Listing::Done && !queue.rate_limits.is_limited()
 }

@@ -16,9 +16,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::core::Core;
-use super::home_calls::SpareCalls;
 use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
-use super::offers::{FullQueues, Outboxes};
+use super::offers::Outboxes;
 use super::query::Queries;
 use super::task_guards::UnstartedTask;
 use super::topology::{Call, TaskSource, Topology};
@@ -46,8 +45,6 @@ pub(super) struct Shared {
     pub(super) source: Arc<dyn TaskSource>,
     inner: Mutex<Inner>,
     pub(super) outboxes: Outboxes,
-    pub(super) full_queues: FullQueues,
-    pub(super) spare_calls: SpareCalls,
     pub(super) queries: Queries,
     pub(super) workers: Workers,
     clock: Clock,
@@ -98,8 +95,6 @@ impl Matching {
             source,
             inner: Mutex::new(inner),
             outboxes: Outboxes::new(limits.offers_per_peer),
-            full_queues: FullQueues::default(),
-            spare_calls: SpareCalls::default(),
             queries: Queries::new(limits.queries, clock.now() as u64),
             workers: Workers::default(),
             clock,
@@ -119,7 +114,6 @@ impl Matching {
     /// home.
     pub async fn drain(&self) {
         self.shared.draining.cancel();
-        self.shared.spare_calls.cancel_all();
         let sticky = self.with_inner(|inner, now| inner.core.drain(now));
         let calls = sticky.chunks(QUEUES_PER_CALL).map(|queues| {
             let queues = queues.iter().map(wire::queue).collect();
@@ -131,7 +125,6 @@ impl Matching {
     /// Stops all background tasks and ends all polls.
     pub fn stop(&self) {
         self.shared.stopped.cancel();
-        self.shared.spare_calls.cancel_all();
     }
 
     /// Applies the configuration of queues.
@@ -153,7 +146,7 @@ impl Matching {
         self.shared.changed.notify_one();
     }
 
-    /// Returns a receiver of later moves. A home takes no tasks along, so they must then be offered again.
+    /// Returns a receiver of later moves. Offers may have been lost meanwhile, so [`Matching::offer_anew`] must follow.
     pub fn home_moves(&self) -> watch::Receiver<()> {
         self.shared.home_moves.subscribe()
     }
@@ -163,27 +156,45 @@ impl Matching {
     /// Waits for a task until the deadline. Dropping the future loses no task.
     pub async fn poll(&self, request: PollRequest) -> Result<PollResult, Exhausted> {
         let poll = Poll {
+            home: self.home_of(&request.queue),
             queue: request.queue,
             origin: Origin::Local,
             sticky: request.sticky,
             poller: request.poller,
             rate: request.max_tasks_per_second,
+            more_urgent_than: None,
         };
+        if request.normal_queue.is_empty() {
+            return self.wait_for_task(&poll, request.deadline).await;
+        }
+        if let Some(task) = self.take_urgent(&poll, &request.normal_queue).await {
+            return Ok(PollResult::Task(self.unstarted(task)));
+        }
+        let result = self.wait_for_task(&poll, request.deadline).await?;
+        let priority = match &result {
+            PollResult::Task(task) => Some(task.priority),
+            PollResult::Started(started) => started.task().map(|task| task.priority),
+            PollResult::Empty => None,
+        };
+        if priority.is_some_and(|priority| priority > 0) {
+            self.with_inner(|inner, now| inner.core.sticky_served(now, &poll.queue, priority));
+        }
+        Ok(result)
+    }
+
+    async fn wait_for_task(&self, poll: &Poll, deadline: Instant) -> Result<PollResult, Exhausted> {
         let mut ticket = match self.register(poll.clone(), None)? {
             Registered::Task(task) => return Ok(PollResult::Task(self.unstarted(task))),
             Registered::Started(started) => return Ok(PollResult::Started(started)),
-            Registered::ShutDown => return Ok(PollResult::Empty),
+            Registered::Empty => return Ok(PollResult::Empty),
             Registered::Parked(ticket) => ticket,
         };
-        let (id, mut call) = (ticket.id, None);
+        let id = ticket.id;
         let delivery = tokio::select! {
             biased;
-            delivery = ticket.wait(request.deadline) => delivery,
-            () = self.register_at_home(id, &poll, request.deadline, &mut call) => Delivery::Empty,
+            delivery = ticket.wait(deadline) => delivery,
+            () = self.register_at_home(id, poll, deadline) => Delivery::Empty,
         };
-        if let (Some(call), Delivery::Task(_) | Delivery::Started(_)) = (call, &delivery) {
-            self.shared.spare_calls.keep(poll, call);
-        }
         Ok(match delivery {
             Delivery::Task(task) => PollResult::Task(self.unstarted(task)),
             Delivery::Started(answer) => PollResult::Started(answer),
@@ -196,7 +207,7 @@ impl Matching {
             Ok(match inner.core.poll(now, poll)? {
                 Polled::Task(task) => Registered::Task(task),
                 Polled::Started(started) => Registered::Started(started),
-                Polled::ShutDown => Registered::ShutDown,
+                Polled::Empty => Registered::Empty,
                 Polled::Parked(id) => {
                     let (sender, receiver) = oneshot::channel();
                     inner.waiting.insert(id, sender);
@@ -242,24 +253,17 @@ impl Matching {
     /// Reserves a poller of this node, parked or expected, for a proposal that may create a task for it.
     pub fn reserve(&self, queue: &QueueKey) -> Option<Reservation> {
         let home = self.home_of(queue);
-        self.with_inner(|inner, now| inner.core.reserve(now, queue, home))
+        self.with_inner(|inner, now| inner.core.reserve(now, queue, home)).inspect(count)
     }
 
-    /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op. Fetches more
-    /// of them from the home before they run out.
+    /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op.
     pub fn reserve_for_waiting(
         &self,
         queue: &peer::MatchingQueue,
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
         let queue = wire::queue_from(Some(queue.clone())).ok()?;
-        let topology = &self.shared.topology;
-        if let Some(home) = topology.home(&queue).filter(|&home| home != topology.this_node()) {
-            if let Some(max) = self.with_inner(|inner, now| inner.core.begin_prefetch(now, &queue)) {
-                self.shared.runtime.spawn(self.clone().prefetch(queue.clone(), home, max));
-            }
-        }
-        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start))
+        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start)).inspect(count)
     }
 
     /// Releases a reservation whose proposal was applied and started no task; the poller waits again.
@@ -349,19 +353,18 @@ impl Matching {
         let now = self.now();
         inner.core.skew = self.time() - now;
         let result = step(&mut inner, now);
-        let OtherOutputs { pulls, returned, offered } = inner.flush();
+        let outputs = inner.flush();
         if inner.wakes_earlier() {
             self.shared.changed.notify_one();
         }
         drop(inner);
-        for (queue, node, max) in pulls {
-            self.shared.runtime.spawn(self.clone().pull(queue, node, max));
-        }
-        for started in returned {
-            self.give_back_started(started);
-        }
-        if !offered.is_empty() {
-            self.offer_each(offered, Reason::Returned);
+        for output in outputs {
+            match output {
+                Output::Pull { queue, pages } => drop(self.shared.runtime.spawn(self.clone().pull(queue, pages))),
+                Output::List(queue) => drop(self.shared.runtime.spawn(self.clone().list(queue))),
+                Output::ReturnTask(started) => self.give_back_started(*started),
+                Output::Serve { .. } => unreachable!("polls were answered under the lock"),
+            }
         }
         result
     }
@@ -386,9 +389,14 @@ impl Matching {
             if Instant::now() >= next_tick {
                 next_tick = periodic::next(TICK);
                 let (this, topology) = (self.shared.topology.this_node(), &self.shared.topology);
-                self.with_inner(|inner, now| inner.core.tick(now, &|queue| topology.home(queue) == Some(this)));
-                self.shared.full_queues.prune();
-                self.shared.spare_calls.cancel_all();
+                let leads = |shard| topology.leader_of(shard) == Some(this);
+                let inherited = self.with_inner(|inner, now| {
+                    inner.core.tick(now, &|queue| topology.home(queue) == Some(this));
+                    inner.core.held_elsewhere.take_inherited(topology.time(), leads)
+                });
+                if !inherited.is_empty() {
+                    tokio::spawn(self.clone().return_stranded(inherited));
+                }
             }
             self.with_inner(|inner, now| inner.core.wake(now));
         }
@@ -397,8 +405,8 @@ impl Matching {
 
 impl Inner {
     /// Answers polls as the core decided; returns its other outputs.
-    fn flush(&mut self) -> OtherOutputs {
-        let mut flushed = OtherOutputs::default();
+    fn flush(&mut self) -> Vec<Output> {
+        let mut others = Vec::new();
         for output in self.core.take_outputs() {
             match output {
                 Output::Serve { poller, delivery } => {
@@ -406,12 +414,10 @@ impl Inner {
                     // A ticket leaves the waiting list, under this lock, before it drops its receiver.
                     sender.send(delivery).expect("a waiting ticket has its receiver");
                 }
-                Output::Pull { queue, node, max } => flushed.pulls.push((queue, node, max)),
-                Output::ReturnTask(started) => flushed.returned.push(*started),
-                Output::Offer(task) => flushed.offered.push(*task),
+                other => others.push(other),
             }
         }
-        flushed
+        others
     }
 
     fn wakes_earlier(&self) -> bool {
@@ -423,19 +429,20 @@ impl Inner {
     }
 }
 
-/// Outputs of the core other than answers to polls.
-#[derive(Default)]
-struct OtherOutputs {
-    pulls: Vec<(QueueKey, u64, usize)>,
-    returned: Vec<Started>,
-    offered: Vec<Task>,
+fn count(reservation: &Reservation) {
+    let kind = match (reservation.is_for_expected_poll(), &reservation.task) {
+        (false, _) => "parked_poll",
+        (true, None) => "expected_poll",
+        (true, Some(_)) => "waiting_task",
+    };
+    metrics::counter!("everstep_matching_reservations_total", "kind" => kind).increment(1);
 }
 
 pub(super) enum Registered {
     Task(Box<Task>),
     Started(Box<Started>),
     Parked(Ticket),
-    ShutDown,
+    Empty,
 }
 
 /// A parked poller. Dropping the ticket removes the poller from the core and returns a task that arrived meanwhile.

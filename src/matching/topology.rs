@@ -1,12 +1,13 @@
 //! Interfaces that matching needs to the cluster and to the shards' tables. Implemented by `effects`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use proto::everstep::peer::v1::{self as peer, QueryTask};
 use statemachine::op::TaskRef;
 use statemachine::QueueKey;
 
+use super::backlog::Page;
 use super::types::Task;
 
 /// Locates queues and calls other nodes.
@@ -19,8 +20,11 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns the node that leads the shard the queue hashes to, or `None` while its leader is unknown.
     fn home(&self, queue: &QueueKey) -> Option<u64>;
 
-    /// Returns the node that leads the shard of the task's workflow, or `None` while its leader is unknown.
-    fn leader_of(&self, task: &TaskRef) -> Option<u64>;
+    /// Returns the node that leads a shard, or `None` while it is unknown.
+    fn leader_of(&self, shard: u32) -> Option<u64>;
+
+    /// Returns the nodes that lead data shards.
+    fn leaders(&self) -> BTreeSet<u64>;
 
     /// Returns the nodes believed to be up, including this one.
     fn alive_nodes(&self) -> Vec<u64>;
@@ -31,9 +35,17 @@ pub trait Topology: Send + Sync + 'static {
 
 /// Reads the ready tables of the shards that this node leads, and proposes ops that matching needs.
 pub trait TaskSource: Send + Sync + 'static {
-    /// Returns at most `max` ready tasks of the queue in dispatch order, possibly including tasks that matching knows
-    /// already. Fewer than `max` means that there are no more.
-    fn ready_tasks(&self, queue: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>>;
+    /// Returns the first task of at most `max` lanes, in each shard. `from` is empty, or the `next` of the previous answer.
+    fn lanes(&self, queue: &QueueKey, from: Vec<u8>, max: usize) -> BoxFuture<'static, Lanes>;
+
+    /// Returns the tasks of these pages.
+    fn pages(&self, queue: &QueueKey, pages: Vec<Page>) -> BoxFuture<'static, Vec<Task>>;
+
+    /// Returns the first `max` tasks of the queue. Only homes of version 0.2.0 and earlier ask for this.
+    fn first_tasks(&self, queue: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>>;
+
+    /// Returns whether this attempt of a workflow task has started, and has no answer yet.
+    fn is_started(&self, shard: u32, task: &TaskRef) -> bool;
 
     /// Proposes to move the task from its sticky queue, which nobody polls, to its normal queue.
     fn unpolled(&self, task: Task);
@@ -46,6 +58,13 @@ pub trait TaskSource: Send + Sync + 'static {
 
     /// Returns the approximate number of ready tasks of the queue.
     fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, ReadyBacklog>;
+}
+
+/// Tasks from the ready tables, and where a list of lanes continues.
+#[derive(Debug, Default)]
+pub struct Lanes {
+    pub tasks: Vec<Task>,
+    pub next: Option<Vec<u8>>,
 }
 
 /// Number and age of ready tasks, by priority.
@@ -83,7 +102,6 @@ pub enum Call {
     CancelPolls(peer::CancelPollsRequest),
     OfferTasks(peer::OfferTasksRequest),
     PullTasks(peer::PullTasksRequest),
-    PrefetchTasks(peer::PrefetchTasksRequest),
     RefundTask(Box<peer::RefundTaskRequest>),
     CompleteQuery(Box<peer::CompleteQueryRequest>),
     EndWorkerPolls(peer::EndWorkerPollsRequest),
@@ -99,7 +117,6 @@ pub enum Reply {
     CancelPolls(peer::CancelPollsResponse),
     OfferTasks(peer::OfferTasksResponse),
     PullTasks(peer::PullTasksResponse),
-    PrefetchTasks(peer::PrefetchTasksResponse),
     RefundTask(peer::RefundTaskResponse),
     CompleteQuery(peer::CompleteQueryResponse),
     EndWorkerPolls(peer::EndWorkerPollsResponse),

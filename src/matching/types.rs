@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::query::v1::WorkflowQuery;
+use statemachine::tables::RunKey;
 use statemachine::{op, QueueKey, TaskType};
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ pub struct Task {
     pub sticky: bool,
     /// Advises the worker to add a poller.
     pub more_pollers: bool,
-    /// Number of buffered tasks left in the queue when this one was dispatched.
+    /// Number of tasks that were known to wait when this one was dispatched.
     pub backlog: u32,
     pub kind: TaskKind,
 }
@@ -96,6 +97,20 @@ impl Task {
         }
     }
 
+    pub fn lane(&self) -> LaneKey {
+        LaneKey { priority: self.priority, fairness_key: self.fairness_key.clone() }
+    }
+
+    pub fn place(&self) -> Place {
+        let op::TaskRef { namespace_id, workflow_id, run_id, scheduled_event_id, .. } = &self.task;
+        let (run_id, event_id) = match &self.kind {
+            TaskKind::Query(query) => (query.origin_node.to_string(), query.id as i64),
+            TaskKind::Workflow | TaskKind::Activity => (run_id.clone(), *scheduled_event_id),
+        };
+        let slot = RunKey::new(namespace_id, workflow_id, &run_id).map_or(0, |key| key.slot);
+        Place { ready_time: self.ready_time, slot, run_id, event_id }
+    }
+
     pub fn key(&self) -> TaskKey {
         match &self.kind {
             TaskKind::Query(query) => TaskKey::Query { origin: query.origin_node, id: query.id },
@@ -106,6 +121,32 @@ impl Task {
                 attempt: self.task.attempt,
             },
         }
+    }
+}
+
+/// What the tasks of a lane have in common. Within a lane, they are dispatched by age.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LaneKey {
+    pub priority: i32,
+    pub fairness_key: String,
+}
+
+impl LaneKey {
+    pub(super) const QUERIES: Self = Self { priority: 0, fairness_key: String::new() };
+}
+
+/// Position of a task in its lane. Places have the order of the keys in the ready tables.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub ready_time: i64,
+    pub slot: u16,
+    pub run_id: String,
+    pub event_id: i64,
+}
+
+impl Place {
+    pub(super) fn next(self) -> Self {
+        Self { event_id: self.event_id.saturating_add(1), ..self }
     }
 }
 
@@ -123,6 +164,8 @@ pub struct PollRequest {
     pub queue: QueueKey,
     /// Set for a worker's own sticky queue.
     pub sticky: bool,
+    /// Name of the normal queue that belongs to a sticky one. Empty if the worker does not say it.
+    pub normal_queue: String,
     pub poller: op::Poller,
     /// Activity queues only: `task_queue_metadata.max_tasks_per_second`.
     pub max_tasks_per_second: Option<f64>,
@@ -188,10 +231,9 @@ pub struct Limits {
     pub pollers: usize,
     pub pollers_per_namespace: usize,
     pub pollers_per_queue: usize,
+    /// Tasks and lanes of all backlogs. Beyond it only a few tasks of a queue are loaded, and beyond twice as many only a few lanes.
     pub buffered: usize,
     pub buffered_per_queue: usize,
-    /// A home that buffers fewer tasks of a queue than this pulls more.
-    pub low_water: usize,
     /// Messages queued for one peer.
     pub offers_per_peer: usize,
     pub queries: usize,
@@ -214,7 +256,6 @@ impl Default for Limits {
             pollers_per_queue: 10_000,
             buffered: 200_000,
             buffered_per_queue: 1024,
-            low_water: 256,
             offers_per_peer: 8192,
             queries: 4096,
         }

@@ -2,10 +2,12 @@
 
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
+use statemachine::op::TaskRef;
 use statemachine::{QueueKey, TaskType};
 
+use super::backlog::Page;
 use super::messages::{Offered, Reason};
-use super::types::{Task, TaskKind};
+use super::types::{LaneKey, Place, Task, TaskKind};
 
 pub(super) fn queue(key: &QueueKey) -> peer::MatchingQueue {
     peer::MatchingQueue {
@@ -13,6 +15,10 @@ pub(super) fn queue(key: &QueueKey) -> peer::MatchingQueue {
         task_type: key.task_type as i32,
         name: key.name.clone(),
     }
+}
+
+pub(super) fn queue_of(task: &TaskRef) -> peer::MatchingQueue {
+    peer::MatchingQueue { namespace_id: task.namespace_id.clone(), task_type: task.task_type, name: task.queue.clone() }
 }
 
 pub(super) fn queue_from(wire: Option<peer::MatchingQueue>) -> Result<QueueKey, tonic::Status> {
@@ -39,6 +45,7 @@ pub(super) fn task(task: &Task, reason: Reason) -> peer::MatchingTask {
         backlog: task.backlog,
         query,
         returned: reason == Reason::Returned,
+        listed: reason == Reason::Listed,
     }
 }
 
@@ -61,7 +68,24 @@ pub(super) fn task_from(wire: peer::MatchingTask) -> Result<(Task, Reason), toni
         backlog: wire.backlog,
         kind,
     };
-    Ok((task, if wire.returned { Reason::Returned } else { Reason::Ready }))
+    let reason = match (wire.returned, wire.listed) {
+        (true, _) => Reason::Returned,
+        (false, true) => Reason::Listed,
+        (false, false) => Reason::Ready,
+    };
+    Ok((task, reason))
+}
+
+pub(super) fn page(page: &Page) -> peer::LanePage {
+    let Page { lane: LaneKey { priority, fairness_key }, from: Place { ready_time, slot, run_id, event_id }, max } =
+        page.clone();
+    peer::LanePage { priority, fairness_key, ready_time, slot: slot.into(), run_id, event_id, max: max as u32 }
+}
+
+pub(super) fn page_from(wire: peer::LanePage) -> Page {
+    let peer::LanePage { priority, fairness_key, ready_time, slot, run_id, event_id, max } = wire;
+    let from = Place { ready_time, slot: slot as u16, run_id, event_id };
+    Page { lane: LaneKey { priority, fairness_key }, from, max: max as usize }
 }
 
 pub(super) fn offered(offered: &Offered) -> WireOffered {

@@ -120,6 +120,13 @@ impl FailedEntries {
         self.current.borrow().clone()
     }
 
+    /// Returns the proposal of the entry at which the replica waits.
+    pub async fn proposal(&self) -> Option<op::Proposal> {
+        let waiting = self.waiting.lock().await;
+        let EntryPayload::Normal(command) = &waiting.as_ref()?.entry.payload else { return None };
+        op::Proposal::decode(command.proposal.clone()).ok()
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         self.current.borrow().is_some()
     }

@@ -69,8 +69,8 @@ mod waiting_leader;
 
 use statemachine::Effect;
 
-use crate::frames;
 pub use crate::storage::{DiskState, Snapshot, Work};
+use crate::transport;
 pub use deferred_commit::Reader;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use failed_entry::{FailedEntry, Stage};
@@ -109,8 +109,8 @@ pub trait PeerDirectory: Send + Sync + 'static {
     }
 
     /// Returns what opens connections to the nodes. The cluster simulation has its own network.
-    fn opener(&self) -> frames::Open {
-        frames::tcp()
+    fn opener(&self) -> transport::Open {
+        transport::tcp()
     }
 }
 

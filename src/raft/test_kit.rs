@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::{EffectSink, Group, Groups, Identity, OpenError, PeerDirectory, ProposeError, RaftConfig, RaftOptions};
-use crate::frames;
 use crate::storage::StorageConfig;
 
 /// Returns a proposal that registers a namespace. The op id, the generated ids and the rows all derive from `name`.
@@ -261,9 +260,9 @@ impl Node {
         let address = listener.local_addr().expect("an address").to_string();
         let stop = CancellationToken::new();
         let routes = Routes::new(groups.tonic_service());
-        let router = tonic::transport::Server::builder().add_routes(routes.clone());
+        let router = tonic::transport::Server::builder().add_routes(routes);
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-        let incoming = frames::serve(incoming.inspect_ok(|stream| stream.set_nodelay(true).expect("a socket")), routes);
+        let incoming = incoming.inspect_ok(|stream| stream.set_nodelay(true).expect("a socket"));
         let stopped = stop.clone().cancelled_owned();
         let server = tokio::spawn(async move {
             router.serve_with_incoming_shutdown(incoming, stopped).await.expect("the server runs");

@@ -7,6 +7,7 @@ use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
+use crate::quarantine;
 use crate::standalone::has_task;
 use crate::{op, schedule, Format};
 
@@ -127,17 +128,10 @@ pub fn task_hints(op: &op::Op) -> Option<TaskHints> {
     }
 }
 
-/// Returns the queue of the task that the op answers. Tokens of older versions do not name it for workflow tasks.
+/// Returns the queue of the workflow task that the op completes. Tokens of older versions do not name it.
 fn answered_queue(op: &op::Op) -> Option<MatchingQueue> {
-    use op::op::Kind;
-    let task = match op.kind.as_ref()? {
-        Kind::CompleteWorkflowTask(op) => op.task.as_ref(),
-        Kind::CompleteActivity(op) => op.task.as_ref(),
-        Kind::FailActivity(op) => op.task.as_ref(),
-        Kind::CancelActivity(op) => op.task.as_ref(),
-        _ => None,
-    };
-    let task = task.filter(|task| !task.queue.is_empty())?;
+    let op::op::Kind::CompleteWorkflowTask(op) = op.kind.as_ref()? else { return None };
+    let task = op.task.as_ref().filter(|task| !task.queue.is_empty())?;
     Some(MatchingQueue { namespace_id: task.namespace_id.clone(), task_type: task.task_type, name: task.queue.clone() })
 }
 
@@ -165,6 +159,14 @@ fn created_tasks(op: &op::Op) -> Option<TaskHints> {
         }
         Kind::RequestCancelWorkflow(op) => {
             named(op.namespace.as_ref(), op.request.as_ref().and_then(|request| request.workflow_execution.as_ref()))
+        }
+        Kind::AdmitUpdate(op) => {
+            named(op.namespace.as_ref(), op.request.as_ref().and_then(|request| request.workflow_execution.as_ref()))
+        }
+        Kind::Deliver(deliver) => {
+            let target = quarantine::target_of(deliver)?;
+            let run = RunRef { namespace_id: target.namespace_id, workflow_id: target.id, run_id: String::new() };
+            Some(TaskHints { run: Some(run), ..Default::default() })
         }
         Kind::CompleteWorkflowTask(op) => Some(scheduled_activities(op)),
         kind if has_task(kind) => None,

@@ -90,6 +90,11 @@ pub const ALL: &[Metric] = &[
         "everstep_matching_started_for_nobody",
         "Tasks started for a poll that ended before it got them; they were queued again.",
     ),
+    total(
+        "everstep_matching_reservations_total",
+        "Polls that a log entry has tried to start a task for, by kind: parked_poll, expected_poll or waiting_task.",
+    ),
+    total("everstep_matching_stranded_tasks_total", "Workflow tasks queued again because their node had died."),
     // Outcomes that clients and workers report, tags: operation, namespace.
     counter("activity_success", "Activities completed."),
     counter("activity_task_fail", "Failed activity attempts."),

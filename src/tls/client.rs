@@ -21,8 +21,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::cause::{answered_without_tls, of_handshake, Other};
 use super::{provider, Credentials, Stream};
-use crate::frames::{self, open_tcp, Io};
 use crate::telemetry::throttle::Throttle;
+use crate::transport::{self, open_tcp, Io};
 
 /// Shortest time between two warnings about one server and cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,8 +49,8 @@ impl Connector {
     }
 
     /// Returns what opens connections to other nodes.
-    pub fn opener(&self) -> frames::Open {
-        let Some(tls) = self.tls.clone() else { return frames::tcp() };
+    pub fn opener(&self) -> transport::Open {
+        let Some(tls) = self.tls.clone() else { return transport::tcp() };
         Arc::new(move |uri| {
             let tls = tls.clone();
             async move { tls.open(&uri).await.map(|stream| Box::new(stream) as Box<dyn Io>) }.boxed()

@@ -54,7 +54,14 @@ async fn age_of_task_after_move() -> Duration {
         assert!(Instant::now() < deadline, "the home does not move");
         sleep(Duration::from_millis(5)).await;
     }
-    let poll = PollRequest { queue, sticky: false, poller: Default::default(), max_tasks_per_second: None, deadline };
+    let poll = PollRequest {
+        queue,
+        sticky: false,
+        normal_queue: String::new(),
+        poller: Default::default(),
+        max_tasks_per_second: None,
+        deadline,
+    };
     let polled = nodes[0].matching().poll(poll).await;
     let age = begun.elapsed();
     assert!(matches!(&polled, Ok(PollResult::Task(task)) if task.task.workflow_id == workflow_id), "{polled:?}");

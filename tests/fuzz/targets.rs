@@ -2,7 +2,7 @@
 
 use crate::apply;
 use crate::parsers::{
-    auth, backup, callbacks, config, frames, proto, queries, requests, schedules, storage, tables, times, web,
+    auth, backup, callbacks, config, peers, proto, queries, requests, schedules, storage, tables, times, web,
 };
 
 #[derive(Clone, Copy)]
@@ -56,8 +56,7 @@ targets! {
     credentials: auth::credentials, 1000;
     config_file: config::file, 300;
     config_value: config::value, 300;
-    frames: frames::connection, 30;
-    peer_values: frames::peer_values, 500;
+    peer_values: peers::peer_values, 500;
     journal: storage::journal, 100;
     log_rows: storage::log_rows, 1000;
     backup_names: backup::names, 1000;

@@ -68,8 +68,9 @@ pub async fn workflow_task_queue(
         worker_instance_key: call.message.worker_instance_key.clone(),
     };
     let queue = key(&namespace, TaskType::Workflow, call.message.task_queue.as_ref());
-    let sticky = call.message.task_queue.as_ref().is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);
-    let request = PollRequest { queue, sticky, poller, max_tasks_per_second: None, deadline: times.poll };
+    let sticky = call.message.task_queue.take().filter(|queue| queue.kind == TaskQueueKind::Sticky as i32);
+    let (sticky, normal_queue) = (sticky.is_some(), sticky.map(|queue| queue.normal_name).unwrap_or_default());
+    let request = PollRequest { queue, sticky, normal_queue, poller, max_tasks_per_second: None, deadline: times.poll };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
 
@@ -92,7 +93,14 @@ pub async fn activity_task_queue(
     };
     let queue = key(&namespace, TaskType::Activity, call.message.task_queue.as_ref());
     let rate = call.message.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
-    let request = PollRequest { queue, sticky: false, poller, max_tasks_per_second: rate, deadline: times.poll };
+    let request = PollRequest {
+        queue,
+        sticky: false,
+        normal_queue: String::new(),
+        poller,
+        max_tasks_per_second: rate,
+        deadline: times.poll,
+    };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
 

@@ -155,7 +155,10 @@ async fn query_directly(
         next_event_id: run.next_event_id,
         ..Default::default()
     };
-    let sticky = run.sticky.as_ref().map(|sticky| queue(&sticky.queue));
+    let sticky = run.sticky.as_ref().map(|sticky| {
+        let timeout = Duration::from_nanos(sticky.schedule_to_start.max(0) as u64);
+        (queue(&sticky.queue), timeout)
+    });
     let request = QueryRequest { sticky, normal: queue(&run.task_queue), task, deadline };
     match frontend.matching.query(request).await {
         Ok(answer) => {

@@ -1,4 +1,4 @@
-//! Starts tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/adr/0006-expected-polls.md). A
+//! Starts workflow tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/adr/0006-expected-polls.md). A
 //! worker that polls dozens of times a second will poll again within milliseconds.
 //!
 //! ```text
@@ -22,12 +22,9 @@ use super::types::{span, Started};
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
 /// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
-/// Time for which a started activity is held for the poll, ns. It counts against the activity's timeouts.
-const ACTIVITY_HOLD_TIMEOUT: i64 = span::SECOND / 4;
-/// The same for a workflow task, ns. Returning one adds a timeout to its history, so a worker that only pauses must not cause it.
-const WORKFLOW_TASK_HOLD_TIMEOUT: i64 = 2 * span::SECOND;
-/// Time that a proposal usually takes at most, ns. A poll waits no longer for the task that it starts.
-const START_MAX: i64 = span::SECOND / 10;
+/// Time for which a started task is held for the poll, ns. Returning it adds a timeout to its history, so a worker that only pauses
+/// must not cause that.
+const HOLD_TIMEOUT: i64 = 2 * span::SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct ExpectedPolls {
@@ -39,8 +36,8 @@ pub(super) struct ExpectedPolls {
 struct Worker {
     poller: op::Poller,
     forecast: Forecast,
-    /// Times at which polls were reserved for proposals that have no outcome yet.
-    reserved: VecDeque<i64>,
+    /// Number of polls that are reserved for proposals without an outcome.
+    reserved: usize,
     /// Tasks started for polls that have not arrived yet, the oldest first.
     held: VecDeque<HeldTask>,
 }
@@ -48,19 +45,17 @@ struct Worker {
 #[derive(Debug)]
 struct HeldTask {
     until: i64,
-    /// Its place in the queue: buffered tasks that are older come first.
-    ready: i64,
     started: Started,
 }
 
 impl Worker {
     /// Returns how many more polls can be reserved.
     fn available(&self, now: i64) -> usize {
-        self.forecast.expected(now).saturating_sub(self.reserved.len() + self.held.len())
+        self.forecast.expected(now).saturating_sub(self.reserved + self.held.len())
     }
 
     fn is_idle(&self) -> bool {
-        self.reserved.is_empty() && self.held.is_empty()
+        self.reserved == 0 && self.held.is_empty()
     }
 }
 
@@ -105,59 +100,30 @@ impl ExpectedPolls {
         }
     }
 
-    /// Reserves the next poll of the worker with the most expected polls. `waiting` buffered tasks are served before.
-    pub(super) fn reserve(&mut self, now: i64, waiting: usize) -> Option<op::Poller> {
-        if self.backoff.is_paused(now) {
-            return None;
-        }
-        let available: usize = self.workers.iter().map(|worker| worker.available(now)).sum();
-        if available <= waiting {
-            return None;
-        }
+    /// Reserves the next poll of the worker with the most expected polls.
+    pub(super) fn reserve(&mut self, now: i64) -> Option<op::Poller> {
         let busiest = self.workers.iter_mut().max_by_key(|worker| worker.available(now))?;
-        busiest.reserved.push_back(now);
+        if self.backoff.is_paused(now) || busiest.available(now) == 0 {
+            return None;
+        }
+        busiest.reserved += 1;
         Some(busiest.poller.clone())
-    }
-
-    /// Returns the number of polls that can be reserved in all.
-    pub(super) fn expected(&self, now: i64) -> usize {
-        self.workers.iter().map(|worker| worker.forecast.expected(now)).sum()
     }
 
     /// Releases a reserved poll of this worker: its proposal has an outcome.
     pub(super) fn release(&mut self, worker: &op::Poller) {
-        let worker = self.find(worker).expect("a worker with reserved polls is known");
-        worker.reserved.pop_front();
+        self.find(worker).expect("a worker with reserved polls is known").reserved -= 1;
     }
 
-    /// Returns the number of tasks that are being started for polls of this worker.
-    pub(super) fn being_started(&self, now: i64, worker: &op::Poller) -> usize {
-        let worker = self.workers.iter().find(|known| same_worker(&known.poller, worker));
-        worker.map_or(0, |worker| worker.reserved.iter().filter(|&since| now < since + START_MAX).count())
-    }
-
-    /// Returns the time at which the next task stops to count as being started.
-    pub(super) fn next_late_start(&self, now: i64) -> Option<i64> {
-        let reserved = self.workers.iter().flat_map(|worker| &worker.reserved);
-        reserved.map(|since| since + START_MAX).filter(|&late| now < late).min()
-    }
-
-    /// Holds a started task until the worker polls. It has the place in the queue of a task that became `ready` then.
-    pub(super) fn hold(&mut self, now: i64, worker: &op::Poller, ready: i64, started: Started) {
+    /// Holds a started task until the worker polls.
+    pub(super) fn hold(&mut self, now: i64, worker: &op::Poller, started: Started) {
         let worker = self.find(worker).expect("a poll of this worker was reserved until now");
-        let is_workflow_task = started.answer.workflow_task.is_some();
-        let until = now + if is_workflow_task { WORKFLOW_TASK_HOLD_TIMEOUT } else { ACTIVITY_HOLD_TIMEOUT };
-        worker.held.push_back(HeldTask { until, ready, started });
+        worker.held.push_back(HeldTask { until: now + HOLD_TIMEOUT, started });
     }
 
-    /// Returns the task held for this worker, unless a task that has been waiting since `oldest` comes first.
-    pub(super) fn take_held(&mut self, poller: &op::Poller, oldest: Option<i64>) -> Option<Started> {
-        let worker = self.find(poller)?;
-        let held = worker.held.front()?;
-        if oldest.is_some_and(|oldest| oldest < held.ready) {
-            return None;
-        }
-        let held = worker.held.pop_front()?;
+    /// Returns the oldest task that is held for this worker.
+    pub(super) fn take_held(&mut self, poller: &op::Poller) -> Option<Started> {
+        let held = self.find(poller)?.held.pop_front()?;
         self.backoff.poll_arrived();
         Some(held.started)
     }

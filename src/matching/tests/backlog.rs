@@ -1,242 +1,205 @@
-//! Tasks that wait: started along with the answers of a worker, and prefetched by nodes that are not the queue's home.
+//! The order of a backlog that is larger than the home's memory, and what it costs.
 
-use statemachine::op;
+use std::collections::BTreeMap;
 
-use super::support::{queue, task, Bench};
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, PollerId, QueueHome};
-use crate::matching::types::{span, Limits, Reservation, Started, Task};
+use super::support::{pages_of, poll, queue, sticky_queue, task, Bench};
+use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, QueueHome, Reason};
+use crate::matching::types::{span, Exhausted, Limits, Task};
 
-/// Returns a queue whose workers got ten tasks each within the last tenth of a second.
-fn busy(workers: &[&str]) -> Bench {
-    let mut bench = Bench::new(Limits::default());
-    for worker in workers {
-        for number in 0..10 {
-            let poller = bench.park(worker, Origin::Local);
-            assert_eq!(bench.offer(&format!("{worker}-{number}")), Offered::Taken);
-            assert_eq!(bench.served()[0].0, poller);
+const ROOM: usize = 8;
+
+fn small() -> Bench {
+    Bench::new(Limits { buffered_per_queue: ROOM, ..Limits::default() })
+}
+
+/// Adds a task, whose run is named after its key and its time.
+fn add(bench: &mut Bench, priority: i32, key: &str, weight: f32) -> String {
+    bench.now += 1;
+    let run = format!("{key} {}", bench.now);
+    bench.offer_task(task(&bench.queue, &run, priority, bench.now).with_fairness(key.into(), weight));
+    run
+}
+
+fn take(bench: &mut Bench) -> String {
+    bench.poll("w").expect("a task waits")
+}
+
+/// Takes tasks, and counts them by their keys.
+fn take_by_key(bench: &mut Bench, count: usize) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for _ in 0..count {
+        *counts.entry(take(bench).split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
+        assert!(bench.core.describe(bench.now, &bench.queue).buffered <= 4 * ROOM);
+    }
+    counts
+}
+
+#[test]
+fn new_tasks_overtake_neither_older_nor_more_urgent_ones_in_the_table() {
+    for (old, new) in [(3, 3), (1, 5)] {
+        let mut bench = small();
+        let waiting: Vec<String> = (0..100).map(|_| add(&mut bench, old, "", 1.0)).collect();
+        for run in waiting {
+            add(&mut bench, new, "", 1.0);
+            add(&mut bench, new, "", 1.0);
+            assert_eq!(take(&mut bench), run);
         }
     }
-    bench.pass(100);
-    bench
-}
-
-fn reserve(bench: &mut Bench) -> Option<Reservation> {
-    reserve_one_of(bench, &|_| true)
-}
-
-fn reserve_one_of(bench: &mut Bench, may_start: &dyn Fn(&Task) -> bool) -> Option<Reservation> {
-    bench.core.reserve_for_waiting(bench.now, &queue("q"), may_start)
-}
-
-/// Returns the run of the waiting task that a reservation is for.
-fn run_of(reservation: &Reservation) -> &str {
-    reservation.task.as_ref().map_or("none", |task| &task.run_id)
-}
-
-fn started(reservation: &Reservation) -> Started {
-    let answer = op::ReservationAnswer { id: reservation.id, ..Default::default() };
-    Started::new(1, answer, Default::default())
 }
 
 #[test]
-fn the_oldest_task_is_started_for_the_next_poll_of_the_worker_that_answers() {
-    let mut bench = busy(&["w"]);
-    bench.offer("a");
-    bench.offer("b");
-    let reserved = reserve(&mut bench).expect("a task waits, and a poll is expected");
-    assert_eq!(run_of(&reserved), "a");
-    bench.core.fulfil(bench.now, started(&reserved)).expect("it is held");
-    let Polled::Started(got) = bench.try_poll("w", Origin::Local, None) else { panic!("nothing was held") };
-    assert_eq!((got.answer.id, got.backlog), (reserved.id, 1));
-    assert_eq!(bench.poll("w").as_deref(), Some("b"));
-    assert_eq!(reserve(&mut bench), None, "nothing waits");
+fn an_urgent_task_or_a_new_key_does_not_wait_for_a_backlog() {
+    let mut bench = small();
+    (0..100).for_each(|_| drop(add(&mut bench, 3, "large", 1.0)));
+    take(&mut bench);
+    let (small, urgent) = (add(&mut bench, 3, "small", 1.0), add(&mut bench, 1, "", 1.0));
+    assert_eq!(take(&mut bench), urgent);
+    assert!([take(&mut bench), take(&mut bench)].contains(&small));
 }
 
-/// Returns whether a proposal starts a task that has waited `own` ms, while `count` tasks of other shards have waited `others` ms.
-fn overtakes(own: i64, count: usize, others: i64) -> bool {
-    let mut bench = busy(&["w"]);
-    let mut offer = |run_id: &str, waited: i64| {
-        bench.offer_task(task(&queue("q"), run_id, 3, bench.now - waited * span::SECOND / 1000));
+#[test]
+fn keys_keep_their_shares_throughout_a_backlog() {
+    let mut bench = small();
+    for (key, weight) in [("light", 1.0), ("heavy", 9.0)] {
+        (0..200).for_each(|_| drop(add(&mut bench, 3, key, weight)));
+    }
+    for _ in 0..20 {
+        assert_eq!(take_by_key(&mut bench, 10), [("heavy".into(), 9), ("light".into(), 1)].into());
+    }
+}
+
+#[test]
+fn each_of_many_keys_has_a_turn_before_any_has_two_and_each_task_is_read_once() {
+    let mut bench = small();
+    for key in 0..100 {
+        (0..3).for_each(|_| drop(add(&mut bench, 3, &key.to_string(), 1.0)));
+    }
+    for _ in 0..3 {
+        assert_eq!(take_by_key(&mut bench, 100).len(), 100);
+    }
+    assert!(bench.pulled <= 300, "{}", bench.pulled);
+}
+
+#[test]
+fn ever_new_keys_do_not_starve_an_old_one() {
+    let mut bench = small();
+    (0..10).for_each(|_| drop(add(&mut bench, 3, "old", 1.0)));
+    let mut old = 0;
+    for key in 0..100 {
+        add(&mut bench, 3, &key.to_string(), 1.0);
+        old += take_by_key(&mut bench, 1).get("old").unwrap_or(&0);
+    }
+    assert_eq!(old, 10);
+}
+
+#[test]
+fn a_new_home_dispatches_nothing_before_it_knows_the_backlog() {
+    let mut bench = small();
+    bench.table.push(task(&bench.queue, "old", 3, 0));
+    let Ok(Polled::Parked(poller)) = bench.core.poll(bench.now, poll(&bench.queue, "w")) else { panic!("it waits") };
+    assert_eq!(bench.reserve(&queue("q")), None);
+    bench.offer("new");
+    assert_eq!(bench.served(), [(poller, "old".to_owned())]);
+}
+
+#[test]
+fn a_task_that_arrives_during_a_pull_is_not_forgotten() {
+    let mut bench = Bench::new(Limits { buffered_per_queue: 1, ..Limits::default() });
+    bench.dispatched_at_once();
+    ["a", "b"].into_iter().for_each(|run| drop(bench.offer(run)));
+    assert!(matches!(bench.core.poll(bench.now, poll(&bench.queue, "w")), Ok(Polled::Task(_))));
+    let Some(Output::Pull { queue, pages }) = bench.core.outputs.pop() else { panic!("nothing is pulled") };
+    let answer = pages_of(bench.table.iter(), &queue, &pages);
+    ["c", "d"].into_iter().for_each(|run| drop(bench.offer(run)));
+    bench.core.pulled(bench.now, &queue, &pages, answer);
+    assert_eq!([(); 3].map(|()| take(&mut bench)), ["b", "c", "d"]);
+}
+
+#[test]
+fn an_old_task_tells_that_its_table_has_more() {
+    let mut bench = small();
+    assert_eq!(bench.dispatched_at_once(), 0);
+    bench.table.extend((1..20).map(|time| task(&queue("q"), &time.to_string(), 3, time)));
+    bench.offer_task(task(&queue("q"), "first", 3, 0));
+    assert_eq!(bench.dispatched_at_once(), 20);
+}
+
+#[test]
+fn a_node_sends_new_tasks_to_a_home_that_has_a_backlog() {
+    let mut bench = small();
+    let mut park = || match bench.core.poll(bench.now, Poll { home: QueueHome::Elsewhere, ..poll(&queue("q"), "w") }) {
+        Ok(Polled::Parked(id)) => id,
+        other => panic!("{other:?}"),
     };
-    (0..count).for_each(|number| offer(&number.to_string(), others));
-    offer("own", own);
-    reserve_one_of(&mut bench, &|task| task.task.run_id == "own").is_some()
-}
-
-#[test]
-fn the_longer_tasks_wait_the_further_one_may_overtake() {
-    for (oldest, youngest) in [(60, 10), (100, 50), (400, 200), (1000, 500), (60_000, 59_500)] {
-        assert!(overtakes(youngest, 1, oldest), "{youngest} and {oldest} ms");
-        assert!(!overtakes(youngest - 1, 1, oldest), "{youngest} and {oldest} ms");
+    let pollers = [park(), park(), park()];
+    for (poller, backlog) in pollers.into_iter().zip([1, 0]) {
+        let now = bench.now;
+        bench.core.deliver(now, poller, Task { backlog, ..task(&queue("q"), "old", 3, 0) }).expect("it waits");
+        let offered = bench.core.offer(now, task(&queue("q"), "new", 3, now), Reason::Ready, QueueHome::Elsewhere);
+        assert_eq!(offered == Offered::Taken, backlog == 0);
     }
+    assert!(bench
+        .core
+        .outputs
+        .iter()
+        .all(|output| matches!(output, Output::Serve { delivery: Delivery::Task(_), .. })));
 }
 
 #[test]
-fn a_task_overtakes_a_limited_number_of_others() {
-    assert!(overtakes(10, 255, 20));
-    assert!(!overtakes(10, 256, 20));
+fn tasks_that_nobody_polls_for_leave_memory_and_are_found_again() {
+    let mut bench = small();
+    let runs = [(); 3].map(|()| add(&mut bench, 3, "", 1.0));
+    bench.pass(21_000);
+    bench.core.tick(bench.now, &|_| true);
+    assert_eq!(bench.core.describe(bench.now, &bench.queue).buffered, 0);
+    bench.table.remove(0);
+    assert_eq!(take(&mut bench), runs[1], "the first one no longer exists");
+    bench.now += span::IDLE_QUEUE;
+    bench.core.tick(bench.now, &|_| true);
+    assert!(bench.core.queues.is_empty());
+    assert_eq!(take(&mut bench), runs[2]);
 }
 
 #[test]
-fn a_more_urgent_task_is_left_to_the_next_poll() {
-    let mut bench = busy(&["w"]);
-    bench.offer("a");
-    bench.offer_task(task(&queue("q"), "urgent", 1, bench.now));
-    assert_eq!(reserve(&mut bench), None);
-}
-
-/// Returns a queue in which the task "a" is being started for a worker, one of its polls waits, and so does the task "b".
-fn with_a_poll_and_a_start() -> (Bench, Reservation, PollerId) {
-    let mut bench = busy(&["w"]);
-    bench.offer("a");
-    bench.offer("b");
-    let reserved = reserve(&mut bench).expect("a poll is expected");
-    let poller = bench.park("w", Origin::Local);
-    (bench, reserved, poller)
+fn queues_without_workers_make_room_for_one_that_is_polled() {
+    let mut bench = Bench::new(Limits { queues_per_namespace: 2, ..Limits::default() });
+    bench.park("w", Origin::Local);
+    bench.offer_task(task(&queue("abandoned"), "a", 3, bench.now));
+    assert!(bench.core.poll(bench.now, poll(&queue("new"), "w")).is_ok());
+    bench.pass(1000);
+    assert_eq!(bench.core.poll(bench.now, poll(&queue("third"), "w")), Err(Exhausted::NamespaceQueues));
 }
 
 #[test]
-fn a_poll_waits_for_the_task_that_is_being_started_for_it() {
-    let (mut bench, reserved, poller) = with_a_poll_and_a_start();
-    assert_eq!(bench.poll("another").as_deref(), Some("b"), "nothing is being started for this one");
-    bench.core.fulfil(bench.now, started(&reserved)).expect("a poll waits for it");
-    assert_eq!(bench.served(), [(poller, format!("started {}", reserved.id))]);
-}
-
-#[test]
-fn a_poll_does_not_wait_long_for_a_proposal() {
-    let (mut bench, _, poller) = with_a_poll_and_a_start();
-    bench.pass(99);
-    assert_eq!(bench.served(), []);
-    bench.pass(1);
-    assert_eq!(bench.served(), [(poller, "b".to_owned())]);
-}
-
-#[test]
-fn a_poll_stays_away_from_the_home_while_a_prefetched_task_is_started_for_it() {
-    let mut bench = busy(&["w"]);
-    let tasks = ["a", "b"].map(|run| prefetched(&bench, run)).to_vec();
-    bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
-    reserve(&mut bench).expect("a poll is expected");
-    let poller = bench.park("w", Origin::Local);
-    assert!(bench.core.awaits_proposal(bench.now, poller));
-    assert_eq!(bench.poll("another").as_deref(), Some("b"));
-    assert!(!bench.core.awaits_proposal(bench.now, poller), "older tasks may wait at the home");
-}
-
-#[test]
-fn a_poll_takes_an_urgent_task_at_once() {
-    let mut bench = busy(&["w"]);
-    bench.offer("a");
-    reserve(&mut bench).expect("a poll is expected");
-    bench.offer_task(task(&queue("q"), "urgent", 1, bench.now));
-    assert_eq!(bench.poll("w").as_deref(), Some("urgent"));
-}
-
-#[test]
-fn a_task_whose_proposal_failed_waits_again() {
-    let (mut bench, reserved, poller) = with_a_poll_and_a_start();
-    let task = bench.core.give_up(bench.now, reserved.id).expect("it was not started");
-    assert_eq!(task.task.run_id, "a");
-    assert_eq!(bench.served(), [(poller, "b".to_owned())], "the poll is free again");
-}
-
-#[test]
-fn polls_of_all_busy_workers_are_reserved() {
-    let mut bench = busy(&["v", "w"]);
-    let mut workers: Vec<String> = std::iter::from_fn(|| {
-        bench.offer(&bench.now.to_string());
-        bench.pass(1);
-        reserve(&mut bench).map(|reserved| reserved.poller.identity)
-    })
-    .take(20)
-    .collect();
-    workers.sort();
-    assert_eq!(workers, [["v"; 10], ["w"; 10]].concat());
-}
-
-fn prefetched(bench: &Bench, run_id: &str) -> Task {
-    task(&queue("q"), run_id, 3, bench.now - span::SECOND)
-}
-
-#[test]
-fn a_node_prefetches_before_its_tasks_run_out() {
-    let mut bench = busy(&["w"]);
-    let wanted = |bench: &mut Bench| bench.core.begin_prefetch(bench.now, &queue("q"));
-    assert_eq!(wanted(&mut bench), None, "nothing is known to wait at the home");
-    let poller = bench.park("w", Origin::Local);
-    bench.core.deliver(bench.now, poller, prefetched(&bench, "old")).expect("the poll waits");
-    assert_eq!(wanted(&mut bench), Some(10));
-    bench.pass(20);
-    assert_eq!(wanted(&mut bench), None, "the request has no answer yet");
-    let tasks = ["a", "b", "c", "d", "e"].map(|run| prefetched(&bench, run)).to_vec();
-    bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
-    bench.pass(20);
-    assert_eq!(wanted(&mut bench), None, "half is left");
-    assert_eq!(bench.poll("w").as_deref(), Some("a"));
-    assert_eq!(wanted(&mut bench), Some(6));
-}
-
-/// These tasks come from the home, so no poll has to go there to look for older ones.
-#[test]
-fn no_poll_has_to_stay_free_of_prefetched_tasks() {
-    let mut bench = busy(&["w"]);
-    for round in 0..100 {
-        let tasks = vec![task(&queue("q"), &round.to_string(), 3, bench.now - span::SECOND / 20)];
-        bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
-        let reserved = reserve(&mut bench).expect("a poll is expected");
-        bench.core.fulfil(bench.now, started(&reserved)).expect("it is held");
-        assert!(matches!(bench.try_poll("w", Origin::Local, None), Polled::Started(_)));
-        bench.pass(10);
+fn more_keys_than_the_node_has_room_for_take_turns_too() {
+    let mut bench = Bench::new(Limits { buffered: 10, buffered_per_queue: 2, ..Limits::default() });
+    for key in 0..60 {
+        (0..5).for_each(|_| drop(add(&mut bench, 3, &key.to_string(), 1.0)));
     }
-    assert_eq!(bench.core.reserve(bench.now, &queue("q"), QueueHome::Elsewhere), None, "a new task leaves it free");
-    assert!(bench.reserve(&queue("q")).is_some(), "except at the home");
-}
-
-#[test]
-fn a_home_gives_waiting_tasks_of_the_shards_that_the_node_leads() {
-    let mut bench = Bench::new(Limits::default());
-    for run in ["a", "b", "c", "d"] {
-        bench.offer(run);
+    bench.pass(1000);
+    let mut served = BTreeMap::new();
+    for key in (0..60).cycle().take(180) {
+        // The scans of the table go through the keys.
+        let first = bench.table.iter().find(|task| task.fairness_key == key.to_string()).cloned();
+        first.map(|task| bench.core.offer(bench.now, task, Reason::Ready, QueueHome::Here));
+        served.extend(take_by_key(&mut bench, 1));
+        assert!(bench.core.queues[&bench.queue].backlog.lanes().len() <= 20);
     }
-    let tasks = bench.core.prefetch(bench.now, &queue("q"), 2, &|task| task.task.run_id != "a");
-    assert_eq!(tasks.iter().map(|task| task.task.run_id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-    assert_eq!(bench.poll("w").as_deref(), Some("a"));
-    assert_eq!(bench.poll("w").as_deref(), Some("d"));
-    assert_eq!(bench.poll("w"), None);
+    assert!(served.len() >= 50, "{served:?}");
 }
 
 #[test]
-fn a_home_keeps_tasks_whose_turn_is_far_off() {
-    let mut bench = Bench::new(Limits::default());
-    for run in ["a", "b", "c", "d"] {
-        bench.offer(run);
-        bench.pass(100);
-    }
-    let tasks = bench.core.prefetch(bench.now, &queue("q"), 10, &|task| task.task.run_id != "a");
-    assert_eq!(tasks.iter().map(|task| task.task.run_id.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-}
-
-#[test]
-fn prefetched_tasks_return_to_the_home_if_no_poll_comes() {
-    let mut bench = busy(&["w"]);
-    let tasks = ["a", "b"].map(|run| prefetched(&bench, run)).to_vec();
-    bench.core.keep_prefetched(bench.now, &queue("q"), tasks);
-    bench.core.tick(bench.now, &|_| false);
-    assert_eq!(bench.poll("w").as_deref(), Some("a"));
-    bench.pass(99);
-    assert!(bench.core.take_outputs().is_empty());
-    bench.pass(1);
-    let outputs = bench.core.take_outputs();
-    assert!(matches!(&outputs[..], [Output::Offer(task)] if task.task.run_id == "b"), "{outputs:?}");
-}
-
-#[test]
-fn a_waiting_poll_gets_a_prefetched_task() {
-    let mut bench = Bench::new(Limits::default());
-    let poller = bench.park("w", Origin::Local);
-    let task = prefetched(&bench, "a");
-    bench.core.keep_prefetched(bench.now, &queue("q"), vec![task.clone()]);
-    let delivery = Delivery::Task(Box::new(task));
-    assert_eq!(bench.core.take_outputs(), [Output::Serve { poller, delivery }]);
+fn a_sticky_poll_looks_for_more_urgent_tasks_once_a_second_and_after_each_find() {
+    let (mut bench, sticky) = (Bench::of_workflow_tasks(), sticky_queue("sticky"));
+    bench.core.poll(bench.now, poll(&sticky, "w")).expect("within the limits");
+    let look_after = |bench: &mut Bench, priority| {
+        bench.core.sticky_served(bench.now, &sticky, Some(priority));
+        bench.core.begin_look(bench.now, &sticky)
+    };
+    assert_eq!([1, 5, 5].map(|priority| look_after(&mut bench, priority)), [None, Some(5), None]);
+    bench.pass(1000);
+    assert_eq!(look_after(&mut bench, 3), Some(3));
+    bench.core.sticky_served(bench.now, &sticky, None);
+    assert_eq!(bench.core.begin_look(bench.now, &sticky), None, "the sticky queue has its turn");
+    assert_eq!(look_after(&mut bench, 3), Some(3));
 }

@@ -2,14 +2,14 @@
 
 use statemachine::op;
 
-use super::support::{queue, Bench};
+use super::support::Bench;
 use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, QueueHome};
 use crate::matching::types::{span, Limits, Reservation, Started};
 
 /// Returns a queue whose worker got this many tasks within the last tenth of a second, each at once, and is not polling
 /// now.
 fn busy(polls: usize) -> Bench {
-    let mut bench = Bench::new(Limits::default());
+    let mut bench = Bench::of_workflow_tasks();
     polls_are_served(&mut bench, polls, 0);
     bench
 }
@@ -28,7 +28,7 @@ fn polls_are_served(bench: &mut Bench, polls: usize, wait: i64) {
 }
 
 fn reserve(bench: &mut Bench) -> Option<Reservation> {
-    bench.core.reserve(bench.now, &queue("q"), QueueHome::Elsewhere)
+    bench.reserve(&bench.queue.clone())
 }
 
 fn started(id: u64) -> Started {
@@ -40,7 +40,7 @@ fn returned_tasks(bench: &mut Bench) -> Vec<u64> {
     let outputs = bench.core.take_outputs().into_iter();
     let ids = outputs.filter_map(|output| match output {
         Output::ReturnTask(started) => Some(started.answer.id),
-        Output::Serve { .. } | Output::Pull { .. } | Output::Offer(_) => None,
+        Output::Serve { .. } | Output::Pull { .. } | Output::List(_) => None,
     });
     ids.collect()
 }
@@ -48,7 +48,7 @@ fn returned_tasks(bench: &mut Bench) -> Vec<u64> {
 fn poll_gets(bench: &mut Bench, identity: &str) -> Option<u64> {
     match bench.try_poll(identity, Origin::Local, None) {
         Polled::Started(started) => Some(started.answer.id),
-        Polled::Task(_) | Polled::Parked(_) | Polled::ShutDown => None,
+        Polled::Task(_) | Polled::Parked(_) | Polled::Empty => None,
     }
 }
 
@@ -64,53 +64,6 @@ fn as_many_polls_of_a_busy_worker_are_reserved_as_it_has_just_made() {
     assert_eq!(reserve(&mut bench), None);
 }
 
-/// Otherwise tasks that wait at the home would never be found.
-#[test]
-fn a_poll_is_free_now_and_then() {
-    let mut bench = busy(20);
-    let mut kept = 0;
-    bench.park("w", Origin::Local);
-    assert_eq!(bench.offer("first"), Offered::Taken);
-    while let Some(expected) = reserve(&mut bench) {
-        bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-        assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-        bench.pass(2);
-        kept += 1;
-    }
-    assert_eq!(kept, 101, "for a fifth of a second");
-    bench.park("w", Origin::Local);
-    assert_eq!(bench.offer("second"), Offered::Taken);
-    assert!(reserve(&mut bench).is_some());
-}
-
-/// The home sees its waiting tasks. A pause would only make new ones wait too.
-#[test]
-fn no_poll_has_to_stay_free_at_the_home() {
-    let mut bench = busy(20);
-    for _ in 0..500 {
-        let expected = bench.reserve(&queue("q")).expect("a poll is expected");
-        bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-        assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-        bench.pass(2);
-    }
-}
-
-/// In a queue with a backlog no poll ever waits, so a poll that takes a buffered task counts as free.
-#[test]
-fn a_poll_that_takes_a_task_that_waited_was_free() {
-    let mut bench = busy(20);
-    for round in 0..10 {
-        assert_eq!(bench.offer(&round.to_string()), Offered::Kept);
-        assert_eq!(bench.poll("w"), Some(round.to_string()));
-        for _ in 0..20 {
-            let expected = reserve(&mut bench).expect("it is fast");
-            bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-            assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-            bench.pass(2);
-        }
-    }
-}
-
 #[test]
 fn no_poll_is_expected_of_a_slow_or_silent_worker() {
     let mut bench = busy(3);
@@ -123,7 +76,7 @@ fn no_poll_is_expected_of_a_slow_or_silent_worker() {
 /// Such polls are also registered at other nodes, and the next one may arrive there.
 #[test]
 fn no_poll_is_expected_of_a_worker_whose_polls_have_to_wait() {
-    let mut bench = Bench::new(Limits::default());
+    let mut bench = Bench::of_workflow_tasks();
     polls_are_served(&mut bench, 20, 6);
     assert_eq!(reserve(&mut bench), None);
     polls_are_served(&mut bench, 20, 5);
@@ -132,7 +85,7 @@ fn no_poll_is_expected_of_a_worker_whose_polls_have_to_wait() {
 
 #[test]
 fn polls_that_go_along_with_proposals_count_too() {
-    let mut bench = Bench::new(Limits::default());
+    let mut bench = Bench::of_workflow_tasks();
     for _ in 0..8 {
         bench.park("w", Origin::Local);
         let reserved = reserve(&mut bench).expect("one waits");
@@ -191,7 +144,7 @@ fn a_task_whose_poll_does_not_come_goes_back_and_no_poll_is_expected_for_a_while
     let mut bench = busy(20);
     let expected = reserve(&mut bench).expect("a poll is expected");
     bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-    bench.pass(249);
+    bench.pass(1999);
     assert!(returned_tasks(&mut bench).is_empty());
     bench.pass(1);
     assert_eq!(returned_tasks(&mut bench), [expected.id]);
@@ -226,7 +179,7 @@ fn polls_that_fail_to_come_together_count_as_one_failure() {
         bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
         bench.pass(1);
     }
-    for _ in 0..1_250 {
+    for _ in 0..3_000 {
         bench.pass(1);
     }
     assert_eq!(returned_tasks(&mut bench).len(), 5);
@@ -239,7 +192,7 @@ fn pause_after_a_loss(bench: &mut Bench) -> i64 {
     polls_are_served(bench, 20, 0);
     let expected = reserve(bench).expect("a poll is expected");
     bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-    bench.pass(250);
+    bench.pass(2000);
     assert_eq!(returned_tasks(bench), [expected.id]);
     let begun = bench.now;
     loop {
@@ -264,23 +217,10 @@ fn the_pause_doubles_unless_most_polls_come() {
     assert_eq!(pause_after_a_loss(&mut bench), 1000);
 }
 
-#[test]
-fn a_more_urgent_task_has_its_turn_first() {
-    let mut bench = busy(20);
-    let expected = reserve(&mut bench).expect("a poll is expected");
-    bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-    bench.pass(1);
-    let urgent = super::support::task(&queue("q"), "urgent", 1, bench.now);
-    assert_eq!(bench.offer_task(urgent), Offered::Kept);
-    assert_eq!(reserve(&mut bench), None, "the next poll is for that one");
-    assert_eq!(bench.poll("w").as_deref(), Some("urgent"));
-    assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-}
-
 /// Older SDKs send only the name of the sticky queue.
 #[test]
 fn no_poll_is_expected_on_a_sticky_queue_that_is_shut_down() {
-    let mut bench = Bench::new(Limits::default());
+    let mut bench = Bench::of_workflow_tasks();
     bench.queue = super::support::sticky_queue("sticky");
     polls_are_served(&mut bench, 20, 0);
     let key = bench.queue.clone();
@@ -288,21 +228,6 @@ fn no_poll_is_expected_on_a_sticky_queue_that_is_shut_down() {
     bench.core.shut_down(bench.now, "ns", "sticky", "");
     assert!(bench.core.fulfil(bench.now, started(expected.id)).is_err());
     assert_eq!(bench.reserve(&key), None);
-}
-
-#[test]
-fn tasks_that_wait_longer_have_their_turn_first_and_count() {
-    let mut bench = busy(20);
-    let expected = reserve(&mut bench).expect("a poll is expected");
-    assert_eq!(bench.offer("a"), Offered::Kept);
-    bench.pass(1);
-    bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");
-    assert_eq!(bench.poll("w"), Some("a".to_owned()));
-    assert_eq!(poll_gets(&mut bench, "w"), Some(expected.id));
-    for number in 0..20 {
-        bench.offer(&format!("{number}"));
-    }
-    assert_eq!(reserve(&mut bench), None, "the polls to come have enough to do");
 }
 
 #[test]
@@ -332,53 +257,13 @@ fn tasks_started_for_expected_polls_go_back_at_once_when_the_node_stops() {
 }
 
 #[test]
-fn a_poll_registers_at_the_home_at_once_while_tasks_wait_there() {
+fn polls_are_expected_only_for_workflow_tasks_at_a_home_without_a_backlog() {
     let mut bench = Bench::new(Limits::default());
-    let calm = bench.park("w", Origin::Local);
-    bench.core.registered_at_home(bench.now, calm);
-    let at_once = |bench: &Bench| bench.core.registers_at_once(bench.now, &queue("q"));
-    assert!(!at_once(&bench));
-    let mut waited = super::support::task(&queue("q"), "a", 3, bench.now);
-    waited.ready_time -= span::SECOND / 50;
-    bench.core.deliver(bench.now, calm, waited).expect("it waits");
-    assert!(matches!(bench.core.take_outputs()[..], [Output::Serve { delivery: Delivery::Task(_), .. }]));
-    bench.park("w", Origin::Local);
-    assert!(at_once(&bench));
-}
-
-/// One poll of each node is always registered at the home, and it is the last of its node to be used for anything else.
-#[test]
-fn a_poll_registers_at_the_home_at_once_if_none_of_its_node_did_lately() {
-    let mut bench = Bench::new(Limits::default());
-    let at_once = |bench: &Bench| bench.core.registers_at_once(bench.now, &queue("q"));
-    let probe = bench.park("w", Origin::Local);
-    assert!(at_once(&bench));
-    bench.core.registered_at_home(bench.now, probe);
-    bench.pass(1000);
-    assert!(!at_once(&bench), "it is still there");
-    let other = bench.park("w", Origin::Local);
-    assert_eq!(bench.offer("a"), Offered::Taken);
-    assert_eq!(bench.served(), [(other, "a".to_owned())]);
-    assert_eq!(bench.offer("b"), Offered::Taken);
-    assert_eq!(bench.served(), [(probe, "b".to_owned())]);
-    let probe = bench.park("w", Origin::Local);
-    assert!(at_once(&bench));
-    bench.core.registered_at_home(bench.now, probe);
-    bench.core.leave(bench.now, probe);
-    bench.pass(9);
-    assert!(!at_once(&bench), "one was there a moment ago");
-    bench.pass(1);
-    assert!(at_once(&bench));
-}
-
-#[test]
-fn a_poll_that_waits_again_waits_at_its_home_as_before() {
-    let mut bench = Bench::new(Limits::default());
-    let probe = bench.park("w", Origin::Local);
-    bench.core.registered_at_home(bench.now, probe);
-    let reserved = reserve(&mut bench).expect("it waits");
-    bench.core.release(bench.now, reserved.id);
-    let other = bench.park("w", Origin::Local);
-    assert_eq!(bench.offer("a"), Offered::Taken);
-    assert_eq!(bench.served(), [(other, "a".to_owned())]);
+    polls_are_served(&mut bench, 20, 0);
+    assert_eq!(reserve(&mut bench), None, "an activity");
+    let mut bench = busy(20);
+    bench.offer("waits");
+    assert_eq!(reserve(&mut bench), None, "the new task would overtake it");
+    let mut bench = busy(20);
+    assert_eq!(bench.core.reserve(bench.now, &bench.queue, QueueHome::Elsewhere), None);
 }

@@ -3,10 +3,10 @@
 mod backlog;
 mod core;
 mod expected_polls;
-mod home_calls;
-mod overload;
 mod queries;
 mod rates;
 mod shell;
+mod simulation;
 mod support;
 mod three_nodes;
+mod waiting_tasks;

@@ -14,7 +14,7 @@ use crate::matching::{Limits, Matching, PollResult, QueryError, QueryRequest, Ta
 
 fn query(sticky: Option<QueueKey>, seconds: u64) -> QueryRequest {
     QueryRequest {
-        sticky,
+        sticky: sticky.map(|queue| (queue, Duration::from_secs(5))),
         normal: sticky_queue("normal"),
         task: peer::QueryTask { workflow_id: "wf".into(), ..Default::default() },
         deadline: Instant::now() + Duration::from_secs(seconds),
@@ -102,14 +102,14 @@ async fn a_query_falls_back_to_the_normal_queue() {
 #[tokio::test(start_paused = true)]
 async fn a_run_leaves_a_worker_that_had_time_to_answer() {
     let cluster = cluster(Limits::default());
-    for (seconds, left) in [(10, 0), (60, 1)] {
+    for (seconds, left) in [(1, 0), (10, 1), (60, 1)] {
         let silent = cluster.nodes[0].clone();
         let silent = tokio::spawn(async move { silent.poll(request(&sticky_queue("sticky"), "silent", 60)).await });
         let worker = answer_one(cluster.nodes[1].clone(), sticky_queue("normal"));
         moment().await;
         cluster.nodes[2].query(query(Some(sticky_queue("sticky")), seconds)).await.expect("the other one answers");
         assert!(!worker.await.expect("no panic"));
-        assert_eq!(cluster.tables[2].unanswered.lock().expect("test").len(), left, "after {seconds} s");
+        assert_eq!(cluster.tables[2].unanswered.lock().expect("test").drain(..).count(), left, "after {seconds} s");
         let Ok(Ok(PollResult::Task(taken))) = silent.await else { panic!("it had the query") };
         taken.done();
     }

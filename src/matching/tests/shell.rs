@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
-use statemachine::QueueKey;
+use statemachine::op;
 use tokio::time::{sleep, Instant};
 
-use super::support::{queue, sticky_queue, task};
+use super::support::{queue, sticky_queue, task, FRESH};
 use super::three_nodes::{cluster, cluster_started_at, moment, request, take};
 use crate::matching::messages::Reason;
 use crate::matching::{Limits, PollRequest, PollResult, Started, Task};
@@ -18,7 +18,7 @@ async fn a_task_of_one_node_finds_a_poller_of_another() {
     let (second, q) = (cluster.nodes[1].clone(), queue("q"));
     let polling = tokio::spawn(async move { take(&second, &queue("q"), "w", 60).await });
     moment().await;
-    cluster.nodes[2].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[2].offer(vec![task(&q, "a", 3, FRESH)]);
     assert_eq!(polling.await.expect("no panic").as_deref(), Some("a"));
 }
 
@@ -26,36 +26,10 @@ async fn a_task_of_one_node_finds_a_poller_of_another() {
 async fn a_task_that_waits_at_home_comes_to_a_later_poller() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
-    cluster.nodes[2].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[2].offer(vec![task(&q, "a", 3, FRESH)]);
     moment().await;
     assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await.as_deref(), Some("a"));
     assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await, None);
-}
-
-/// Returns a task of a workflow whose shard is led by `node`.
-fn led_by(node: u64, queue: &QueueKey, run_id: &str) -> Task {
-    let mut task = task(queue, run_id, 3, 1);
-    task.task.workflow_id = node.to_string();
-    task
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_busy_worker_finds_the_next_tasks_on_its_own_node() {
-    let cluster = cluster(Limits::default());
-    let q = queue("q");
-    for number in 0..60 {
-        cluster.nodes[2].offer(vec![led_by(2, &q, &number.to_string())]);
-        moment().await;
-        assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await, Some(number.to_string()));
-    }
-    cluster.nodes[2].offer(["a", "b", "c"].map(|run| led_by(2, &q, run)).to_vec());
-    moment().await;
-    assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await.as_deref(), Some("a"));
-    // The worker's answer finds no task here, so the node fetches some.
-    assert_eq!(cluster.nodes[1].reserve_for_waiting(&crate::matching::wire::queue(&q), &|_| true), None);
-    moment().await;
-    cluster.net.nodes.lock().expect("test").remove(&1);
-    assert_eq!(take(&cluster.nodes[1], &q, "w", 1).await.as_deref(), Some("b"), "the home has gone");
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,7 +49,7 @@ async fn a_dropped_poll_loses_no_task() {
         assert!(polling.as_mut().now_or_never().is_none());
         moment().await;
         assert!(polling.as_mut().now_or_never().is_none());
-        cluster.nodes[node].offer(vec![task(&q, "a", 3, 1)]);
+        cluster.nodes[node].offer(vec![task(&q, "a", 3, FRESH)]);
         drop(polling);
         moment().await;
         assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await.as_deref(), Some("a"), "dropped at node {node}");
@@ -90,7 +64,7 @@ async fn a_task_on_its_way_from_home_to_a_dropped_poll_goes_back() {
     let mut polling = Box::pin(cluster.nodes[1].poll(request(&q, "gone", 60)));
     assert!(polling.as_mut().now_or_never().is_none());
     moment().await;
-    cluster.nodes[0].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[0].offer(vec![task(&q, "a", 3, FRESH)]);
     drop(polling);
     moment().await;
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await.as_deref(), Some("a"));
@@ -101,11 +75,11 @@ async fn a_task_for_a_node_that_died_is_offered_again_later() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     cluster.net.nodes.lock().expect("test").remove(&1);
-    cluster.nodes[1].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[1].offer(vec![task(&q, "a", 3, FRESH)]);
     moment().await;
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await, None);
     cluster.move_home(2);
-    cluster.nodes[1].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[1].offer(vec![task(&q, "a", 3, FRESH)]);
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await.as_deref(), Some("a"));
 }
 
@@ -113,7 +87,7 @@ async fn a_task_for_a_node_that_died_is_offered_again_later() {
 async fn a_task_that_was_not_started_goes_back() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
-    cluster.nodes[0].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[0].offer(vec![task(&q, "a", 3, FRESH)]);
     let result = cluster.nodes[1].poll(request(&q, "w", 5)).await.expect("within the limits");
     assert!(matches!(&result, PollResult::Task(task) if task.task.run_id == "a"));
     drop(result);
@@ -127,10 +101,10 @@ async fn a_poller_served_by_its_own_node_takes_no_task_of_the_home() {
     let (second, q) = (cluster.nodes[1].clone(), queue("q"));
     let polling = tokio::spawn(async move { take(&second, &queue("q"), "w", 60).await });
     moment().await;
-    cluster.nodes[1].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[1].offer(vec![task(&q, "a", 3, FRESH)]);
     assert_eq!(polling.await.expect("no panic").as_deref(), Some("a"));
     moment().await;
-    cluster.nodes[0].offer(vec![task(&q, "b", 3, 1)]);
+    cluster.nodes[0].offer(vec![task(&q, "b", 3, FRESH)]);
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await.as_deref(), Some("b"));
 }
 
@@ -141,7 +115,7 @@ async fn pollers_follow_the_home() {
     let polling = tokio::spawn(async move { take(&second, &queue("q"), "w", 60).await });
     moment().await;
     cluster.move_home(3);
-    cluster.nodes[0].offer(vec![task(&q, "a", 3, 1)]);
+    cluster.nodes[0].offer(vec![task(&q, "a", 3, FRESH)]);
     let begun = Instant::now();
     assert_eq!(polling.await.expect("no panic").as_deref(), Some("a"));
     assert_eq!(begun.elapsed(), Duration::ZERO);
@@ -149,30 +123,26 @@ async fn pollers_follow_the_home() {
 
 #[tokio::test(start_paused = true)]
 async fn what_does_not_fit_is_pulled_later() {
-    let cluster = cluster(Limits { buffered_per_queue: 4, low_water: 2, ..Limits::default() });
+    let cluster = cluster(Limits { buffered_per_queue: 4, ..Limits::default() });
     let q = queue("q");
-    let fresh = i64::MAX / 2;
-    let tasks: Vec<Task> = (0..10).map(|number| task(&q, &format!("{number}"), 3, fresh + number)).collect();
+    let tasks: Vec<Task> = (0..10).map(|number| task(&q, &format!("{number}"), 3, FRESH + number)).collect();
     *cluster.tables[2].tasks.lock().expect("test") = tasks.clone();
     cluster.nodes[2].offer(tasks);
     moment().await;
-    assert!(!cluster.nodes[2].has_room_for(&q));
     let mut order = Vec::new();
     while let Some(run) = take(&cluster.nodes[1], &q, "w", 2).await {
         cluster.tables[2].tasks.lock().expect("test").retain(|task| task.task.run_id != run);
         order.push(run);
     }
     assert_eq!(order, (0..10).map(|number| number.to_string()).collect::<Vec<_>>());
-    assert!(cluster.nodes[2].has_room_for(&q));
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_old_task_is_enough_to_have_the_rest_pulled() {
+async fn the_first_poll_finds_a_backlog_that_was_never_offered() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     let tasks: Vec<Task> = (0..3000).map(|number| task(&q, &format!("{number}"), 3, number)).collect();
-    *cluster.tables[2].tasks.lock().expect("test") = tasks.clone();
-    cluster.nodes[2].offer(tasks[..1].to_vec());
+    *cluster.tables[2].tasks.lock().expect("test") = tasks;
     let begun = Instant::now();
     for number in 0..3000 {
         let run = take(&cluster.nodes[1], &q, "w", 2).await.expect("there are more");
@@ -204,7 +174,7 @@ async fn a_node_about_to_leave_ends_its_polls_but_still_brings_its_tasks() {
     cluster.nodes[2].drain().await;
     assert_eq!(polling.await.expect("no panic"), None);
     assert_eq!(take(&cluster.nodes[2], &queue("q"), "w", 60).await, None);
-    cluster.nodes[2].offer(vec![task(&queue("q"), "a", 3, 1)]);
+    cluster.nodes[2].offer(vec![task(&queue("q"), "a", 3, FRESH)]);
     assert_eq!(take(&cluster.nodes[1], &queue("q"), "w", 1).await.as_deref(), Some("a"));
 }
 
@@ -220,7 +190,7 @@ async fn a_sticky_task_does_not_wait_for_a_worker_whose_node_leaves() {
     cluster.nodes[2].drain().await;
     assert!(matches!(polling.await.expect("no panic"), Ok(PollResult::Empty)));
     moment().await;
-    let mut sticky = task(&queue, "a", 3, 1);
+    let mut sticky = task(&queue, "a", 3, FRESH);
     sticky.sticky = true;
     cluster.nodes[1].offer(vec![sticky.clone()]);
     moment().await;
@@ -237,7 +207,7 @@ async fn a_sticky_task_does_not_wait_for_a_worker_whose_node_leaves() {
 async fn the_node_that_offers_a_sticky_task_hears_that_nobody_polls() {
     let cluster = cluster(Limits::default());
     sleep(Duration::from_secs(4)).await;
-    let mut sticky = task(&sticky_queue("sticky"), "a", 3, 1);
+    let mut sticky = task(&sticky_queue("sticky"), "a", 3, FRESH);
     sticky.sticky = true;
     cluster.nodes[2].offer(vec![sticky.clone()]);
     moment().await;
@@ -276,7 +246,7 @@ async fn tasks_that_no_longer_exist_use_up_no_rate_on_any_node() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     let names: Vec<String> = (0..50).map(|number| format!("closed {number:02}")).chain(["alive".into()]).collect();
-    cluster.nodes[0].offer_each(names.iter().map(|run| task(&q, run, 3, 0)).collect(), Reason::Ready);
+    cluster.nodes[0].offer_each(names.iter().map(|run| task(&q, run, 3, FRESH)).collect(), Reason::Ready);
     let began = Instant::now();
     loop {
         let poll = PollRequest { max_tasks_per_second: Some(1.0), ..request(&q, "w", 60) };
@@ -307,5 +277,47 @@ async fn a_workers_last_word_is_found_wherever_clocks_were_wrong() {
         }
         let found = cluster.nodes[1].worker("ns", "w").await.expect("it spoke a second ago");
         assert_eq!(found.worker_identity, "last", "{wrong:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sticky_poll_takes_a_more_urgent_task_of_the_normal_queue() {
+    for node in [0, 1] {
+        let (cluster, normal, sticky) = (cluster(Limits::default()), sticky_queue("normal"), sticky_queue("sticky"));
+        assert_eq!(take(&cluster.nodes[0], &normal, "w", 1).await, None);
+        cluster.nodes[2].offer(vec![task(&normal, "urgent", 1, FRESH), task(&normal, "equal", 5, FRESH)]);
+        cluster.nodes[2].offer(["a", "b", "c"].map(|run| task(&sticky, run, 5, FRESH)).to_vec());
+        let mut order = Vec::new();
+        for _ in 0..4 {
+            moment().await;
+            let poll = PollRequest { sticky: true, normal_queue: "normal".into(), ..request(&sticky, "w", 1) };
+            let Ok(PollResult::Task(task)) = cluster.nodes[node].poll(poll).await else { panic!("tasks wait") };
+            order.push(task.done().task.run_id);
+        }
+        assert_eq!(order, ["a", "urgent", "b", "c"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_leader_returns_what_a_dead_node_has_started_for_expected_polls() {
+    for (is_dead, returned) in [(true, &["held"][..]), (false, &[])] {
+        let cluster = cluster(Limits::default());
+        let epoch = u64::from(cluster.nodes[0].with_inner(|inner, _| inner.core.epoch)) << 32;
+        let start = |run_id: &str, is_expected: bool| {
+            let task = Some(op::TaskRef { run_id: run_id.into(), task_type: 1, ..Default::default() });
+            let started = op::WorkflowTaskStarted { task, started_time: cluster.time(), ..Default::default() };
+            let id = epoch | (u64::from(is_expected) << 31);
+            let answer = op::ReservationAnswer { id, workflow_task: Some(Box::new(started)), ..Default::default() };
+            cluster.nodes[1..].iter().for_each(|node| node.fulfil(Started::new(1, answer.clone(), Default::default())));
+        };
+        start("long ago", true);
+        sleep(Duration::from_secs(4)).await;
+        [("held", true), ("answered", true), ("parked", false)].into_iter().for_each(|(run, is)| start(run, is));
+        sleep(Duration::from_secs(2)).await;
+        cluster.net.nodes.lock().expect("test").retain(|node, _| !is_dead || *node != 1);
+        cluster.move_home(2);
+        sleep(Duration::from_secs(3)).await;
+        let all = cluster.tables.iter().flat_map(|table| table.returned.lock().expect("test").clone());
+        assert_eq!(all.map(|task| task.run_id).collect::<Vec<_>>(), returned);
     }
 }

@@ -1,12 +1,16 @@
 //! Helpers for the tests of matching: short constructors of tasks and pollers, and a core with its own clock.
 
+use std::collections::BTreeMap;
+
 use statemachine::{op, QueueKey, TaskType};
 
+use crate::matching::backlog::{merge_pages, Page};
 use crate::matching::core::Core;
 use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
 use crate::matching::types::{span, Limits, Reservation, Task};
 
-pub(super) const HERE: u64 = 1;
+/// A ready time that never lies in the past.
+pub(super) const FRESH: i64 = i64::MAX / 2;
 
 pub(super) fn queue(name: &str) -> QueueKey {
     QueueKey { namespace_id: "ns".into(), task_type: TaskType::Activity, name: name.into() }
@@ -32,12 +36,44 @@ pub(super) fn poller(identity: &str) -> op::Poller {
     op::Poller { identity: identity.into(), worker_instance_key: format!("{identity}-key"), ..Default::default() }
 }
 
-/// A core with its own clock.
+pub(super) fn poll(queue: &QueueKey, identity: &str) -> Poll {
+    let (queue, poller) = (queue.clone(), poller(identity));
+    Poll {
+        queue,
+        home: QueueHome::Here,
+        origin: Origin::Local,
+        sticky: false,
+        poller,
+        rate: None,
+        more_urgent_than: None,
+    }
+}
+
+/// Returns the first task of each lane of a queue.
+pub(super) fn first_of_lanes<'t>(tasks: impl Iterator<Item = &'t Task>, queue: &QueueKey) -> Vec<Task> {
+    let mut first: BTreeMap<_, &Task> = BTreeMap::new();
+    for task in tasks.filter(|task| task.queue == *queue) {
+        let known = first.entry(task.lane()).or_insert(task);
+        if task.place() < known.place() {
+            *known = task;
+        }
+    }
+    first.into_values().cloned().collect()
+}
+
+pub(super) fn pages_of<'t>(tasks: impl Iterator<Item = &'t Task>, queue: &QueueKey, pages: &[Page]) -> Vec<Task> {
+    let tasks = tasks.filter(|task| task.queue == *queue).cloned().collect();
+    merge_pages(pages, tasks).into_iter().flatten().collect()
+}
+
+/// The core of a home, with its own clock and a ready table that answers at once.
 pub(super) struct Bench {
     pub(super) core: Core,
     pub(super) now: i64,
     pub(super) queue: QueueKey,
-    pub(super) pulls: Vec<(u64, usize)>,
+    pub(super) table: Vec<Task>,
+    /// Number of tasks that were pulled from the table.
+    pub(super) pulled: usize,
 }
 
 impl Bench {
@@ -45,12 +81,43 @@ impl Bench {
         let mut core = Core::new(0, limits);
         let now = 100 * span::SECOND;
         core.tick(now, &|_| true);
-        Self { core, now, queue: queue("q"), pulls: Vec::new() }
+        Self { core, now, queue: queue("q"), table: Vec::new(), pulled: 0 }
+    }
+
+    pub(super) fn of_workflow_tasks() -> Self {
+        Self { queue: sticky_queue("q"), ..Self::new(Limits::default()) }
+    }
+
+    /// Starts the dispatched tasks, and answers the requests for others.
+    fn settle(&mut self) {
+        loop {
+            let (core, now) = (&mut self.core, self.now);
+            let is_taken = |task: &Task| {
+                core.queues.get(&task.queue).is_some_and(|queue| queue.recent_tasks.contains(now, &task.key()))
+            };
+            self.table.retain(|task| !is_taken(task));
+            let is_request = |output: &Output| matches!(output, Output::Pull { .. } | Output::List(_));
+            match core.outputs.iter().position(is_request).map(|at| core.outputs.remove(at)) {
+                Some(Output::Pull { queue, pages }) => {
+                    let tasks = pages_of(self.table.iter(), &queue, &pages);
+                    self.pulled += tasks.len();
+                    core.pulled(now, &queue, &pages, tasks);
+                }
+                Some(Output::List(queue)) => {
+                    for task in first_of_lanes(self.table.iter(), &queue) {
+                        core.offer(now, task, Reason::Listed, QueueHome::Here);
+                    }
+                    core.listed(now, &queue);
+                }
+                _ => return,
+            }
+        }
     }
 
     pub(super) fn pass(&mut self, milliseconds: i64) {
         self.now += milliseconds * span::SECOND / 1000;
         self.core.wake(self.now);
+        self.settle();
     }
 
     pub(super) fn offer(&mut self, run_id: &str) -> Offered {
@@ -58,12 +125,25 @@ impl Bench {
     }
 
     pub(super) fn offer_task(&mut self, task: Task) -> Offered {
-        self.core.offer(self.now, HERE, task, Reason::Ready, QueueHome::Here)
+        // Tests give tasks any ready time, also in queues that are not in use yet.
+        if self.core.room_for_queue(&task.queue).is_ok() {
+            self.core.queue(self.now, &task.queue);
+        }
+        self.offer_as(task, Reason::Ready)
+    }
+
+    fn offer_as(&mut self, task: Task, reason: Reason) -> Offered {
+        let offered = self.core.offer(self.now, task.clone(), reason, QueueHome::Here);
+        self.table.retain(|other| !matches!(offered, Offered::Unpolled(_)) || other.key() != task.key());
+        if matches!(offered, Offered::Kept | Offered::Full) && task.expires().is_none() {
+            self.table.push(task);
+        }
+        self.settle();
+        offered
     }
 
     pub(super) fn give_back(&mut self, run_id: &str) -> Offered {
-        let task = task(&self.queue, run_id, 3, 0);
-        self.core.offer(self.now, HERE, task, Reason::Returned, QueueHome::Here)
+        self.offer_as(task(&self.queue, run_id, 3, 0), Reason::Returned)
     }
 
     pub(super) fn reserve(&mut self, queue: &QueueKey) -> Option<Reservation> {
@@ -71,15 +151,20 @@ impl Bench {
     }
 
     pub(super) fn try_poll(&mut self, identity: &str, origin: Origin, rate: Option<f64>) -> Polled {
-        let poll = Poll { queue: self.queue.clone(), origin, sticky: false, poller: poller(identity), rate };
-        self.core.poll(self.now, poll).expect("within the limits")
+        let poll = Poll { origin, rate, ..poll(&self.queue, identity) };
+        // A poll that takes nothing has the backlog read, so that the next one need not wait for that.
+        self.core.poll(self.now, Poll { more_urgent_than: Some(0), ..poll.clone() }).expect("within the limits");
+        self.settle();
+        let polled = self.core.poll(self.now, poll).expect("within the limits");
+        self.settle();
+        polled
     }
 
     /// Polls; returns the run of a task that is dispatched at once.
     pub(super) fn poll(&mut self, identity: &str) -> Option<String> {
         match self.try_poll(identity, Origin::Local, None) {
             Polled::Task(task) => Some(task.task.run_id),
-            Polled::Started(_) | Polled::Parked(_) | Polled::ShutDown => None,
+            Polled::Started(_) | Polled::Parked(_) | Polled::Empty => None,
         }
     }
 
@@ -93,7 +178,7 @@ impl Bench {
                     self.core.leave(self.now, id);
                     return count;
                 }
-                Polled::Started(_) | Polled::ShutDown => return count,
+                Polled::Started(_) | Polled::Empty => return count,
             }
         }
     }
@@ -105,15 +190,14 @@ impl Bench {
         }
     }
 
-    /// Returns the runs served since the last call; collects pulls in `pulls`.
+    /// Returns the runs served since the last call.
     pub(super) fn served(&mut self) -> Vec<(PollerId, String)> {
+        self.settle();
         let mut served = Vec::new();
         for output in self.core.take_outputs() {
             match output {
                 Output::Serve { poller, delivery } => served.push((poller, name(&delivery))),
-                Output::Pull { node, max, .. } => self.pulls.push((node, max)),
-                Output::Offer(task) => panic!("no poll arrived for {task:?}"),
-                Output::ReturnTask(started) => panic!("no poll arrived for {started:?}"),
+                other => panic!("unexpected: {other:?}"),
             }
         }
         served

@@ -1,6 +1,6 @@
 //! Three nodes in one process, without a network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use statemachine::QueueKey;
 use tokio::time::{sleep, Instant};
 use tonic::Request;
 
-use super::support::poller;
+use super::support::{first_of_lanes, pages_of, poller};
 use crate::matching::types::span;
 use crate::matching::{
-    Call, Limits, Matching, PeerService, PollRequest, PollResult, ReadyBacklog, Reply, Task, TaskSource, Topology,
+    Call, Lanes, Limits, Matching, Page, PeerService, PollRequest, PollResult, ReadyBacklog, Reply, Task, TaskSource,
+    Topology,
 };
 
 /// A node that never answers.
@@ -29,8 +30,19 @@ pub(super) struct Net {
     pub(super) began: Instant,
     /// Error of all clocks, in seconds; positive if they are ahead.
     wrong: AtomicI64,
-    /// All calls between nodes so far.
-    pub(super) calls: Mutex<Vec<Call>>,
+    /// Returns the delay of a message, or `None` if it is lost.
+    pub(super) link: Mutex<Box<dyn FnMut() -> Option<Duration> + Send>>,
+}
+
+impl Net {
+    async fn carry(&self) -> Result<(), tonic::Status> {
+        let delay = self.link.lock().expect("test")();
+        match delay.ok_or_else(|| tonic::Status::unavailable("lost"))? {
+            Duration::ZERO => {}
+            delay => sleep(delay).await,
+        }
+        Ok(())
+    }
 }
 
 struct View {
@@ -53,8 +65,13 @@ impl Topology for View {
         Some(self.net.home.load(Ordering::SeqCst))
     }
 
-    fn leader_of(&self, task: &TaskRef) -> Option<u64> {
-        task.workflow_id.parse().ok()
+    /// The home leads the shards of started tasks.
+    fn leader_of(&self, _: u32) -> Option<u64> {
+        Some(self.net.home.load(Ordering::SeqCst))
+    }
+
+    fn leaders(&self) -> BTreeSet<u64> {
+        (1..=3).collect()
     }
 
     fn alive_nodes(&self) -> Vec<u64> {
@@ -62,15 +79,17 @@ impl Topology for View {
     }
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
-        self.net.calls.lock().expect("test").push(call.clone());
         if node == FROZEN {
             return std::future::pending().boxed();
         }
         let found = self.net.nodes.lock().expect("test").get(&node).cloned();
+        let net = self.net.clone();
         async move {
+            net.carry().await?;
             let matching = found.ok_or_else(|| tonic::Status::unavailable("no such node"))?;
             // As on a network, the call ends at the server when the client drops it.
-            answer(PeerService::new(matching), call).await
+            let reply = answer(PeerService::new(matching), call).await;
+            net.carry().await.and(reply)
         }
         .boxed()
     }
@@ -86,9 +105,6 @@ async fn answer(service: PeerService, call: Call) -> Result<Reply, tonic::Status
         }
         Call::OfferTasks(request) => Reply::OfferTasks(service.offer_tasks(Request::new(request)).await?.into_inner()),
         Call::PullTasks(request) => Reply::PullTasks(service.pull_tasks(Request::new(request)).await?.into_inner()),
-        Call::PrefetchTasks(request) => {
-            Reply::PrefetchTasks(service.prefetch_tasks(Request::new(request)).await?.into_inner())
-        }
         Call::RefundTask(request) => Reply::RefundTask(service.refund_task(Request::new(*request)).await?.into_inner()),
         Call::CompleteQuery(request) => {
             Reply::CompleteQuery(service.complete_query(Request::new(*request)).await?.into_inner())
@@ -114,10 +130,25 @@ pub(super) struct Table {
     pub(super) tasks: Mutex<Vec<Task>>,
     pub(super) unpolled: Mutex<Vec<Task>>,
     pub(super) unanswered: Mutex<Vec<String>>,
+    pub(super) returned: Mutex<Vec<TaskRef>>,
 }
 
 impl TaskSource for Table {
-    fn ready_tasks(&self, _: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
+    fn lanes(&self, queue: &QueueKey, _: Vec<u8>, _: usize) -> BoxFuture<'static, Lanes> {
+        let tasks = first_of_lanes(self.tasks.lock().expect("test").iter(), queue);
+        async move { Lanes { tasks, next: None } }.boxed()
+    }
+
+    fn pages(&self, queue: &QueueKey, pages: Vec<Page>) -> BoxFuture<'static, Vec<Task>> {
+        let tasks = pages_of(self.tasks.lock().expect("test").iter(), queue, &pages);
+        async move { tasks }.boxed()
+    }
+
+    fn is_started(&self, _: u32, task: &TaskRef) -> bool {
+        task.run_id != "answered"
+    }
+
+    fn first_tasks(&self, _: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
         let tasks = self.tasks.lock().expect("test").iter().take(max).cloned().collect();
         async move { tasks }.boxed()
     }
@@ -130,7 +161,9 @@ impl TaskSource for Table {
         self.unanswered.lock().expect("test").push(query.workflow_id);
     }
 
-    fn return_task(&self, _: u32, _: TaskRef) {}
+    fn return_task(&self, _: u32, task: TaskRef) {
+        self.returned.lock().expect("test").push(task);
+    }
 
     fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
         let tasks = self.tasks.lock().expect("test").len() as i64;
@@ -161,7 +194,7 @@ pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
         home: AtomicU64::new(1),
         began: Instant::now(),
         wrong: AtomicI64::new(0),
-        calls: Mutex::default(),
+        link: Mutex::new(Box::new(|| Some(Duration::ZERO))),
     });
     let mut cluster = Cluster { net: net.clone(), nodes: Vec::new(), tables: Vec::new() };
     for node in 1..=3 {
@@ -181,6 +214,11 @@ impl Cluster {
         self.net.home.store(node, Ordering::SeqCst);
         self.nodes.iter().for_each(Matching::homes_moved);
     }
+
+    /// Returns the shards' time.
+    pub(super) fn time(&self) -> i64 {
+        self.nodes[0].time()
+    }
 }
 
 impl Drop for Cluster {
@@ -194,6 +232,7 @@ pub(super) fn request(queue: &QueueKey, identity: &str, seconds: u64) -> PollReq
     PollRequest {
         queue: queue.clone(),
         sticky: false,
+        normal_queue: String::new(),
         poller: poller(identity),
         max_tasks_per_second: None,
         deadline: Instant::now() + Duration::from_secs(seconds),

@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::everstep::peer::v1::raft_client::RaftClient;
+use tonic::transport::Channel;
 use tonic::Request;
 
 use super::MESSAGE_BYTES_MAX;
-use crate::frames::{Channel, Settings};
 use crate::raft::{Identity, PeerDirectory};
 use crate::storage::DiskState;
+use crate::transport::{self, Settings};
 
 /// Calls to a peer that is gone or frozen fail after at most twice the keepalive interval.
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
@@ -67,7 +68,7 @@ impl Connection {
         let channel = match &state.open {
             Some((known, channel)) if *known == address => channel.clone(),
             Some(_) | None => {
-                let channel = Channel::new(&address, SETTINGS, self.directory.opener())?;
+                let channel = transport::channel(&address, SETTINGS, self.directory.opener())?;
                 state.epoch += 1;
                 state.open = Some((address, channel.clone()));
                 channel

@@ -169,7 +169,7 @@ impl Drop for Forget<'_> {
     }
 }
 
-type Client = proto::everstep::peer::v1::raft_client::RaftClient<crate::frames::Channel>;
+type Client = proto::everstep::peer::v1::raft_client::RaftClient<tonic::transport::Channel>;
 
 async fn read(
     mut client: Client,

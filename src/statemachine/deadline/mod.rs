@@ -5,7 +5,9 @@ use crate::op::{answer, Tick, TickAnswer};
 use crate::quarantine::{self, About, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context};
+use crate::{
+    activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context, Fault, Kv,
+};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;
@@ -25,6 +27,12 @@ pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
     })?;
     let more = fired < due.len() || due.len() == ctx.items_max(max);
     Ok(answer::Kind::Tick(TickAnswer { fired: fired as u32, more }))
+}
+
+/// Returns what the deadlines belong to that a Tick at this time would fire at most.
+pub(crate) fn due_subjects(kv: &dyn Kv, now: i64, op: &Tick) -> Result<Vec<About>, Fault> {
+    let due = DeadlineKey::due(kv, now, op.max.clamp(1, ROWS_MAX) as usize)?;
+    Ok(due.iter().filter_map(|(key, _)| Some(About::Row(owner(key)?, key.run))).collect())
 }
 
 /// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.

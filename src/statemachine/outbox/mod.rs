@@ -15,8 +15,8 @@ use prost::Message;
 use proto::weight::Shape;
 
 use crate::op::{answer, op::Kind, AckOutbox, Deliver, Done, Op, Proposal};
-use crate::reject::{code, Decided};
-use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Format, Reject, Rule};
+use crate::reject::{code, Decided, Stop};
+use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Fault, Format, Reject, Rule};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
 pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
@@ -63,17 +63,45 @@ pub fn ack(ctx: &mut Context<'_, '_>, op: &AckOutbox) -> answer::Kind {
     answer::Kind::Done(Done {})
 }
 
-/// Applies a message from another shard or this one. After a Reject the message stays undelivered and is sent again.
+/// Applies messages from another shard or this one, in their order. After a Reject they are sent again. If only some are applied, the op
+/// is repeated for the rest.
 pub fn deliver(ctx: &mut Context<'_, '_>, op: &Deliver) -> Decided<answer::Kind> {
-    if tables::is_delivered(ctx.txn, op.from_shard, op.id)? {
-        return Ok(answer::Kind::Done(Done {}));
+    let later = op.later.iter().filter(|_| ctx.format.has(Rule::DeliveryInBatches));
+    let messages: Vec<_> = [(op.id, &op.op)].into_iter().chain(later.map(|later| (later.id, &later.op))).collect();
+    let mut is_first = true;
+    for (id, message) in messages {
+        if tables::is_delivered(ctx.txn, op.from_shard, id)? {
+            continue;
+        }
+        if std::mem::take(&mut is_first) {
+            let records_max = if ctx.has(Rule::EntryBudget) { ctx.items_max(RECORDS_REPLACED_MAX) } else { usize::MAX };
+            tables::raise_floor(ctx.txn, op.from_shard, op.floor, records_max)?;
+            deliver_one(ctx, op.from_shard, id, message)?;
+        } else if ctx.txn.budget.is_low() || !try_to_deliver(ctx, op.from_shard, id, message)? {
+            ctx.repeat = true;
+            break;
+        }
     }
-    let records_max = if ctx.has(Rule::EntryBudget) { ctx.items_max(RECORDS_REPLACED_MAX) } else { usize::MAX };
-    tables::raise_floor(ctx.txn, op.from_shard, op.floor, records_max)?;
-    tables::put_delivered(ctx.txn, op.from_shard, op.id);
-    let message = decode(ctx, op.op.clone())?;
-    quarantine::guard_message(ctx, &message, &op.op, receive)?;
     Ok(answer::Kind::Done(Done {}))
+}
+
+fn deliver_one(ctx: &mut Context<'_, '_>, from_shard: u32, id: u64, encoded: &Bytes) -> Decided<()> {
+    tables::put_delivered(ctx.txn, from_shard, id);
+    let message = decode(ctx, encoded.clone())?;
+    quarantine::guard_message(ctx, &message, encoded, receive)
+}
+
+/// Returns `false` if the message is refused or does not fit into the entry. The messages before it stay applied.
+fn try_to_deliver(ctx: &mut Context<'_, '_>, from_shard: u32, id: u64, encoded: &Bytes) -> Decided<bool> {
+    let mark = ctx.mark();
+    match deliver_one(ctx, from_shard, id, encoded).and_then(|()| Ok(ctx.txn.budget.check()?)) {
+        Err(Stop::Reject(_) | Stop::Fault(Fault::OverBudget)) => {
+            ctx.roll_back_to(mark);
+            ctx.txn.budget.extend();
+            Ok(false)
+        }
+        delivered => delivered.map(|()| true),
+    }
 }
 
 /// Decodes a message. Its size was checked when it was sent, so it is counted but not refused.

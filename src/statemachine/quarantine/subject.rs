@@ -1,12 +1,13 @@
 //! Finds the subject of an op, a message or a row.
 
+use prost::Message;
 use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::{Subject, SubjectKind};
-use crate::op::{op::Kind, ChildRef, NamespaceFacts, Op, Sender, TaskRef};
+use crate::op::{op::Kind, ChildRef, Deliver, NamespaceFacts, Op, Proposal, Sender, TaskRef};
 use crate::tables::{self, List, RunKey, VisibleKey};
-use crate::{Fault, Kv};
+use crate::{deadline, Fault, Kv};
 
 /// A subject, by its name or by the key of one of its runs. Finding the name costs a read, which most entries do not need.
 #[derive(Debug, Clone, PartialEq)]
@@ -141,6 +142,28 @@ pub(super) fn of_op(kind: &Kind) -> (Option<Subject>, Role) {
 /// Returns the subject that a message is sent to.
 pub(super) fn of_message(message: &Op) -> Option<Subject> {
     of_kind(message.kind.as_ref()?)
+}
+
+/// Returns the workflow that a delivery is for.
+pub fn target_of(deliver: &Deliver) -> Option<Subject> {
+    of_message(&Op::decode(deliver.op.clone()).ok()?).filter(|subject| subject.kind() == SubjectKind::Workflow)
+}
+
+/// Returns the subjects that an entry may work on besides that of its op: those whose deadlines a Tick fires, and those whose waiting
+/// tasks it starts. `kv` has the rows before the entry.
+pub fn bystanders(kv: &dyn Kv, proposal: &Proposal) -> Result<Vec<Subject>, Fault> {
+    let waiting = proposal.reservations.iter().map(|reserved| reserved.task.as_deref().cloned());
+    let mut subjects: Vec<Subject> = waiting.filter_map(|waiting| task(&waiting)).collect();
+    if let Some(Kind::Tick(tick)) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+        let now = crate::shard_row_for(proposal, tables::shard_row(kv)?)?.time;
+        for about in deadline::due_subjects(kv, now, tick)? {
+            let subject = about.subject(kv)?;
+            if !subjects.contains(&subject) {
+                subjects.push(subject);
+            }
+        }
+    }
+    Ok(subjects)
 }
 
 fn of_kind(kind: &Kind) -> Option<Subject> {

@@ -48,12 +48,21 @@ impl ReadyKey {
         }
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        let mut key = Self::queue_prefix(self.table(), &self.queue).u8(self.priority);
-        if !self.lane.is_empty() {
-            key = key.text(&self.lane);
+    fn lane_prefix(&self) -> KeyWriter {
+        let key = Self::queue_prefix(self.table(), &self.queue).u8(self.priority);
+        match self.lane.is_empty() {
+            true => key,
+            false => key.text(&self.lane),
         }
-        key.i64(self.ready_time).u16(self.run.slot).raw(&self.run.run).i64(self.scheduled_event_id).done()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        self.lane_prefix()
+            .i64(self.ready_time)
+            .u16(self.run.slot)
+            .raw(&self.run.run)
+            .i64(self.scheduled_event_id)
+            .done()
     }
 
     pub fn decode(key: &[u8]) -> Result<Self, Fault> {
@@ -131,6 +140,40 @@ impl ReadyKey {
             }
             share *= 2;
         }
+    }
+
+    /// Returns at most `max` rows of this key's priority and fairness key, from the key on.
+    pub fn rest_of_lane(&self, kv: &dyn Kv, max: usize) -> Result<Vec<Row>, Fault> {
+        read(kv, &self.encode(), &self.after_lane(), max)
+    }
+
+    /// Returns the first row of at most `max` lanes from the key `from` on, and the key at which further lanes may follow. A lane has
+    /// the tasks of a queue with one priority and fairness key. Without a queue, all queues of the shard are listed.
+    pub fn first_of_lanes(
+        kv: &dyn Kv,
+        queue: Option<&QueueKey>,
+        from: &[u8],
+        max: usize,
+    ) -> Result<(Vec<Row>, Option<Vec<u8>>), Fault> {
+        let mut rows = Vec::new();
+        for table in [Table::Lane, Table::Ready] {
+            let prefix =
+                queue.map_or(KeyWriter::new(SHARD_WIDE, table), |queue| Self::queue_prefix(table, queue)).done();
+            let (mut from, end) = (from.max(&prefix).to_vec(), prefix_end(&prefix));
+            while from < end {
+                if rows.len() >= max {
+                    return Ok((rows, Some(from)));
+                }
+                let Some(row) = read(kv, &from, &end, 1)?.pop() else { break };
+                from = row.0.after_lane();
+                rows.push(row);
+            }
+        }
+        Ok((rows, None))
+    }
+
+    fn after_lane(&self) -> Vec<u8> {
+        prefix_end(&self.lane_prefix().done())
     }
 
     /// Returns the first row of the shard at or after the key `from`, queue by queue. A queue with fairness keys comes
@@ -279,6 +322,34 @@ mod tests {
         };
         ReadyKey::count(&kv, &queue("q"), count).expect("readable");
         assert_eq!(counted, 106);
+    }
+
+    #[test]
+    fn lanes_are_listed_and_read_one_by_one() {
+        let lanes = [("q", "a", 3), ("q", "ab", 3), ("q", "a", 4), ("r", "a", 3), ("q", "", 1), ("q", "", 3)];
+        let of_lane = |(at, (name, lane, priority)): (i64, _)| {
+            (0..3_i64).map(move |time| key(name, lane, priority, 10 * at + time))
+        };
+        let keys: Vec<_> = (0..).zip(lanes).flat_map(of_lane).collect();
+        let kv = store(&keys);
+        let listed = |queue: Option<&QueueKey>, max| {
+            let (mut from, mut found) = (Some(Vec::new()), Vec::new());
+            while let Some(at) = from {
+                let (rows, next) = ReadyKey::first_of_lanes(&kv, queue, &at, max).expect("readable");
+                found.extend(times(&rows));
+                from = next;
+            }
+            found
+        };
+        for max in [1, 2, 100] {
+            assert_eq!(listed(None, max), [0, 10, 20, 30, 40, 50]);
+            assert_eq!(listed(Some(&queue("q")), max), [0, 10, 20, 40, 50]);
+        }
+        for at in [0, 12] {
+            let first = keys[at].ready_time;
+            assert_eq!(times(&keys[at + 1].rest_of_lane(&kv, 5).expect("readable")), [first + 1, first + 2]);
+            assert_eq!(times(&keys[at].rest_of_lane(&kv, 1).expect("readable")), [first]);
+        }
     }
 
     #[test]

@@ -214,7 +214,7 @@ impl Harness {
         let row = if last { waiting.pop()? } else { waiting.into_iter().next()? };
         let floor = tables::outbox_floor(&self.kv).expect("no fault");
         let sent = tables::shard_time(&self.kv).expect("no fault");
-        let deliver = Deliver { from_shard: 1, id: row.id, floor, op: row.op.clone(), sent };
+        let deliver = Deliver { from_shard: 1, id: row.id, floor, op: row.op.clone(), sent, later: Vec::new() };
         let outcome = self.propose(Kind::Deliver(deliver.clone()));
         if outcome.answer.entry_refused {
             self.propose(Kind::Deliver(deliver.clone()));

@@ -92,7 +92,9 @@ async fn what_records_a_step_of_a_shard_that_is_ahead_is_not_dated_before_it() {
     let site = Site::start(|_| {}).await;
     let (router, sent) = (site.node.router(), everstep::cluster::now() + 900 * MILLISECOND);
     let message = prost::Message::encode_to_vec(&Op { kind: Some(Kind::EndChild(Default::default())) }).into();
-    let deliver = Op { kind: Some(Kind::Deliver(Deliver { from_shard: 3, id: 1, floor: 0, op: message, sent })) };
+    let deliver = Op {
+        kind: Some(Kind::Deliver(Deliver { from_shard: 3, id: 1, floor: 0, op: message, sent, later: Vec::new() })),
+    };
     let ahead = router.propose(Target::Shard(2), deliver, soon()).await.expect("it is committed").time;
     assert!(ahead >= sent);
     router.directory.catch_up_with(1, ahead).await;

@@ -17,6 +17,7 @@ use statemachine::Rule;
 use super::known;
 use super::world::World;
 use crate::input::{text, Choices};
+use statemachine::op::deliver::Later;
 
 /// The clock stays within the lifetime of a cluster.
 const END: i64 = START + 30 * 365 * DAY;
@@ -38,8 +39,10 @@ pub fn deliver(world: &mut World, choices: &mut Choices<'_>) {
         let waiting = tables::outbox_after(kv, 0, 8).expect("no fault");
         let Some(row) = choices.any(&waiting) else { return };
         let (floor, sent) = (tables::outbox_floor(kv).expect("no fault"), tables::shard_time(kv).expect("no fault"));
+        let later = waiting.iter().filter(|other| other.id > row.id && other.workflow_id == row.workflow_id);
+        let later = later.map(|other| Later { id: other.id, op: other.op.clone() }).collect();
         let answer =
-            world.propose(Kind::Deliver(Deliver { from_shard: 1, id: row.id, floor, op: row.op.clone(), sent }));
+            world.propose(Kind::Deliver(Deliver { from_shard: 1, id: row.id, floor, op: row.op.clone(), sent, later }));
         if !matches!(answer.kind, Some(answer::Kind::Reject(_))) && !choices.one_in(8) {
             world.propose(Kind::AckOutbox(AckOutbox { ids: vec![row.id] }));
         }

@@ -4,7 +4,7 @@ pub mod auth;
 pub mod backup;
 pub mod callbacks;
 pub mod config;
-pub mod frames;
+pub mod peers;
 pub mod proto;
 pub mod queries;
 pub mod requests;

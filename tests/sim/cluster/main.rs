@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   client ─► front ─► raft::Group ─► openraft ─► storage (simulated: in memory, crash-aware) ─► statemachine::apply
-//!                                     └──► raft::network ─► frames ─► turmoil's TCP ─► raft::server of the others
+//!                                     └──► raft::network ─► HTTP/2 ─► turmoil's TCP ─► raft::server of the others
 //!   faults: links, crashes, disks, clocks        record: everything observed        invariants/*: checks of the record
 //! ```
 //!
@@ -13,9 +13,6 @@
 
 mod client;
 mod faults;
-#[allow(unused_imports, reason = "the server uses more of it than the simulation does")]
-#[path = "../../../src/frames/mod.rs"]
-mod frames;
 mod front;
 mod history;
 mod invariants;
@@ -30,6 +27,9 @@ mod run;
 mod settings;
 #[allow(dead_code, unused_imports, reason = "it offers src/raft what src/storage does")]
 mod storage;
+#[allow(unused_imports, reason = "the server uses more of it than the simulation does")]
+#[path = "../../../src/transport.rs"]
+mod transport;
 mod workload;
 
 use std::process::{Command, ExitCode};

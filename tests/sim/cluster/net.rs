@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tonic::transport::server::Connected;
 use turmoil::net::TcpStream;
 
-use crate::frames::Io;
+use crate::transport::Io;
 
 pub const PEER_PORT: u16 = 7000;
 pub const CLIENT_PORT: u16 = 8000;

@@ -12,12 +12,12 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use turmoil::net::TcpListener;
 
-use crate::frames;
 use crate::front::Front;
 use crate::net::{self, Accepted, PEER_PORT};
 use crate::raft::{EffectSink, Groups, Identity, PeerDirectory, RaftOptions};
 use crate::record::{self, Command};
 use crate::settings::{node_name, Settings};
+use crate::transport;
 
 /// Interval at which a node executes commands of the simulation and its clock drifts.
 const TURN: Duration = Duration::from_millis(20);
@@ -41,7 +41,7 @@ impl PeerDirectory for Directory {
         Some(format!("{}:{PEER_PORT}", node_name(node)))
     }
 
-    fn opener(&self) -> frames::Open {
+    fn opener(&self) -> transport::Open {
         Arc::new(|uri| net::connect(uri).boxed())
     }
 }
@@ -88,8 +88,8 @@ async fn serve_peers(groups: Arc<Groups>) {
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .add_routes(routes.clone());
-    if let Err(error) = server.serve_with_incoming(frames::serve(incoming, routes)).await {
+        .add_routes(routes);
+    if let Err(error) = server.serve_with_incoming(incoming).await {
         record::violated("no_fault", format!("the peer server ended: {error}"));
     }
 }

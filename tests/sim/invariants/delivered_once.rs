@@ -7,12 +7,17 @@ use super::doubled;
 use crate::ops::{self, OpName};
 use crate::world::Call;
 use crate::{require, Checked, Random, World};
+use statemachine::op::op::Kind;
 
 const NAME: &str = "delivered_once";
 
 /// Delivers the message with the given source shard and id.
 pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u64)) -> Checked<Answer> {
-    if world.ledger.delivered.contains(&id) {
+    let later = match &call.kind {
+        Kind::Deliver(deliver) => deliver.later.iter().map(|later| (id.0, later.id)).collect(),
+        _ => Vec::new(),
+    };
+    if later.iter().chain([&id]).all(|id| world.ledger.delivered.contains(id)) {
         let mut proposal = world.proposal(random, call);
         // Waiting tasks start whatever becomes of the message.
         proposal.reservations.clear();
@@ -35,6 +40,7 @@ pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u6
         }
         _ => {
             world.ledger.delivered.insert(id);
+            world.ledger.delivered.extend(later.into_iter().filter(|_| !answer.repeat));
         }
     }
     Ok(answer)

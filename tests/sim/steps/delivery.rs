@@ -7,6 +7,8 @@ use crate::coverage::Situation;
 use crate::invariants::delivered_once;
 use crate::world::{is_reject, Call};
 use crate::{sound, Checked, Random, World};
+use statemachine::op::deliver::Later;
+use statemachine::Rule;
 
 /// Maximum deliveries that are kept to be repeated.
 const STRAGGLERS_MAX: usize = 64;
@@ -15,6 +17,10 @@ pub fn deliver(world: &mut World, random: &mut Random) -> Checked {
     let shard = world.data_shard(random);
     deliver_from(world, random, shard).map(drop)
 }
+
+/// Number of the following messages that come along if they have the same target. The leader learns only of the first, as if the
+/// answer to the batch were lost.
+const BATCH_MAX: usize = 4;
 
 /// Delivers one message of a shard to its target. Returns true if it was applied there, or no longer needs to be.
 pub fn deliver_from(world: &mut World, random: &mut Random, shard: usize) -> Checked<bool> {
@@ -48,7 +54,13 @@ fn delivery(world: &World, shard: usize, id: u64) -> Checked<Option<Call>> {
     let floor = sound(tables::outbox_floor(kv))?;
     let target = world.shard_of(&row.namespace_id, &row.workflow_id);
     let sent = sound(tables::shard_time(kv))?;
-    let kind = Kind::Deliver(Deliver { from_shard: shard as u32, id, floor, op: row.op, sent });
+    let mut later = sound(tables::outbox_after(kv, id, BATCH_MAX))?;
+    let has_batches = world.shards[target].format().has(Rule::DeliveryInBatches);
+    later.retain(|other| {
+        has_batches && (&other.namespace_id, &other.workflow_id) == (&row.namespace_id, &row.workflow_id)
+    });
+    let later = later.into_iter().map(|other| Later { id: other.id, op: other.op }).collect();
+    let kind = Kind::Deliver(Deliver { from_shard: shard as u32, id, floor, op: row.op, sent, later });
     Ok(Some(Call { shard: target, op_id: Default::default(), kind }))
 }
 

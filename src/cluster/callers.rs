@@ -1,0 +1,92 @@
+//! Counts through which nodes clients change the shards that this node leads. A shard is cheapest to lead at such a node: its proposals
+//! need no forwarding, can start tasks for the polls that wait there, and only that replica has to apply each entry at once.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+/// Number of calls to a shard in one round of balancing below which the place of its leader does not matter.
+const CALLS_MIN: u64 = 20;
+/// Number of rounds in a row in which a node must have most calls before it gets a leadership.
+const ROUNDS_TO_MOVE: u32 = 2;
+/// Number of rounds with few calls after which the shards are spread again.
+const QUIET_ROUNDS_MAX: u32 = 30;
+
+/// Calls in the current round, by shard and node.
+#[derive(Default)]
+pub(super) struct Calls(Mutex<BTreeMap<u32, BTreeMap<u64, u64>>>);
+
+impl Calls {
+    /// `node`: 0 if no client has caused the call.
+    pub(super) fn count(&self, shard: u32, node: u64) {
+        if node != 0 {
+            *self.lock().entry(shard).or_default().entry(node).or_default() += 1;
+        }
+    }
+
+    pub(super) fn take(&self) -> BTreeMap<u32, BTreeMap<u64, u64>> {
+        std::mem::take(&mut self.lock())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, BTreeMap<u64, u64>>> {
+        self.0.lock().expect("no panic while held")
+    }
+}
+
+/// The node through which most calls to a shard arrive, if there is one.
+#[derive(Debug, Default)]
+pub(super) struct MainCaller {
+    node: Option<u64>,
+    rounds: u32,
+    quiet_rounds: u32,
+}
+
+impl MainCaller {
+    /// Ends a round with these calls by node. The leader needs fewer to stay than another node to take over, so that it does not flap.
+    pub(super) fn end_round(&mut self, leader: u64, calls: &BTreeMap<u64, u64>) {
+        let all: u64 = calls.values().sum();
+        if all < CALLS_MIN {
+            self.quiet_rounds = self.quiet_rounds.saturating_add(1);
+            self.node = self.node.filter(|node| *node == leader && self.quiet_rounds < QUIET_ROUNDS_MAX);
+            return;
+        }
+        let has_most = |(node, calls): &(&u64, &u64)| **calls * 10 >= all * if **node == leader { 6 } else { 8 };
+        let node = calls.iter().find(has_most).map(|(node, _)| *node);
+        let rounds = if node == self.node { self.rounds.saturating_add(1) } else { 1 };
+        *self = Self { node, rounds, quiet_rounds: 0 };
+    }
+
+    /// Returns the node that should lead the shard.
+    pub(super) fn wanted(&self, leader: u64) -> Option<u64> {
+        self.node.filter(|node| *node == leader || self.rounds >= ROUNDS_TO_MOVE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the node that is wanted after each round, if node 1 leads.
+    fn wanted(rounds: &[[u64; 3]]) -> Vec<Option<u64>> {
+        let mut main = MainCaller::default();
+        let end_round = |calls: &[u64; 3]| {
+            main.end_round(1, &(1..).zip(*calls).collect());
+            main.wanted(1)
+        };
+        rounds.iter().map(end_round).collect()
+    }
+
+    #[test]
+    fn another_node_needs_four_fifths_of_the_calls_twice_in_a_row() {
+        assert_eq!(wanted(&[[10, 80, 10], [0, 100, 0]]), [None, Some(2)]);
+        assert_eq!(wanted(&[[21, 79, 0], [21, 79, 0]]), [None; 2]);
+        assert_eq!(wanted(&[[0, 100, 0], [0, 0, 100], [0, 19, 0], [0, 0, 100]]), [None; 4]);
+    }
+
+    #[test]
+    fn a_leader_stays_with_its_clients_through_a_pause() {
+        assert_eq!(wanted(&[[60, 40, 0], [50, 50, 0]]), [Some(1), None]);
+        let mut rounds = vec![[0; 3]; QUIET_ROUNDS_MAX as usize + 1];
+        rounds[0] = [100, 0, 0];
+        assert_eq!(wanted(&rounds)[QUIET_ROUNDS_MAX as usize - 1..], [Some(1), None]);
+    }
+}

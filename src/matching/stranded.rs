@@ -1,0 +1,73 @@
+//! Returns the workflow tasks that a node may have held for expected polls when it died. They would otherwise wait for their timeouts.
+//!
+//! Every replica sees these tasks start. The next leader of their shard returns those that are still unanswered, unless the process that
+//! started them is still running. It cannot tell which of them have reached a worker, so those are tried again too.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use futures::future::join_all;
+use proto::everstep::peer::v1 as peer;
+use statemachine::op::TaskRef;
+use tokio::time::timeout;
+
+use super::service::{Matching, CALL_TIMEOUT};
+use super::topology::{Call, Reply};
+use super::types::{span, Started};
+use super::wire;
+
+/// Time for which a task is remembered, ns: that for which it may be held, and that of an election.
+const REMEMBERED: i64 = 5 * span::SECOND;
+const TASKS_MAX: usize = 16_384;
+
+#[derive(Debug)]
+pub(super) struct Held {
+    /// Epoch of the process that holds it.
+    epoch: u32,
+    shard: u32,
+    started_time: i64,
+    task: TaskRef,
+}
+
+/// The latest tasks that other processes have started for expected polls.
+#[derive(Debug, Default)]
+pub(super) struct HeldElsewhere(VecDeque<Held>);
+
+impl HeldElsewhere {
+    pub(super) fn note(&mut self, epoch: u32, started: Started) {
+        let Some(answer) = started.answer.workflow_task else { return };
+        if self.0.len() >= TASKS_MAX {
+            self.0.pop_front();
+        }
+        let (shard, started_time) = (started.shard, answer.started_time);
+        self.0.extend(answer.task.map(|task| Held { epoch, shard, started_time, task }));
+    }
+
+    /// Removes and returns the tasks of the shards that this node leads now. `time` is the shards' time.
+    pub(super) fn take_inherited(&mut self, time: i64, leads: impl Fn(u32) -> bool) -> Vec<Held> {
+        self.0.retain(|held| time < held.started_time.saturating_add(REMEMBERED));
+        let (inherited, others): (VecDeque<_>, _) = self.0.drain(..).partition(|held| leads(held.shard));
+        self.0 = others;
+        inherited.into()
+    }
+}
+
+impl Matching {
+    pub(super) async fn return_stranded(self, inherited: Vec<Held>) {
+        let topology = &self.shared.topology;
+        let Some(queue) = inherited.first().map(|held| wire::queue_of(&held.task)) else { return };
+        let request = peer::DescribeQueueRequest { queue: Some(queue), polls_only: true };
+        let others = topology.alive_nodes().into_iter().filter(|&node| node != topology.this_node());
+        let calls = others.map(|node| timeout(CALL_TIMEOUT, topology.call(node, Call::DescribeQueue(request.clone()))));
+        let epoch = |answer| match answer {
+            Ok(Ok(Reply::DescribeQueue(response))) => Some(response.epoch),
+            _ => None,
+        };
+        let running: BTreeSet<u32> = join_all(calls).await.into_iter().filter_map(epoch).collect();
+        for Held { shard, task, .. } in inherited.into_iter().filter(|held| !running.contains(&held.epoch)) {
+            if self.shared.source.is_started(shard, &task) {
+                metrics::counter!("everstep_matching_stranded_tasks_total").increment(1);
+                self.shared.source.return_task(shard, task);
+            }
+        }
+    }
+}
