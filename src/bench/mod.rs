@@ -68,7 +68,11 @@ async fn workflows(options: Options, output: Output) -> anyhow::Result<()> {
             let period = report::progress(&bench.recorder, &name, load, options.duration);
             windows.push(measure(&bench, period).await?.0);
         }
+        let is_empty = windows.iter().all(|window| window.counts.completed == 0);
         report.add(Level { name: load.to_string(), windows })?;
+        if is_empty {
+            output.step(&format!("{:>14} | no workflow has completed, so these figures say nothing", "warning"))?;
+        }
         if options.batch {
             let (window, results) = measure(&bench, batch::signal_idle_workflows(&bench)).await?;
             output.step(&format!("{:>14} | {}", "batch", results?))?;

@@ -19,6 +19,7 @@ use super::problems::shard_name;
 use super::verdict::{Answers, Needs, Verdict};
 use super::{members, Router};
 use crate::raft::{FailedEntry, Group, Stage};
+use crate::storage::blocking;
 
 /// The delay between two rounds of questions grows from the first to the second.
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -27,6 +28,9 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time for which an operator's command waits for the other replicas to follow its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limits on the list of workflows that a refusal may set back.
+const DEADLINES_MAX: usize = 100_000;
+const NOTE_BYTES_MAX: usize = 1 << 20;
 /// Time after which a missing decision is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
@@ -90,7 +94,14 @@ impl Router {
                 self.decide(&group, index, Needs::Majority)
                     .await
                     .map_err(|why| format!("the entry is not refused: {why}"))?;
-                self.wait_until_most_have_refused(&group, index).await.map(|()| note)
+                match self.wait_until_most_have_refused(&group, index).await {
+                    Ok(()) => Ok(note),
+                    Err(why) if note.is_empty() => Err(why),
+                    Err(why) => Err(format!(
+                        "{why}. The log of node {} lists other workflows that may be set back",
+                        self.directory.this_node()
+                    )),
+                }
             }
             Some(failed) => Err(format!("{} waits at entry {failed}, not at {index}", shard_name(shard))),
             None => Err(format!(
@@ -107,18 +118,25 @@ impl Router {
         let (Some(failed), Some(proposal)) = (entries.current(), entries.proposal().await) else {
             return String::new();
         };
-        let mut subjects = match quarantine::bystanders(&group.snapshot(), &proposal) {
-            Ok(subjects) => subjects,
-            Err(fault) => return format!("what else the entry is about cannot be read: {fault}"),
-        };
-        subjects.retain(|subject| Some(subject) != failed.failure.subject.as_ref());
-        if subjects.is_empty() {
-            return String::new();
+        let (rows, now) = (group.snapshot(), self.directory.time(group.shard()));
+        let (subjects, is_cut) =
+            match blocking::in_place(|| quarantine::bystanders(&rows, &proposal, now, DEADLINES_MAX)) {
+                Ok(found) => found,
+                Err(fault) => return format!("what else the entry is about cannot be read: {fault}"),
+            };
+        let mut others = subjects.iter().filter(|subject| Some(*subject) != failed.failure.subject.as_ref());
+        let mut lines = String::new();
+        while lines.len() < NOTE_BYTES_MAX {
+            let Some(subject) = others.next() else { break };
+            lines += &format!("\n  {} in namespace {:?}", describe(subject), self.directory.namespace_of(subject));
         }
-        let line =
-            |subject| format!("\n  {} in namespace {:?}", describe(subject), self.directory.namespace_of(subject));
-        let lines: String = subjects.iter().map(line).collect();
-        format!("if a missing node had applied the entry, these are set back too, and their activities may run again:{lines}")
+        if is_cut || others.next().is_some() {
+            lines += "\n  and further ones, which are too many to list";
+        }
+        match lines.is_empty() {
+            true => lines,
+            false => format!("if a missing node had applied the entry, these may be set back too, and repeat activities and signals:{lines}"),
+        }
     }
 
     /// Until then, the others may still go on with the missing node, and apply the entry.

@@ -23,6 +23,7 @@ const SHORT_SCAN_INTERVAL: Duration = Duration::from_millis(20);
 const AGE_MIN: i64 = 1_000_000_000;
 /// Maximum number of lanes in one scan. The next scan continues with the following ones.
 const LANES_MAX: usize = 512;
+const STICKY_TASKS_MAX: usize = 64;
 
 /// Runs while this node leads the shard.
 pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut arriving: mpsc::Receiver<Task>) {
@@ -82,13 +83,20 @@ impl ReadyTable {
         Self { waiting: true, is_anew: true, from: Vec::new() }
     }
 
-    /// Returns the first task of each of the next lanes. Their homes pull the others.
+    /// Returns the first task of each of the next lanes. Their homes pull the others, unless nobody polls: so a sticky queue, whose
+    /// tasks then have to move, offers more.
     fn scan(&mut self, rows: &dyn Kv) -> Result<Vec<Task>, Fault> {
         let (first, next) = ReadyKey::first_of_lanes(rows, None, &self.from, LANES_MAX)?;
         self.waiting = !(self.from.is_empty() && first.is_empty());
         self.is_anew &= next.is_some();
         self.from = next.unwrap_or_default();
-        Ok(first.iter().map(|(key, row)| task_of_row(key, row)).collect())
+        let mut tasks = Vec::new();
+        for (key, row) in first {
+            let is_sticky = !row.normal_queue.is_empty();
+            let found = if is_sticky { key.rest_of_lane(rows, STICKY_TASKS_MAX)? } else { vec![(key, row)] };
+            tasks.extend(found.iter().map(|(key, row)| task_of_row(key, row)));
+        }
+        Ok(tasks)
     }
 }
 
@@ -96,10 +104,10 @@ pub(super) fn task_of_row(key: &ReadyKey, row: &state::ReadyTask) -> Task {
     ready_task(key.queue.clone(), key.to_task(row), !row.normal_queue.is_empty(), row.priority.as_ref())
 }
 
-/// Creates a ready task with the fairness key and weight of its priority.
+/// Creates a ready task with the fairness key and weight of its priority. The rows of a sticky queue have no such key.
 pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority: Option<&Priority>) -> Task {
     let task = Task::ready(queue, task, sticky);
-    match priority {
+    match priority.filter(|_| !sticky) {
         Some(priority) => task.with_fairness(priority.fairness_key.clone(), fairness_weight(priority.fairness_weight)),
         None => task,
     }
@@ -123,6 +131,10 @@ mod tests {
     const NAMESPACE: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 
     fn store(queues: &[(&str, usize)]) -> MemoryKv {
+        store_rows(queues, &state::ReadyTask::default())
+    }
+
+    fn store_rows(queues: &[(&str, usize)], row: &state::ReadyTask) -> MemoryKv {
         let mut kv = MemoryKv::default();
         let base = kv.clone();
         let mut txn = Txn::new(&base);
@@ -133,7 +145,7 @@ mod tests {
                 let scheduled_event_id = at as i64;
                 let (queue, lane) = (queue.clone(), String::new());
                 let key = ReadyKey { queue, priority: 3, lane, ready_time: 100, run, scheduled_event_id };
-                key.put(&mut txn, &state::ReadyTask::default());
+                key.put(&mut txn, row);
             }
         }
         let writes = txn.into_writes();
@@ -159,6 +171,15 @@ mod tests {
         assert!(table.is_anew);
         assert_eq!(table.scan(&kv).expect("readable").len(), 10);
         assert!(table.waiting && !table.is_anew);
+    }
+
+    #[test]
+    fn a_sticky_queue_offers_many_tasks_in_the_lane_of_their_rows() {
+        let priority = Some(Priority { fairness_key: "tenant".into(), ..Default::default() });
+        let row = state::ReadyTask { normal_queue: "normal".into(), priority, ..Default::default() };
+        let tasks = ReadyTable::anew().scan(&store_rows(&[("sticky", 100)], &row)).expect("readable");
+        assert_eq!(tasks.len(), STICKY_TASKS_MAX);
+        assert!(tasks.iter().all(|task| task.sticky && task.fairness_key.is_empty()));
     }
 
     #[test]

@@ -8,6 +8,9 @@ use super::messages::{Delivery, Offered, PollerId, QueueHome, Reason};
 use super::queue::{Listing, Queue};
 use super::types::{span, LaneKey, Task};
 
+/// Minimum time between two reloads of a backlog that has tasks which no longer exist, ns.
+const RELOAD_INTERVAL_MIN: i64 = span::SECOND / 10;
+
 impl Core {
     /// Dispatches or keeps a ready task.
     pub(super) fn offer(&mut self, now: i64, task: Task, reason: Reason, home: QueueHome) -> Offered {
@@ -80,14 +83,16 @@ impl Core {
         }
     }
 
-    /// Returns the rate-limit token of a dispatched task that no longer existed. The result tells whether the queue has
-    /// a limit.
-    pub(super) fn refund(&mut self, now: i64, task: &Task) -> bool {
-        let Some(queue) = self.queues.get_mut(&task.queue) else { return false };
+    /// Handles a dispatched task that no longer existed. It costs no rate. Others may be gone too, and each would take a turn and a log
+    /// entry, so the backlog is read anew.
+    pub(super) fn refund(&mut self, now: i64, task: &Task) {
+        let Some(queue) = self.queues.get_mut(&task.queue) else { return };
         queue.rate_limits.refund(now, task);
-        let limited = queue.rate_limits.is_limited();
+        if queue.next_reload <= now {
+            queue.next_reload = now + RELOAD_INTERVAL_MIN;
+            queue.backlog.unload();
+        }
         self.revisit(now, &task.queue);
-        limited
     }
 
     /// Delivers a task from the queue's home to a poller parked here, or to another if that one is gone or reserved. Returns the task

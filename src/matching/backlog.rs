@@ -188,6 +188,12 @@ impl Backlog {
         }
     }
 
+    /// Forgets everything but the queries, which have no table.
+    pub(super) fn forget_lanes(&mut self) {
+        let queries = std::mem::take(self).lanes.remove(&LaneKey::QUERIES).unwrap_or_default();
+        self.edit(&LaneKey::QUERIES, 1.0, |lane| lane.tasks = queries.tasks);
+    }
+
     /// Leaves all tasks to the tables. Those that no longer exist are thereby forgotten.
     pub(super) fn unload(&mut self) {
         let is_loaded = |(key, lane): &(&LaneKey, &Lane)| **key != LaneKey::QUERIES && !lane.tasks.is_empty();

@@ -94,6 +94,10 @@ impl Core {
     /// Applies the configuration of a queue.
     pub(super) fn configure(&mut self, now: i64, key: QueueKey, settings: Settings) {
         if let Some(queue) = self.queues.get_mut(&key) {
+            if queue.rate_limits.has_other_weights(&settings) {
+                queue.backlog.forget_lanes();
+                queue.listing = Listing::Due;
+            }
             queue.rate_limits.configure(now, settings.clone());
         }
         if settings.is_default() {

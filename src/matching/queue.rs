@@ -31,6 +31,8 @@ pub(super) struct Queue {
     /// Empty unless this node is the home.
     pub(super) backlog: Backlog,
     pub(super) listing: Listing,
+    /// Earliest time at which the backlog is read anew because a task was gone.
+    pub(super) next_reload: i64,
     /// Size of the backlog that the node's total includes.
     pub(super) counted: usize,
     /// The latest task from the home on another node left others behind.

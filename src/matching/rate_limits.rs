@@ -55,6 +55,10 @@ impl RateLimits {
         self.update_bucket(now);
     }
 
+    pub(super) fn has_other_weights(&self, settings: &Settings) -> bool {
+        self.settings.weights != settings.weights
+    }
+
     pub(super) fn request(&mut self, now: i64, per_second: Option<f64>) {
         self.requested = per_second;
         self.update_bucket(now);

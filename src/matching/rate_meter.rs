@@ -107,7 +107,7 @@ impl TokenBucket {
             return None;
         }
         let missing = (1.0 - self.tokens).max(0.0);
-        Some(now.max(self.filled) + (missing / self.per_second * span::SECOND as f64).ceil() as i64)
+        Some(now.max(self.filled).saturating_add((missing / self.per_second * span::SECOND as f64).ceil() as i64))
     }
 
     fn capacity(&self) -> f64 {

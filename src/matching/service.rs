@@ -21,7 +21,7 @@ use super::offers::Outboxes;
 use super::query::Queries;
 use super::task_guards::UnstartedTask;
 use super::topology::{Call, TaskSource, Topology};
-use super::types::{Exhausted, Limits, PollRequest, Reservation, Started, Task};
+use super::types::{span, Exhausted, Limits, PollRequest, Reservation, Started, Task};
 use super::wire;
 use super::workers::Workers;
 use crate::periodic;
@@ -300,16 +300,15 @@ impl Matching {
         });
     }
 
-    /// Returns the rate-limit token of a dispatched task that no longer existed, at the queue's home: only the home
-    /// dispatches tasks of a limited queue.
+    /// Tells the queue's home that a dispatched task no longer existed.
     pub(super) fn refund(&self, task: Task) {
-        let limited = self.with_inner(|inner, now| inner.core.refund(now, &task));
         let topology = self.shared.topology.clone();
-        let home = topology.home(&task.queue).filter(|&home| limited && home != topology.this_node());
-        let Some(home) = home else { return };
+        let Some(home) = topology.home(&task.queue).filter(|&home| home != topology.this_node()) else {
+            return self.with_inner(|inner, now| inner.core.refund(now, &task));
+        };
         let request = peer::RefundTaskRequest { task: Some(wire::task(&task, Reason::Ready)) };
         self.shared.runtime.spawn(async move {
-            // A token that is lost here only delays the next task.
+            // A call that is lost only delays the next task.
             let call = topology.call(home, Call::RefundTask(Box::new(request)));
             let _unconfirmed = tokio::time::timeout(CALL_TIMEOUT, call).await;
         });
@@ -380,7 +379,9 @@ impl Matching {
             if moved {
                 next_tick = Instant::now();
             }
-            let wait = wake.map_or(TICK, |wake| Duration::from_nanos((wake - self.now()).max(0) as u64));
+            let wait = wake.map_or(TICK, |wake| {
+                Duration::from_nanos(wake.saturating_sub(self.now()).clamp(0, span::SECOND) as u64)
+            });
             tokio::select! {
                 () = self.shared.stopped.cancelled() => return,
                 () = self.shared.changed.notified() => {}

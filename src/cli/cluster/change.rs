@@ -182,7 +182,7 @@ impl Refuse {
         self.confirm.ask(&format!(
             "If a missing node or an earlier version has applied entry {index} of shard {shard}, its change may have been acknowledged.\n\
              It is then lost, with the later changes to the same workflow that are in the log.\n\
-             If the entry is a Tick, this holds for every workflow with a timer in it, and their activities may run again.\n\
+             If the entry is a Tick, this holds for every workflow with a timer since then. They may repeat activities and signals.\n\
              The command lists these workflows.\n"
         ))?;
         let answer = self.nodes.any().await?.refuse_entry(admin::RefuseEntryRequest { shard, index }).await;

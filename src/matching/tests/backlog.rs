@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
+
 use super::support::{pages_of, poll, queue, sticky_queue, task, Bench};
 use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, QueueHome, Reason};
 use crate::matching::types::{span, Exhausted, Limits, Task};
@@ -78,6 +80,28 @@ fn each_of_many_keys_has_a_turn_before_any_has_two_and_each_task_is_read_once() 
         assert_eq!(take_by_key(&mut bench, 100).len(), 100);
     }
     assert!(bench.pulled <= 300, "{}", bench.pulled);
+}
+
+#[test]
+fn a_changed_weight_holds_for_the_backlog_at_once() {
+    let mut bench = small();
+    for (key, weight) in [("a", 0.001), ("b", 1.0)] {
+        (0..100).for_each(|_| drop(add(&mut bench, 3, key, weight)));
+    }
+    assert_eq!(take_by_key(&mut bench, 10), [("b".into(), 10)].into());
+    let config = TaskQueueConfig { fairness_weight_overrides: [("a".into(), 9.0)].into(), ..Default::default() };
+    bench.core.configure(bench.now, queue("q"), config.into());
+    assert_eq!(take_by_key(&mut bench, 20), [("a".into(), 18), ("b".into(), 2)].into());
+}
+
+#[test]
+fn one_task_that_is_gone_has_all_others_forgotten_that_are() {
+    let mut bench = Bench::new(Limits::default());
+    let runs: Vec<String> = (0..200).map(|_| add(&mut bench, 3, "", 1.0)).collect();
+    let Polled::Task(gone) = bench.try_poll("w", Origin::Local, None) else { panic!("tasks wait") };
+    bench.table.drain(..198);
+    bench.core.refund(bench.now, &gone);
+    assert_eq!(take(&mut bench), runs[199]);
 }
 
 #[test]

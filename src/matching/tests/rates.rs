@@ -81,3 +81,11 @@ fn a_rate_of_zero_stops_dispatch() {
     bench.pass(100);
     assert_eq!(bench.served().len(), 1);
 }
+
+#[test]
+fn the_next_task_of_a_tiny_rate_may_lie_beyond_all_times() {
+    let mut bench = Bench::new(Limits::default());
+    ["a", "b"].into_iter().for_each(|run| drop(bench.offer(run)));
+    let polled = [(); 2].map(|()| bench.try_poll("w", Origin::Local, Some(1e-10)));
+    assert!(matches!(polled, [Polled::Task(_), Polled::Parked(_)]));
+}

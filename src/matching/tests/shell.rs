@@ -246,7 +246,9 @@ async fn tasks_that_no_longer_exist_use_up_no_rate_on_any_node() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     let names: Vec<String> = (0..50).map(|number| format!("closed {number:02}")).chain(["alive".into()]).collect();
-    cluster.nodes[0].offer_each(names.iter().map(|run| task(&q, run, 3, FRESH)).collect(), Reason::Ready);
+    *cluster.tables[0].tasks.lock().expect("test") = vec![task(&q, "alive", 3, FRESH + 1)];
+    let ready_time = |run: &str| FRESH + i64::from(run == "alive");
+    cluster.nodes[0].offer_each(names.iter().map(|run| task(&q, run, 3, ready_time(run))).collect(), Reason::Ready);
     let began = Instant::now();
     loop {
         let poll = PollRequest { max_tasks_per_second: Some(1.0), ..request(&q, "w", 60) };

@@ -149,21 +149,25 @@ pub fn target_of(deliver: &Deliver) -> Option<Subject> {
     of_message(&Op::decode(deliver.op.clone()).ok()?).filter(|subject| subject.kind() == SubjectKind::Workflow)
 }
 
-/// Returns the subjects that an entry may work on besides that of its op: those whose deadlines a Tick fires, and those whose waiting
-/// tasks it starts. `kv` has the rows before the entry.
-pub fn bystanders(kv: &dyn Kv, proposal: &Proposal) -> Result<Vec<Subject>, Fault> {
+/// Returns the subjects whose later entries may no longer fit if this one is refused, besides that of its op: those whose waiting tasks it
+/// starts, and for a Tick those with a deadline until `now`, because each later Tick then fires other ones. `kv` has the rows before
+/// the entry. The flag says that only the first `deadlines_max` deadlines were read.
+pub fn bystanders(
+    kv: &dyn Kv,
+    proposal: &Proposal,
+    now: i64,
+    deadlines_max: usize,
+) -> Result<(Vec<Subject>, bool), Fault> {
     let waiting = proposal.reservations.iter().map(|reserved| reserved.task.as_deref().cloned());
     let mut subjects: Vec<Subject> = waiting.filter_map(|waiting| task(&waiting)).collect();
-    if let Some(Kind::Tick(tick)) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-        let now = crate::shard_row_for(proposal, tables::shard_row(kv)?)?.time;
-        for about in deadline::due_subjects(kv, now, tick)? {
-            let subject = about.subject(kv)?;
-            if !subjects.contains(&subject) {
-                subjects.push(subject);
-            }
-        }
+    let Some(Kind::Tick(_)) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else {
+        return Ok((subjects, false));
+    };
+    let (due, is_cut) = deadline::due_subjects(kv, now, deadlines_max)?;
+    for about in due {
+        subjects.push(about.subject(kv)?);
     }
-    Ok(subjects)
+    Ok((subjects, is_cut))
 }
 
 fn of_kind(kind: &Kind) -> Option<Subject> {

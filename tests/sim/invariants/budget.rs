@@ -3,8 +3,9 @@
 use prost::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
-use statemachine::op::Proposal;
-use statemachine::{MemoryKv, Outcome};
+use statemachine::op::{op::Kind, Proposal};
+use statemachine::quarantine::{Quarantine, Subject};
+use statemachine::{tables, MemoryKv, Outcome};
 
 use crate::shard::Writes;
 use crate::world::{has_more, is_reject};
@@ -24,7 +25,8 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     require(is_counted, NAME, || format!("{} rows of {written} bytes for {spent:?}: {proposal:?}", writes.len()))?;
 
     let most = budget.plus(SHARD_ROW);
-    if !spent.exceeds(most) {
+    // A quarantined workflow can be ended whatever that costs.
+    if !spent.exceeds(most) || quarantine_ended_by(kv, proposal).is_some_and(|row| !row.releasing) {
         return Ok(());
     }
     // A waiting task, or a row of a Tick or a sweep, that exceeds the budget is rolled back alone.
@@ -36,4 +38,15 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     let largest = kv.rows.values().map(Vec::len).max().unwrap_or_default() + proposal.encoded_len();
     let most = budget.plus(budget).plus(Cost { steps: largest as u64 / 4, bytes: largest as u64 * 32 });
     require(!spent.exceeds(most), NAME, || what(most))
+}
+
+/// Returns the quarantine of the workflow that the proposal terminates or deletes.
+pub fn quarantine_ended_by(kv: &MemoryKv, proposal: &Proposal) -> Option<Quarantine> {
+    let (namespace, id) = match proposal.op.as_ref()?.kind.as_ref()? {
+        Kind::TerminateWorkflow(op) => (&op.namespace, &op.request.as_ref()?.workflow_execution.as_ref()?.workflow_id),
+        Kind::DeleteWorkflow(op) => (&op.namespace, &op.workflow_id),
+        _ => return None,
+    };
+    let subject = Subject { namespace_id: namespace.as_ref()?.id.clone(), id: id.clone(), ..Default::default() };
+    tables::quarantine(kv, &subject).ok()?
 }

@@ -10,6 +10,7 @@ use statemachine::state::Run;
 use statemachine::tables::Table;
 use statemachine::{Effect, MemoryKv, Outcome, Rule};
 
+use super::budget;
 use crate::known_faults::KnownFault;
 use crate::shard::Writes;
 use crate::world::{has_more, is_reject};
@@ -57,8 +58,13 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
                 | Kind::DeleteWorkflow(_)
         )
     );
+    // Nor can a quarantine that held only an id, which a termination ends without closing a run.
+    let was_only_an_id = budget::quarantine_ended_by(&world.shards[shard].kv, proposal)
+        .is_some_and(|row| row.releasing)
+        && !is_reject(&first.answer)
+        && !first.effects.iter().any(|effect| matches!(effect, Effect::RunChanged { .. }));
     let is_known = has_closed_at_start(first) && KnownFault::StartOverHistoryLimit.is_in(world.shards[shard].format());
-    require(is_unheard || is_known || is_same(&second.answer, &expected), NAME, || {
+    require(is_unheard || was_only_an_id || is_known || is_same(&second.answer, &expected), NAME, || {
         format!("{again:?} was answered {:?}, and then {:?}", expected, second.answer)
     })?;
     let changed = changes(&world.shards[shard].kv, &writes);
