@@ -89,7 +89,12 @@ impl Router {
             Some(failed) if failed == index => {
                 let note = self.bystanders(&group).await;
                 if !note.is_empty() {
-                    tracing::warn!(shard, index, note, "an operator refuses an entry that is about several workflows");
+                    tracing::warn!(
+                        shard,
+                        index,
+                        note,
+                        "an operator refuses an entry, which may set other workflows back"
+                    );
                 }
                 self.decide(&group, index, Needs::Majority)
                     .await

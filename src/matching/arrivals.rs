@@ -68,7 +68,9 @@ impl Core {
         {
             return Offered::Full;
         }
-        if reason == Reason::Listed || (is_found && !is_known) {
+        if reason == Reason::Listed {
+            queue.backlog.add_listed(&task);
+        } else if is_found && !is_known {
             queue.backlog.expect_more_after(&task);
         }
         if !is_known {

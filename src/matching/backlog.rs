@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::hash::BuildHasher;
 
 use super::types::{LaneKey, Place, Task};
 
@@ -128,6 +129,17 @@ impl Backlog {
     /// Notes that the tables may have unknown tasks behind this one.
     pub(super) fn expect_more_after(&mut self, task: &Task) {
         self.edit(&task.lane(), task.fairness_weight, |lane| lane.leave_from(task.place().next()));
+    }
+
+    /// Adds a lane that was found in the tables. Nobody remembers whose turn it was, so its first one comes at a random point of its
+    /// stride. Otherwise the same lanes would begin each time that the home moves.
+    pub(super) fn add_listed(&mut self, first: &Task) {
+        let key = first.lane();
+        let thousandths = if self.has_lane(&key) { 0 } else { u128::from(self.lanes.hasher().hash_one(&key) % 1000) };
+        self.edit(&key, first.fairness_weight, |lane| {
+            lane.pass -= lane.stride() * thousandths / 1000;
+            lane.leave_from(first.place().next());
+        });
     }
 
     /// Returns the lane whose turn it is, passing over those that their rate limit holds back.

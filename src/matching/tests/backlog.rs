@@ -105,6 +105,33 @@ fn one_task_that_is_gone_has_all_others_forgotten_that_are() {
 }
 
 #[test]
+fn a_home_that_keeps_moving_does_not_keep_serving_the_same_keys() {
+    let mut bench = small();
+    for key in 0..10 {
+        (0..30).for_each(|_| drop(add(&mut bench, 3, &key.to_string(), 1.0)));
+    }
+    let mut served = BTreeMap::new();
+    for _ in 0..30 {
+        bench.core.tick(bench.now, &|_| false);
+        served.extend(take_by_key(&mut bench, 5));
+    }
+    assert_eq!(served.len(), 10);
+}
+
+#[test]
+fn keys_keep_their_turns_while_nobody_polls() {
+    let mut bench = small();
+    for key in 0..10 {
+        (0..3).for_each(|_| drop(add(&mut bench, 3, &key.to_string(), 1.0)));
+    }
+    let mut served = take_by_key(&mut bench, 5);
+    bench.pass(24_000);
+    bench.core.tick(bench.now, &|_| true);
+    served.extend(take_by_key(&mut bench, 5));
+    assert_eq!(served.len(), 10);
+}
+
+#[test]
 fn ever_new_keys_do_not_starve_an_old_one() {
     let mut bench = small();
     (0..10).for_each(|_| drop(add(&mut bench, 3, "old", 1.0)));

@@ -149,9 +149,9 @@ pub fn target_of(deliver: &Deliver) -> Option<Subject> {
     of_message(&Op::decode(deliver.op.clone()).ok()?).filter(|subject| subject.kind() == SubjectKind::Workflow)
 }
 
-/// Returns the subjects whose later entries may no longer fit if this one is refused, besides that of its op: those whose waiting tasks it
-/// starts, and for a Tick those with a deadline until `now`, because each later Tick then fires other ones. `kv` has the rows before
-/// the entry. The flag says that only the first `deadlines_max` deadlines were read.
+/// Returns the subjects whose later entries may no longer fit if this one is refused: those whose waiting tasks it starts, and those
+/// with a deadline until `now`, because without the entry each later Tick may fire other ones. `kv` has the rows before the entry. The
+/// flag says that only the first `deadlines_max` deadlines were read.
 pub fn bystanders(
     kv: &dyn Kv,
     proposal: &Proposal,
@@ -160,9 +160,6 @@ pub fn bystanders(
 ) -> Result<(Vec<Subject>, bool), Fault> {
     let waiting = proposal.reservations.iter().map(|reserved| reserved.task.as_deref().cloned());
     let mut subjects: Vec<Subject> = waiting.filter_map(|waiting| task(&waiting)).collect();
-    let Some(Kind::Tick(_)) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else {
-        return Ok((subjects, false));
-    };
     let (due, is_cut) = deadline::due_subjects(kv, now, deadlines_max)?;
     for about in due {
         subjects.push(about.subject(kv)?);
