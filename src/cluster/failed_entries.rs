@@ -28,8 +28,7 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time for which an operator's command waits for the other replicas to follow its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limits on the list of workflows that a refusal may set back.
-const DEADLINES_MAX: usize = 100_000;
+/// Maximum size of the list of workflows that a refusal may set back.
 const NOTE_BYTES_MAX: usize = 1 << 20;
 /// Time after which a missing decision is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
@@ -87,14 +86,9 @@ impl Router {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
             Some(failed) if failed == index => {
-                let note = self.bystanders(&group).await;
+                let note = self.at_risk(&group, index);
                 if !note.is_empty() {
-                    tracing::warn!(
-                        shard,
-                        index,
-                        note,
-                        "an operator refuses an entry, which may set other workflows back"
-                    );
+                    tracing::warn!(shard, index, note, "an operator refuses an entry, which may set workflows back");
                 }
                 self.decide(&group, index, Needs::Majority)
                     .await
@@ -103,7 +97,7 @@ impl Router {
                     Ok(()) => Ok(note),
                     Err(why) if note.is_empty() => Err(why),
                     Err(why) => Err(format!(
-                        "{why}. The log of node {} lists other workflows that may be set back",
+                        "{why}. The log of node {} lists the workflows that may be set back",
                         self.directory.this_node()
                     )),
                 }
@@ -117,31 +111,27 @@ impl Router {
         }
     }
 
-    /// Names what the waiting entry works on besides the subject that it has failed on.
-    async fn bystanders(&self, group: &Group) -> String {
-        let entries = group.failed_entries();
-        let (Some(failed), Some(proposal)) = (entries.current(), entries.proposal().await) else {
-            return String::new();
+    /// Names the subjects of the log's entries from `index` on. Only their changes can be lost, and any of them can: without the entry,
+    /// later Ticks may fire other timers.
+    fn at_risk(&self, group: &Group, index: u64) -> String {
+        let (mut lines, mut bytes) = (BTreeSet::new(), 0);
+        let note = |proposal| {
+            for subject in quarantine::named_by(&proposal) {
+                let line =
+                    format!("\n  {} in namespace {:?}", describe(&subject), self.directory.namespace_of(&subject));
+                let length = line.len();
+                bytes += length * usize::from(lines.insert(line));
+            }
+            bytes < NOTE_BYTES_MAX
         };
-        let (rows, now) = (group.snapshot(), self.directory.time(group.shard()));
-        let (subjects, is_cut) =
-            match blocking::in_place(|| quarantine::bystanders(&rows, &proposal, now, DEADLINES_MAX)) {
-                Ok(found) => found,
-                Err(fault) => return format!("what else the entry is about cannot be read: {fault}"),
-            };
-        let mut others = subjects.iter().filter(|subject| Some(*subject) != failed.failure.subject.as_ref());
-        let mut lines = String::new();
-        while lines.len() < NOTE_BYTES_MAX {
-            let Some(subject) = others.next() else { break };
-            lines += &format!("\n  {} in namespace {:?}", describe(subject), self.directory.namespace_of(subject));
-        }
-        if is_cut || others.next().is_some() {
-            lines += "\n  and further ones, which are too many to list";
-        }
-        match lines.is_empty() {
-            true => lines,
-            false => format!("if a missing node had applied the entry, these may be set back too, and repeat activities and signals:{lines}"),
-        }
+        let rest = match blocking::in_place(|| group.failed_entries().visit_log(index, note)) {
+            Err(error) => format!("\n  and perhaps further ones: {error}"),
+            Ok(()) if bytes >= NOTE_BYTES_MAX => "\n  and further ones, which are too many to list".into(),
+            Ok(()) if lines.is_empty() => return String::new(),
+            Ok(()) => String::new(),
+        };
+        let lines: String = lines.into_iter().collect();
+        format!("if a missing node had applied the entry, these may be set back, and repeat activities and signals:{lines}{rest}")
     }
 
     /// Until then, the others may still go on with the missing node, and apply the entry.

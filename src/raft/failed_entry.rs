@@ -31,6 +31,7 @@ use crate::storage::{LogId, ShardLog};
 
 /// Numbers of `refusal` and `promise` in `op::Proposal`.
 const APPENDED_FIELDS: [u32; 2] = [7, 8];
+const READ_BYTES_MAX: usize = 4 << 20;
 
 /// How far a replica has come with an entry that it cannot apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,11 +121,20 @@ impl FailedEntries {
         self.current.borrow().clone()
     }
 
-    /// Returns the proposal of the entry at which the replica waits.
-    pub async fn proposal(&self) -> Option<op::Proposal> {
-        let waiting = self.waiting.lock().await;
-        let EntryPayload::Normal(command) = &waiting.as_ref()?.entry.payload else { return None };
-        op::Proposal::decode(command.proposal.clone()).ok()
+    /// Visits the proposals in the log from `index` on, until `visit` returns `false`. Blocks.
+    pub fn visit_log(&self, mut index: u64, mut visit: impl FnMut(op::Proposal) -> bool) -> io::Result<()> {
+        let end = self.log.bounds().1.map_or(0, |last| last.index + 1);
+        while index < end {
+            let entries = self.log.read(index, end, READ_BYTES_MAX)?;
+            index += entries.len().max(1) as u64;
+            for entry in entries {
+                let EntryPayload::Normal(command) = codec::entry_from_store(entry)?.payload else { continue };
+                if !op::Proposal::decode(command.proposal).map_or(true, &mut visit) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn is_waiting(&self) -> bool {

@@ -75,8 +75,8 @@ enum Command {
     ///
     /// The shard goes on, and what the entry was about is quarantined. The replicas do this by themselves once all that may have
     /// the entry answer, so first try to start the missing nodes. If one of them has applied the entry, its caller may have been
-    /// told so. That change is then lost, with the later changes in the log that depend on it, also those of other workflows, and the node must be
-    /// replaced. A Tick may have fired the timers of several workflows, and all of them lose their later changes.
+    /// told so. That change is then lost, with the later changes in the log that depend on it, and the node must be replaced.
+    /// Other workflows of the shard may lose changes too; the command lists them.
     Refuse(change::Refuse),
     /// Move all leaderships away from a node and keep them away until --undo.
     Drain(change::Drain),

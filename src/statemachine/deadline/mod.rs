@@ -1,15 +1,11 @@
 //! Handles due deadlines. The leader proposes a Tick when the earliest deadline is due. Applying it takes the due rows
 //! in order and calls the entity of each. A row with an old stamp is dropped: its entity has changed since.
 
-use std::collections::BTreeSet;
-
 use crate::op::{answer, Tick, TickAnswer};
 use crate::quarantine::{self, About, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::{
-    activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context, Fault, Kv,
-};
+use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;
@@ -29,13 +25,6 @@ pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
     })?;
     let more = fired < due.len() || due.len() == ctx.items_max(max);
     Ok(answer::Kind::Tick(TickAnswer { fired: fired as u32, more }))
-}
-
-/// Returns what the first `max` due deadlines belong to, each run once, and whether more may be due.
-pub(crate) fn due_subjects(kv: &dyn Kv, now: i64, max: usize) -> Result<(Vec<About>, bool), Fault> {
-    let (due, mut seen) = (DeadlineKey::due(kv, now, max)?, BTreeSet::new());
-    let first = due.iter().map(|(key, _)| key).filter(|key| seen.insert(key.run));
-    Ok((first.filter_map(|key| Some(About::Row(owner(key)?, key.run))).collect(), due.len() >= max))
 }
 
 /// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.

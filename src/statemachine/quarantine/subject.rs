@@ -7,7 +7,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use super::{Subject, SubjectKind};
 use crate::op::{op::Kind, ChildRef, Deliver, NamespaceFacts, Op, Proposal, Sender, TaskRef};
 use crate::tables::{self, List, RunKey, VisibleKey};
-use crate::{deadline, Fault, Kv};
+use crate::{Fault, Kv};
 
 /// A subject, by its name or by the key of one of its runs. Finding the name costs a read, which most entries do not need.
 #[derive(Debug, Clone, PartialEq)]
@@ -149,22 +149,14 @@ pub fn target_of(deliver: &Deliver) -> Option<Subject> {
     of_message(&Op::decode(deliver.op.clone()).ok()?).filter(|subject| subject.kind() == SubjectKind::Workflow)
 }
 
-/// Returns the subjects whose later entries may no longer fit if this one is refused: those whose waiting tasks it starts, and those
-/// with a deadline until `now`, because without the entry each later Tick may fire other ones. `kv` has the rows before the entry. The
-/// flag says that only the first `deadlines_max` deadlines were read.
-pub fn bystanders(
-    kv: &dyn Kv,
-    proposal: &Proposal,
-    now: i64,
-    deadlines_max: usize,
-) -> Result<(Vec<Subject>, bool), Fault> {
-    let waiting = proposal.reservations.iter().map(|reserved| reserved.task.as_deref().cloned());
-    let mut subjects: Vec<Subject> = waiting.filter_map(|waiting| task(&waiting)).collect();
-    let (due, is_cut) = deadline::due_subjects(kv, now, deadlines_max)?;
-    for about in due {
-        subjects.push(about.subject(kv)?);
-    }
-    Ok((subjects, is_cut))
+/// Returns the subjects that a proposal names: that of its op or its messages, and those whose waiting tasks it starts.
+pub fn named_by(proposal: &Proposal) -> Vec<Subject> {
+    let own = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+        Some(Kind::Deliver(deliver)) => Op::decode(deliver.op.clone()).ok().and_then(|message| of_message(&message)),
+        kind => kind.and_then(of_kind),
+    };
+    let waiting = proposal.reservations.iter().filter_map(|reserved| task(&reserved.task.as_deref().cloned()));
+    own.into_iter().chain(waiting).collect()
 }
 
 fn of_kind(kind: &Kind) -> Option<Subject> {
