@@ -18,6 +18,8 @@ use crate::{op, state, Fault, Kv, Txn};
 
 /// Maximum number of fairness keys per queue that a page considers.
 const LANES_MAX: usize = 1024;
+/// Number of rows of a lane that are stepped over before the next lane is looked up.
+const PASSED_ROWS_MAX: usize = 32;
 
 type Row = (ReadyKey, state::ReadyTask);
 
@@ -164,9 +166,26 @@ impl ReadyKey {
                 if rows.len() >= max {
                     return Ok((rows, Some(from)));
                 }
-                let Some(row) = read(kv, &from, &end, 1)?.pop() else { break };
-                from = row.0.after_lane();
-                rows.push(row);
+                // Stepping over the rows of a short lane is much cheaper than seeking past them.
+                let (before, mut passed, mut bad) = (rows.len(), 0, None);
+                kv.scan(&from.clone(), &end, &mut |key, value| {
+                    if key < from.as_slice() {
+                        passed += 1;
+                        return passed < PASSED_ROWS_MAX;
+                    }
+                    match decode(key, value) {
+                        Ok(row) => {
+                            (from, passed) = (row.0.after_lane(), 0);
+                            rows.push(row);
+                        }
+                        Err(fault) => bad = Some(fault),
+                    }
+                    bad.is_none() && rows.len() < max
+                })?;
+                bad.map_or(Ok(()), Err)?;
+                if rows.len() == before {
+                    break;
+                }
             }
         }
         Ok((rows, None))
@@ -216,11 +235,15 @@ fn is_lane(key: &[u8]) -> bool {
     key.get(2) == Some(&(Table::Lane as u8))
 }
 
+fn decode(key: &[u8], value: &[u8]) -> Result<Row, Fault> {
+    Ok((ReadyKey::decode(key)?, super::rows::decode("ready row", value)?))
+}
+
 fn read(kv: &dyn Kv, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Row>, Fault> {
     let mut rows = Vec::new();
     let mut bad = None;
     kv.scan(from, to, &mut |key, value| {
-        match ReadyKey::decode(key).and_then(|key| Ok((key, super::rows::decode("ready row", value)?))) {
+        match decode(key, value) {
             Ok(row) => rows.push(row),
             Err(fault) => bad = Some(fault),
         }
@@ -345,6 +368,8 @@ mod tests {
             assert_eq!(listed(None, max), [0, 10, 20, 30, 40, 50]);
             assert_eq!(listed(Some(&queue("q")), max), [0, 10, 20, 40, 50]);
         }
+        let long: Vec<_> = (0..100).map(|time| key("q", ["a", "b"][time as usize / 50], 3, time)).collect();
+        assert_eq!(times(&ReadyKey::first_of_lanes(&store(&long), None, &[], 9).expect("readable").0), [0, 50]);
         for at in [0, 12] {
             let first = keys[at].ready_time;
             assert_eq!(times(&keys[at + 1].rest_of_lane(&kv, 5).expect("readable")), [first + 1, first + 2]);
