@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options, WriteBatch, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options, WriteBatch,
+    WriteBufferManager,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -179,6 +180,9 @@ impl Resources {
         let mut options = self.common_options(self.table_files_of_each(self.state_stores.load(Ordering::Relaxed)));
         let mut blocks = self.blocks();
         blocks.set_bloom_filter(10.0, false);
+        // The indexes and filters of a large store exceed the cache. In parts, a miss reads 4 KiB instead of those of a whole table.
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
         options.set_block_based_table_factory(&blocks);
         options.set_write_buffer_manager(&self.write_buffers);
         options.set_write_buffer_size((self.config.write_buffers_bytes / 3).min(32 << 20));
