@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
-use everstep::matching::{Call, Limits, Matching, PollRequest, PollResult, ReadyBacklog, Reply, Task};
+use everstep::matching::{Call, Levels, Limits, Matching, PollRequest, PollResult, Reply, Task};
 use everstep::matching::{Lanes, Page, TaskSource, Topology};
 use everstep::reads::{self, visibility::PageRequest};
 use everstep::storage::{LogEntry, LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig};
@@ -304,8 +304,8 @@ impl TaskSource for Alone {
 
     fn return_task(&self, _shard: u32, _task: TaskRef) {}
 
-    fn backlog(&self, _queue: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
-        Box::pin(async { ReadyBacklog::default() })
+    fn backlog(&self, _queue: &QueueKey) -> BoxFuture<'static, Levels> {
+        Box::pin(async { Levels::default() })
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;
 use crate::cluster::Directory;
-use crate::matching::{merge_pages, Lanes, Page, ReadyBacklog, Task, TaskSource};
+use crate::matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
 use crate::raft::Snapshot;
 
 /// Maximum number of rows counted per shard for a backlog.
@@ -113,14 +113,19 @@ impl TaskSource for ReadyTaskSource {
         }
     }
 
-    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
+    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, Levels> {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
-            let mut backlog = ReadyBacklog::default();
+            let mut backlog = Levels::default();
             for (_, rows) in &led_shards {
                 let mut counted = 0;
                 ReadyKey::count(rows, &queue, &mut |priority, ready_time| {
-                    backlog.add(i32::from(priority), 1, ready_time);
+                    backlog.add(QueueLevel {
+                        priority: priority.into(),
+                        tasks: 1,
+                        oldest: ready_time,
+                        ..Default::default()
+                    });
                     counted += 1;
                     counted < COUNTED_MAX
                 })?;

@@ -24,7 +24,7 @@ impl Core {
     }
 
     fn offer_to_own_pollers(&mut self, now: i64, task: Task, reason: Reason) -> Offered {
-        let queue = self.queues.get_mut(&task.queue).filter(|queue| queue.may_skip_home());
+        let queue = self.queues.get_mut(&task.queue).filter(|queue| queue.may_skip_backlog());
         let Some((poller, queue)) = queue.and_then(|queue| Some((queue.first_local()?, queue))) else {
             return Offered::Away(Box::new(task));
         };
@@ -89,7 +89,7 @@ impl Core {
     /// entry, so the backlog is read anew.
     pub(super) fn refund(&mut self, now: i64, task: &Task) {
         let Some(queue) = self.queues.get_mut(&task.queue) else { return };
-        queue.rate_limits.refund(now, task);
+        queue.rate_limits.count(now, task, -1.0);
         if queue.next_reload <= now {
             queue.next_reload = now + RELOAD_INTERVAL_MIN;
             queue.backlog.unload();

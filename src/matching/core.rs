@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use statemachine::{op, QueueKey, TaskType};
 
-use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueDescription, QueueHome};
-use super::namespace_usage::{self, NamespaceUsage};
+use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome};
+use super::namespace_usage::NamespaceUsage;
 use super::queue::{Listing, Queue};
 use super::rate_limits::Settings;
 use super::reservations::{Holder, Reserved};
@@ -43,7 +43,8 @@ pub(super) struct Core {
     /// Tasks and lanes of all backlogs.
     buffered: usize,
     pub(super) held_elsewhere: HeldElsewhere,
-    pub(super) namespace_usage: NamespaceUsage,
+    queues_by_namespace: NamespaceUsage,
+    pollers_by_namespace: NamespaceUsage,
     pub(super) next_id: u64,
     next_eviction: i64,
     /// Time from which pollers are expected to be registered at their queue's current home.
@@ -68,7 +69,8 @@ impl Core {
             due: BTreeSet::new(),
             buffered: 0,
             held_elsewhere: HeldElsewhere::default(),
-            namespace_usage: NamespaceUsage::default(),
+            queues_by_namespace: NamespaceUsage::default(),
+            pollers_by_namespace: NamespaceUsage::default(),
             next_id: 1,
             next_eviction: now,
             homes_settled_at: now + span::HOME_SETTLE_TIME,
@@ -95,8 +97,7 @@ impl Core {
     pub(super) fn configure(&mut self, now: i64, key: QueueKey, settings: Settings) {
         if let Some(queue) = self.queues.get_mut(&key) {
             if queue.rate_limits.has_other_weights(&settings) {
-                queue.backlog.forget_lanes();
-                queue.listing = Listing::Due;
+                queue.forget_lanes();
             }
             queue.rate_limits.configure(now, settings.clone());
         }
@@ -151,7 +152,7 @@ impl Core {
         if self.pollers.len() >= self.limits.pollers {
             return Err(Exhausted::Pollers);
         }
-        if self.namespace_usage.of(&poll.queue.namespace_id).pollers >= self.limits.pollers_per_namespace {
+        if self.pollers_by_namespace.of(&poll.queue.namespace_id) >= self.limits.pollers_per_namespace {
             return Err(Exhausted::NamespacePollers);
         }
         let id = PollerId(self.number());
@@ -167,7 +168,7 @@ impl Core {
             stopped: false,
         };
         self.pollers.insert(id, parked);
-        self.namespace_usage.add(&key.namespace_id, namespace_usage::pollers);
+        self.pollers_by_namespace.add(&key.namespace_id);
         self.revisit(now, &key);
         Ok(Polled::Parked(id))
     }
@@ -199,14 +200,14 @@ impl Core {
         Some(priority)
     }
 
-    /// Notes what a poll of a sticky queue got: a task of this priority, or else a more urgent one from the normal queue. While there
-    /// are such tasks, every second poll takes one.
-    pub(super) fn sticky_served(&mut self, now: i64, sticky: &QueueKey, priority: Option<i32>) {
-        let Some(queue) = self.queues.get_mut(sticky) else { return };
-        match priority {
-            Some(_) => queue.last_priority = priority,
-            None => queue.next_look = now,
-        }
+    /// Notes that a look has found a task. While there are such tasks, every second poll of the sticky queue takes one.
+    pub(super) fn look_again(&mut self, now: i64, sticky: &QueueKey) {
+        self.queues.get_mut(sticky).into_iter().for_each(|queue| queue.next_look = now);
+    }
+
+    /// Notes the priority of the latest task of a sticky queue.
+    pub(super) fn sticky_served(&mut self, sticky: &QueueKey, priority: i32) {
+        self.queues.get_mut(sticky).into_iter().for_each(|queue| queue.last_priority = Some(priority));
     }
 
     /// Returns the number of tasks that a backlog may load.
@@ -233,7 +234,7 @@ impl Core {
     pub(super) fn room_for_queue(&self, key: &QueueKey) -> Result<(), Exhausted> {
         if self.queues.len() >= self.limits.queues {
             Err(Exhausted::Queues)
-        } else if self.namespace_usage.of(&key.namespace_id).queues >= self.limits.queues_per_namespace {
+        } else if self.queues_by_namespace.of(&key.namespace_id) >= self.limits.queues_per_namespace {
             Err(Exhausted::NamespaceQueues)
         } else {
             Ok(())
@@ -253,7 +254,7 @@ impl Core {
             let goes = can_go(queue);
             if goes {
                 self.buffered -= queue.counted;
-                self.namespace_usage.remove(&key.namespace_id, namespace_usage::queues);
+                self.queues_by_namespace.remove(&key.namespace_id);
             }
             !goes
         });
@@ -269,7 +270,7 @@ impl Core {
 
     fn remove_poller(&mut self, now: i64, poller: PollerId) -> Option<ParkedPoller> {
         let parked = self.pollers.remove(&poller)?;
-        self.namespace_usage.remove(&parked.queue.namespace_id, namespace_usage::pollers);
+        self.pollers_by_namespace.remove(&parked.queue.namespace_id);
         let queue = self.queues.get_mut(&parked.queue).expect("queues with pollers stay");
         queue.unpark(now, poller);
         if let Some(reservation) = parked.reservation {
@@ -358,7 +359,7 @@ impl Core {
             } else if queue.is_polled(now) {
                 waiting.push(key.clone());
             }
-            queue.unload_if_unpolled(now);
+            queue.unload_if_unused(now);
             recount(&mut self.buffered, queue);
         }
         moved.sort_unstable();
@@ -398,25 +399,12 @@ impl Core {
         last.is_some_and(|last| last + window > now)
     }
 
-    pub(super) fn describe(&self, now: i64, key: &QueueKey) -> QueueDescription {
-        let Some(queue) = self.queues.get(key) else { return QueueDescription::default() };
-        QueueDescription {
-            poller_history: queue.poller_history.all(now),
-            last_poll: queue.last_poll(now),
-            buffered: queue.backlog.loaded(),
-            oldest: queue.backlog.next_ready_time(),
-            added: queue.added.rates(now),
-            dispatched: queue.dispatched.rates(now),
-            requested: queue.rate_limits.requested(),
-        }
-    }
-
     // ---- internals ----
 
     /// Returns the queue; creates it with its configuration when it is first used.
     pub(super) fn queue(&mut self, now: i64, key: &QueueKey) -> &mut Queue {
         self.queues.entry(key.clone()).or_insert_with(|| {
-            self.namespace_usage.add(&key.namespace_id, namespace_usage::queues);
+            self.queues_by_namespace.add(&key.namespace_id);
             let mut queue = Queue::new(now);
             if let Some(settings) = self.settings.get(key) {
                 queue.rate_limits.configure(now, settings.clone());
@@ -436,7 +424,7 @@ impl Core {
         let Some(queue) = self.queues.get_mut(key) else { return };
         let overdue = queue.expected_polls.take_overdue(now);
         self.outputs.extend(overdue.into_iter().map(|started| Output::ReturnTask(Box::new(started))));
-        if queue.is_home() && queue.is_polled(now) {
+        if queue.is_home() && queue.is_polled(now) && !queue.rate_limits.is_paused() {
             if queue.listing == Listing::Due {
                 queue.listing = Listing::UnderWay;
                 self.outputs.push(Output::List(key.clone()));

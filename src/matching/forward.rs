@@ -7,10 +7,10 @@ use statemachine::QueueKey;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::messages::{Poll, PollerId, QueueHome, Reason};
+use super::calls::{Call, Reply, CALL_TIMEOUT};
+use super::messages::{Delivery, Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
-use super::service::{Matching, Registered, CALL_TIMEOUT};
-use super::topology::{Call, Reply};
+use super::service::{Matching, Registered};
 use super::types::Task;
 use super::wire;
 
@@ -72,7 +72,8 @@ impl Matching {
                 timeout(CALL_TIMEOUT, call).await.ok()
             }
         };
-        let Some(task) = reply.and_then(|reply| task_of(home, reply)) else { return false };
+        let failed = |status: &_| tracing::debug!(home, %status, "cannot register a poll at the home of its queue");
+        let Some(task) = reply.and_then(|reply| task_of(reply.inspect_err(failed).ok()?)) else { return false };
         if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
             self.offer_each(vec![*task], Reason::Returned);
         }
@@ -87,13 +88,12 @@ impl Matching {
         let home = topology.home(&queue)?;
         let poll = Poll { queue, home: QueueHome::Here, sticky: false, more_urgent_than, ..sticky.clone() };
         let task = if home == topology.this_node() {
-            let Ok(Registered::Task(task)) = self.register(poll, None) else { return None };
+            let Ok(Registered::Served(Delivery::Task(task))) = self.register(poll, None) else { return None };
             task
         } else {
-            let call = topology.call(home, self.poll_request(PollerId(0), &poll, Duration::ZERO));
-            Box::new(task_of(home, timeout(CALL_TIMEOUT, call).await.ok()?)?)
+            Box::new(task_of(self.call(home, self.poll_request(PollerId(0), &poll, Duration::ZERO)).await?)?)
         };
-        self.with_inner(|inner, now| inner.core.sticky_served(now, &sticky.queue, None));
+        self.with_inner(|inner, now| inner.core.look_again(now, &sticky.queue));
         Some(task)
     }
 
@@ -110,13 +110,7 @@ impl Matching {
     }
 }
 
-fn task_of(home: u64, reply: Result<Reply, tonic::Status>) -> Option<Task> {
-    match reply {
-        Ok(Reply::PollTask(response)) => Some(wire::task_from(response.task?).ok()?.0),
-        Ok(_) => None,
-        Err(status) => {
-            tracing::debug!(home, %status, "cannot register a poll at the home of its queue");
-            None
-        }
-    }
+fn task_of(reply: Reply) -> Option<Task> {
+    let Reply::PollTask(response) = reply else { return None };
+    Some(wire::task_from(response.task?).ok()?.0)
 }

@@ -1,11 +1,8 @@
 //! Inputs and outputs of the core.
 
-use std::collections::BTreeMap;
-
 use statemachine::{op, QueueKey};
 
 use super::backlog::Page;
-use super::poller_history::RecentPoller;
 use super::types::{Started, Task};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,18 +100,4 @@ pub(super) enum Output {
     List(QueueKey),
     /// The task was started for an expected poll that did not arrive.
     ReturnTask(Box<Started>),
-}
-
-/// One node's view of a queue.
-#[derive(Debug, Default)]
-pub(super) struct QueueDescription {
-    pub(super) poller_history: Vec<RecentPoller>,
-    pub(super) last_poll: Option<i64>,
-    pub(super) buffered: usize,
-    pub(super) oldest: Option<i64>,
-    /// Tasks added per second, by priority.
-    pub(super) added: BTreeMap<i32, f32>,
-    pub(super) dispatched: BTreeMap<i32, f32>,
-    /// `max_tasks_per_second` of the latest poll.
-    pub(super) requested: Option<f64>,
 }

@@ -26,6 +26,7 @@
 
 mod arrivals;
 mod backlog;
+mod calls;
 mod core;
 mod describe;
 mod expected_polls;
@@ -54,12 +55,13 @@ mod wire;
 mod workers;
 
 pub use backlog::{merge_pages, Page};
-pub use describe::{PollerInfo, QueueInfo, QueueLevel};
-pub use peer::{send, PeerService, MESSAGE_BYTES_MAX};
+pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
+pub use describe::{Levels, PollerInfo, QueueInfo, QueueLevel};
+pub use peer::PeerService;
 pub use query::{QueryAnswer, QueryError, QueryRequest};
 pub use rate_limits::RATE_UNLIMITED;
 pub use service::{Matching, PollResult};
 pub use task_guards::{UndeliveredTask, UnstartedTask};
-pub use topology::{Call, Lanes, Level, ReadyBacklog, Reply, TaskSource, Topology};
-pub use types::{Exhausted, LaneKey, Limits, Place, PollRequest, Reservation, Started, Task, TaskKey, TaskKind};
+pub use topology::{Lanes, TaskSource, Topology};
+pub use types::{Exhausted, LaneKey, Limits, Place, PollRequest, Reservation, Started, Task, TaskKey};
 pub use workers::WorkerPage;

@@ -1,43 +1,25 @@
-//! Usage of this node's matching by namespace: queues in use and parked pollers. Limits on it keep one namespace from
-//! starving the others.
+//! Counts what each namespace uses of this node's matching. Limits on it keep one namespace from starving the others.
 
 use std::collections::HashMap;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Usage {
-    pub(super) queues: usize,
-    pub(super) pollers: usize,
-}
-
-/// Usage by namespace id. Namespaces that use nothing have no entry.
+/// A count by namespace id. Namespaces that use nothing have no entry.
 #[derive(Debug, Default)]
-pub(super) struct NamespaceUsage {
-    by_namespace: HashMap<String, Usage>,
-}
+pub(super) struct NamespaceUsage(HashMap<String, usize>);
 
 impl NamespaceUsage {
-    pub(super) fn of(&self, namespace_id: &str) -> Usage {
-        self.by_namespace.get(namespace_id).copied().unwrap_or_default()
+    pub(super) fn of(&self, namespace_id: &str) -> usize {
+        self.0.get(namespace_id).copied().unwrap_or_default()
     }
 
-    pub(super) fn add(&mut self, namespace_id: &str, counter: fn(&mut Usage) -> &mut usize) {
-        *counter(self.by_namespace.entry(namespace_id.to_owned()).or_default()) += 1;
+    pub(super) fn add(&mut self, namespace_id: &str) {
+        *self.0.entry(namespace_id.to_owned()).or_default() += 1;
     }
 
-    pub(super) fn remove(&mut self, namespace_id: &str, counter: fn(&mut Usage) -> &mut usize) {
-        let usage = self.by_namespace.get_mut(namespace_id).expect("what goes was counted");
-        *counter(usage) -= 1;
-        if *usage == Usage::default() {
-            self.by_namespace.remove(namespace_id);
+    pub(super) fn remove(&mut self, namespace_id: &str) {
+        let count = self.0.get_mut(namespace_id).expect("what goes was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.0.remove(namespace_id);
         }
     }
-}
-
-/// Selects a counter for [`NamespaceUsage::add`] and [`NamespaceUsage::remove`].
-pub(super) fn queues(usage: &mut Usage) -> &mut usize {
-    &mut usage.queues
-}
-
-pub(super) fn pollers(usage: &mut Usage) -> &mut usize {
-    &mut usage.pollers
 }

@@ -6,11 +6,10 @@ use std::sync::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
+use super::calls::{Call, Reply};
 use super::messages::{Offered, Reason};
-use super::service::{Matching, CALL_TIMEOUT};
-use super::topology::{Call, Reply};
+use super::service::Matching;
 use super::types::Task;
 use super::wire;
 
@@ -29,7 +28,6 @@ impl Matching {
     }
 
     pub(super) fn offer_each(&self, tasks: Vec<Task>, reason: Reason) {
-        let this = self.shared.topology.this_node();
         let homes: Vec<_> = tasks.iter().map(|task| self.home_of(&task.queue)).collect();
         let mut unpolled = Vec::new();
         let mut away = Vec::new();
@@ -42,16 +40,12 @@ impl Matching {
                 }
             }
         });
-        self.report_unpolled(unpolled);
+        unpolled.into_iter().for_each(|task| self.shared.source.unpolled(task));
         for task in away {
-            if let Some(home) = self.shared.topology.home(&task.queue).filter(|&home| home != this) {
+            if let Some(home) = self.home_elsewhere(&task.queue) {
                 self.send_to(home, Outgoing::Task(Box::new(task), reason));
             }
         }
-    }
-
-    fn report_unpolled(&self, tasks: Vec<Task>) {
-        tasks.into_iter().for_each(|task| self.shared.source.unpolled(task));
     }
 
     /// Queues a message for a peer. Drops it when the queue is full.
@@ -88,13 +82,9 @@ impl Matching {
     }
 
     async fn cancel_at(&self, node: u64, poll_ids: Vec<u64>) {
-        if poll_ids.is_empty() {
-            return;
-        }
-        let request = peer::CancelPollsRequest { node: self.shared.topology.this_node(), poll_ids };
-        let call = self.shared.topology.call(node, Call::CancelPolls(request));
-        if let Ok(Err(status)) = timeout(CALL_TIMEOUT, call).await {
-            tracing::debug!(node, %status, "cannot cancel polls at a peer");
+        if !poll_ids.is_empty() {
+            let request = peer::CancelPollsRequest { node: self.shared.topology.this_node(), poll_ids };
+            self.call(node, Call::CancelPolls(request)).await;
         }
     }
 
@@ -103,44 +93,27 @@ impl Matching {
             return;
         }
         let offered = self.call_offer(node, &tasks).await;
-        let mut unpolled = Vec::new();
-        let mut moved = Vec::new();
-        for ((task, reason), offered) in tasks.into_iter().zip(offered.unwrap_or_default()) {
-            match offered {
-                WireOffered::Unpolled => unpolled.push(task),
-                WireOffered::Moved => moved.push((task, reason)),
-                WireOffered::Taken
-                | WireOffered::Kept
-                | WireOffered::Known
-                | WireOffered::Full
-                | WireOffered::Unspecified => {}
+        for ((task, reason), offered) in tasks.into_iter().zip(offered) {
+            if offered == WireOffered::Unpolled {
+                self.shared.source.unpolled(task);
+            } else if offered == WireOffered::Moved
+                && self.shared.topology.home(&task.queue).is_some_and(|home| home != node)
+            {
+                // If this node does not know the new home yet, the task is offered again from the ready table.
+                self.offer_each(vec![task], reason);
             }
-        }
-        self.report_unpolled(unpolled);
-        // Tasks whose new home this node does not know yet are dropped; they are offered again from the ready table.
-        moved.retain(|(task, _)| self.shared.topology.home(&task.queue).is_some_and(|home| home != node));
-        for (task, reason) in moved {
-            self.offer_each(vec![task], reason);
         }
     }
 
-    /// Offers tasks to another node. Returns one answer per task, or `None` if the call failed.
-    pub(super) async fn call_offer(&self, node: u64, tasks: &[(Task, Reason)]) -> Option<Vec<WireOffered>> {
+    /// Offers tasks to another node. Returns one answer per task, or none if the call failed.
+    pub(super) async fn call_offer(&self, node: u64, tasks: &[(Task, Reason)]) -> Vec<WireOffered> {
         let request = peer::OfferTasksRequest {
             node: self.shared.topology.this_node(),
             tasks: tasks.iter().map(|(task, reason)| wire::task(task, *reason)).collect(),
         };
-        match timeout(CALL_TIMEOUT, self.shared.topology.call(node, Call::OfferTasks(request))).await {
-            Ok(Ok(Reply::OfferTasks(response))) => Some(response.offered().collect()),
-            Ok(Ok(_)) => None,
-            Ok(Err(status)) => {
-                tracing::debug!(node, %status, "cannot offer tasks to a peer");
-                None
-            }
-            Err(_) => {
-                tracing::debug!(node, "offering tasks to a peer timed out");
-                None
-            }
+        match self.call(node, Call::OfferTasks(request)).await {
+            Some(Reply::OfferTasks(response)) => response.offered().collect(),
+            _ => Vec::new(),
         }
     }
 }

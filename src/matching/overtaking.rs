@@ -17,5 +17,5 @@ pub(super) fn candidates(backlog: &Backlog, time: i64) -> impl Iterator<Item = &
     let oldest = backlog.next_ready_time().unwrap_or(time);
     let youngest = oldest + ((time - oldest) / 2).clamp(YOUNGER_MIN, YOUNGER_MAX);
     let first = backlog.upcoming().take(CANDIDATES_MAX);
-    first.take_while(move |task| task.ready_time <= youngest).filter(|task| task.expires().is_none())
+    first.take_while(move |task| task.ready_time <= youngest).filter(|task| task.query.is_none())
 }

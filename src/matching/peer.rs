@@ -1,43 +1,19 @@
-//! Server and client of the matching RPCs between nodes.
+//! Answers the calls of other nodes.
 
 use std::time::Duration;
 
 use proto::everstep::peer::v1 as peer;
-use proto::everstep::peer::v1::matching_client::MatchingClient;
 use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::describe::Detail;
 use super::messages::{Delivery, Offered, Origin, Poll, QueueHome, Reason};
 use super::service::{Matching, Registered};
-use super::topology::{Call, Lanes, Reply};
+use super::topology::Lanes;
 use super::wire;
-use crate::cluster::Peer;
 
 /// Maximum wait of a poll registered by a peer; as long as the longest poll of a client.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(120);
-/// Maximum message size. A query's answer may be as large as a client's message.
-pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-
-/// Sends one request to the peer port of a node.
-pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
-    let mut client = MatchingClient::new(peer).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    Ok(match call {
-        Call::PollTask(request) => Reply::PollTask(Box::new(client.poll_task(*request).await?.into_inner())),
-        Call::CancelPolls(request) => Reply::CancelPolls(client.cancel_polls(request).await?.into_inner()),
-        Call::OfferTasks(request) => Reply::OfferTasks(client.offer_tasks(request).await?.into_inner()),
-        Call::PullTasks(request) => Reply::PullTasks(client.pull_tasks(request).await?.into_inner()),
-        Call::RefundTask(request) => Reply::RefundTask(client.refund_task(*request).await?.into_inner()),
-        Call::CompleteQuery(request) => Reply::CompleteQuery(client.complete_query(*request).await?.into_inner()),
-        Call::EndWorkerPolls(request) => Reply::EndWorkerPolls(client.end_worker_polls(request).await?.into_inner()),
-        Call::ForgetPolls(request) => Reply::ForgetPolls(client.forget_polls(request).await?.into_inner()),
-        Call::DescribeQueue(request) => {
-            Reply::DescribeQueue(Box::new(client.describe_queue(request).await?.into_inner()))
-        }
-        Call::FindWorkers(request) => Reply::FindWorkers(client.find_workers(request).await?.into_inner()),
-    })
-}
 
 /// Implements the `Matching` service of peer.proto, which is served on the peer port.
 #[derive(Clone)]
@@ -64,7 +40,13 @@ impl MatchingRpc for PeerService {
         &self,
         request: Request<peer::CancelPollsRequest>,
     ) -> Result<Response<peer::CancelPollsResponse>, Status> {
-        Ok(Response::new(self.matching.cancel_for_peer(request.into_inner())))
+        let peer::CancelPollsRequest { node, poll_ids } = request.into_inner();
+        self.matching.with_inner(|inner, now| {
+            for &poller in poll_ids.into_iter().filter_map(|poll| inner.registered.get(&(node, poll))) {
+                inner.core.end(now, poller, Delivery::Empty);
+            }
+        });
+        Ok(Response::new(peer::CancelPollsResponse {}))
     }
 
     async fn offer_tasks(
@@ -78,7 +60,9 @@ impl MatchingRpc for PeerService {
         &self,
         request: Request<peer::PullTasksRequest>,
     ) -> Result<Response<peer::PullTasksResponse>, Status> {
-        self.matching.pull_for_peer(request.into_inner()).await.map(Response::new)
+        let Lanes { tasks, next } = self.matching.read_tables(request.into_inner()).await?;
+        let tasks = tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect();
+        Ok(Response::new(peer::PullTasksResponse { tasks, next: next.map(Into::into) }))
     }
 
     async fn refund_task(
@@ -123,9 +107,8 @@ impl MatchingRpc for PeerService {
         request: Request<peer::DescribeQueueRequest>,
     ) -> Result<Response<peer::DescribeQueueResponse>, Status> {
         let request = request.into_inner();
-        let detail = if request.polls_only { Detail::Polls } else { Detail::All };
         let queue = wire::queue_from(request.queue)?;
-        Ok(Response::new(self.matching.describe_here(&queue, detail).await))
+        Ok(Response::new(self.matching.describe_here(&queue, request.polls_only).await))
     }
 
     async fn find_workers(
@@ -155,9 +138,7 @@ impl Matching {
         };
         let registered = self.register(poll, Some((request.node, request.poll_id)));
         let delivery = match registered.map_err(|exhausted| Status::resource_exhausted(exhausted.to_string()))? {
-            Registered::Task(task) => Delivery::Task(task),
-            Registered::Started(_) => unreachable!("tasks are only held for polls of this node's own clients"),
-            Registered::Empty => Delivery::Empty,
+            Registered::Served(delivery) => delivery,
             Registered::Parked(mut ticket) => ticket.wait(deadline).await,
         };
         Ok(match delivery {
@@ -167,17 +148,6 @@ impl Matching {
             Delivery::Moved => peer::PollTaskResponse { moved: true, ..Default::default() },
             Delivery::Empty | Delivery::Started(_) => peer::PollTaskResponse::default(),
         })
-    }
-
-    fn cancel_for_peer(&self, request: peer::CancelPollsRequest) -> peer::CancelPollsResponse {
-        self.with_inner(|inner, now| {
-            for poll in request.poll_ids {
-                if let Some(&poller) = inner.registered.get(&(request.node, poll)) {
-                    inner.core.end(now, poller, Delivery::Empty);
-                }
-            }
-        });
-        peer::CancelPollsResponse {}
     }
 
     fn offer_from_peer(&self, request: peer::OfferTasksRequest) -> Result<peer::OfferTasksResponse, Status> {
@@ -191,13 +161,5 @@ impl Matching {
             tasks.into_iter().zip(homes).map(offer).map(|offered| offered as i32).collect()
         });
         Ok(peer::OfferTasksResponse { offered })
-    }
-
-    async fn pull_for_peer(&self, request: peer::PullTasksRequest) -> Result<peer::PullTasksResponse, Status> {
-        let Lanes { tasks, next } = self.read_tables(request).await?;
-        Ok(peer::PullTasksResponse {
-            tasks: tasks.iter().map(|task| wire::task(task, Reason::Ready)).collect(),
-            next: next.map(Into::into),
-        })
     }
 }

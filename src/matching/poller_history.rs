@@ -4,16 +4,18 @@ use std::collections::HashMap;
 
 use statemachine::op;
 
+use super::describe::PollerInfo;
+use super::expected_polls::same_worker;
 use super::types::span;
 
 /// Maximum number of pollers remembered per queue. At the limit the oldest is dropped.
 const POLLERS_MAX: usize = 1000;
 
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct RecentPoller {
-    pub(super) last_access: i64,
-    pub(super) rate: f64,
-    pub(super) poller: op::Poller,
+#[derive(Debug)]
+struct RecentPoller {
+    last_access: i64,
+    rate: f64,
+    poller: op::Poller,
 }
 
 #[derive(Debug, Default)]
@@ -26,10 +28,7 @@ impl PollerHistory {
         if let Some(seen) = self.by_identity.get_mut(&poller.identity) {
             seen.last_access = now;
             seen.rate = rate.unwrap_or(0.0);
-            let same = seen.poller.worker_instance_key == poller.worker_instance_key
-                && seen.poller.version == poller.version
-                && seen.poller.deployment == poller.deployment;
-            if !same {
+            if !same_worker(&seen.poller, poller) {
                 seen.poller = poller.clone();
             }
             return;
@@ -46,11 +45,13 @@ impl PollerHistory {
         self.by_identity.retain(|_, seen| seen.poller.worker_instance_key != worker_instance_key);
     }
 
-    pub(super) fn all(&self, now: i64) -> Vec<RecentPoller> {
-        let mut all: Vec<RecentPoller> =
-            self.by_identity.values().filter(|seen| seen.last_access + span::POLLER_HISTORY > now).cloned().collect();
-        all.sort_by(|a, b| a.poller.identity.cmp(&b.poller.identity));
-        all
+    /// `skew` is added to the times.
+    pub(super) fn describe(&self, now: i64, skew: i64) -> Vec<PollerInfo> {
+        let describe = |seen: &RecentPoller| {
+            let op::Poller { identity, version, deployment, .. } = seen.poller.clone();
+            PollerInfo { identity, last_access: seen.last_access + skew, rate: seen.rate, version, deployment }
+        };
+        self.by_identity.values().filter(|seen| seen.last_access + span::POLLER_HISTORY > now).map(describe).collect()
     }
 
     pub(super) fn prune(&mut self, now: i64) {

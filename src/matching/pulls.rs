@@ -7,9 +7,10 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::backlog::Page;
+use super::calls::{Call, Reply, CALL_TIMEOUT};
 use super::messages::{QueueHome, Reason};
-use super::service::{Matching, CALL_TIMEOUT};
-use super::topology::{Call, Lanes, Reply};
+use super::service::Matching;
+use super::topology::Lanes;
 use super::types::Task;
 use super::wire;
 
@@ -48,18 +49,18 @@ impl Matching {
 
     /// Returns no tasks if the node does not answer, so that it holds up those of the others only once.
     async fn ask(&self, node: u64, request: peer::PullTasksRequest) -> Lanes {
-        let topology = &self.shared.topology;
-        let answer = async {
-            if node == topology.this_node() {
-                return self.read_tables(request).await.ok();
-            }
-            let Reply::PullTasks(response) = topology.call(node, Call::PullTasks(request)).await.ok()? else {
-                return None;
-            };
-            let tasks = response.tasks.into_iter().filter_map(|task| Some(wire::task_from(task).ok()?.0));
-            Some(Lanes { tasks: tasks.collect(), next: response.next.map(Into::into) })
+        if node == self.shared.topology.this_node() {
+            return timeout(CALL_TIMEOUT, self.read_tables(request))
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or_default();
+        }
+        let Some(Reply::PullTasks(response)) = self.call(node, Call::PullTasks(request)).await else {
+            return Lanes::default();
         };
-        timeout(CALL_TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
+        let tasks = response.tasks.into_iter().filter_map(|task| Some(wire::task_from(task).ok()?.0));
+        Lanes { tasks: tasks.collect(), next: response.next.map(Into::into) }
     }
 
     /// Answers a pull from the tables of the shards that this node leads.

@@ -9,11 +9,11 @@ use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
 use statemachine::QueueKey;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, sleep_until, timeout, timeout_at, Instant};
+use tokio::time::{sleep, sleep_until, timeout_at, Instant};
 
-use super::messages::{Offered, QueueHome, Reason};
-use super::service::{Matching, CALL_TIMEOUT};
-use super::topology::{Call, Reply};
+use super::calls::{Call, Reply};
+use super::messages::{Offered, Reason};
+use super::service::Matching;
 use super::types::{span, Exhausted, Task};
 
 /// The worker's answer to a query.
@@ -102,11 +102,8 @@ impl Matching {
             return self.complete_query_here(id, answer);
         }
         let request = peer::CompleteQueryRequest { id, answer: Some(answer) };
-        let call = self.shared.topology.call(origin_node, Call::CompleteQuery(Box::new(request)));
-        match timeout(CALL_TIMEOUT, call).await {
-            Ok(Ok(Reply::CompleteQuery(response))) => response.found,
-            _ => false,
-        }
+        let reply = self.call(origin_node, Call::CompleteQuery(Box::new(request))).await;
+        matches!(reply, Some(Reply::CompleteQuery(response)) if response.found)
     }
 
     pub(super) fn complete_query_here(&self, id: u64, answer: QueryAnswer) -> bool {
@@ -120,21 +117,11 @@ impl Matching {
         if self.with_inner(|inner, now| inner.core.has_recent_poller(now, queue, nanos)) {
             return true;
         }
-        match self.shared.topology.home(queue) {
-            None => true,
-            Some(home) if home == self.shared.topology.this_node() => false,
-            Some(home) => match self.last_poll_at(home, queue).await {
-                Some(last_poll) => last_poll > 0 && last_poll + nanos > self.time(),
-                None => true,
-            },
-        }
-    }
-
-    async fn last_poll_at(&self, node: u64, queue: &QueueKey) -> Option<i64> {
+        let Some(home) = self.home_elsewhere(queue) else { return self.shared.topology.home(queue).is_none() };
         let request = peer::DescribeQueueRequest { queue: Some(super::wire::queue(queue)), polls_only: true };
-        match timeout(CALL_TIMEOUT, self.shared.topology.call(node, Call::DescribeQueue(request))).await {
-            Ok(Ok(Reply::DescribeQueue(response))) => Some(response.last_poll),
-            _ => None,
+        match self.call(home, Call::DescribeQueue(request)).await {
+            Some(Reply::DescribeQueue(response)) => response.last_poll > 0 && response.last_poll + nanos > self.time(),
+            _ => true,
         }
     }
 
@@ -181,19 +168,12 @@ impl Matching {
 
     async fn place_query(&self, task: &Task) -> Placed {
         let home = self.home_of(&task.queue);
-        let this = self.shared.topology.this_node();
         let offered = self.with_inner(|inner, now| inner.core.offer(now, task.clone(), Reason::Ready, home));
-        let task = match (offered, home) {
-            (Offered::Taken | Offered::Kept | Offered::Known, _) => return Placed::Yes,
-            (Offered::Unpolled(_), _) => return Placed::Unpolled,
-            (Offered::Full, _) | (Offered::Away(_), QueueHome::Here) => return Placed::No,
-            (Offered::Away(task), QueueHome::Elsewhere) => task,
+        let offered = match (offered, self.home_elsewhere(&task.queue)) {
+            (Offered::Away(task), Some(home)) => self.call_offer(home, &[(*task, Reason::Ready)]).await.pop(),
+            (offered, _) => Some(super::wire::offered(&offered)),
         };
-        let Some(home) = self.shared.topology.home(&task.queue).filter(|&home| home != this) else {
-            return Placed::No;
-        };
-        let offered = self.call_offer(home, &[(*task, Reason::Ready)]).await;
-        match offered.and_then(|offered| offered.first().copied()) {
+        match offered {
             Some(WireOffered::Taken | WireOffered::Kept | WireOffered::Known) => Placed::Yes,
             Some(WireOffered::Unpolled) => Placed::Unpolled,
             Some(WireOffered::Full | WireOffered::Moved | WireOffered::Unspecified) | None => Placed::No,

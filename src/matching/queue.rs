@@ -80,18 +80,24 @@ impl Queue {
         self.home == QueueHome::Here
     }
 
+    /// Leaves all tasks and lanes to the tables. The next poll has them listed again.
+    pub(super) fn forget_lanes(&mut self) {
+        self.backlog.forget_lanes();
+        self.listing = Listing::Due;
+    }
+
     pub(super) fn forget_backlog(&mut self) {
         (self.backlog, self.listing) = Default::default();
     }
 
     /// Drops the queries whose callers have given up. `time` is the shards' time.
     pub(super) fn expire_queries(&mut self, time: i64) {
-        self.backlog.retain(&LaneKey::QUERIES, |query| query.expires().is_some_and(|expires| time < expires));
+        self.backlog.retain(&LaneKey::QUERIES, |task| task.query.as_ref().is_some_and(|query| time < query.deadline));
     }
 
     /// Returns whether a new task may go to a poller of this node without passing through the backlog. A rate limit holds for the whole
     /// queue, so only the backlog applies it.
-    pub(super) fn may_skip_home(&self) -> bool {
+    pub(super) fn may_skip_backlog(&self) -> bool {
         let nothing_waits = match self.home {
             QueueHome::Here => self.listing == Listing::Done && self.backlog.is_empty(),
             QueueHome::Elsewhere => !self.home_has_backlog,
@@ -155,7 +161,7 @@ impl Queue {
 
     /// Counts a task that is dispatched to a poller.
     pub(super) fn count_dispatched(&mut self, now: i64, task: &Task) {
-        self.rate_limits.take(now, task);
+        self.rate_limits.count(now, task, 1.0);
         self.dispatched.count(now, task.priority);
         self.recent_tasks.insert(now, task.key());
         self.last_use = now;
@@ -174,7 +180,7 @@ impl Queue {
             return None;
         }
         let task = self.backlog.next(&mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))?;
-        (self.listing == Listing::Done || task.expires().is_some()).then(|| (task.lane(), task.place()))
+        (self.listing == Listing::Done || task.query.is_some()).then(|| (task.lane(), task.place()))
     }
 
     /// Takes a task out of the backlog to dispatch it. `time` is the shards' time.
@@ -206,7 +212,7 @@ impl Queue {
         let advice = self.advice.get_or_insert_with(|| TokenBucket::new(now, ADVICE_RATE));
         let given = advice.ready(now);
         if given {
-            advice.take();
+            advice.take(1.0);
         }
         given
     }
@@ -229,9 +235,11 @@ impl Queue {
         !self.is_polled(now) && self.expected_polls.is_idle() && !self.backlog.has_lane(&LaneKey::QUERIES)
     }
 
-    /// Leaves the tasks to the tables if no worker has come for them lately.
-    pub(super) fn unload_if_unpolled(&mut self, now: i64) {
-        if self.backlog.loaded() > 0 && !self.is_polled(now) && self.created + span::QUERY_WINDOW <= now {
+    /// Leaves the tasks to the tables if no worker has come for them lately, or none may have them.
+    pub(super) fn unload_if_unused(&mut self, now: i64) {
+        if self.rate_limits.is_paused() && !self.backlog.is_empty() {
+            self.forget_lanes();
+        } else if self.backlog.loaded() > 0 && !self.is_polled(now) && self.created + span::QUERY_WINDOW <= now {
             self.backlog.unload();
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
 
 use super::rate_meter::TokenBucket;
-use super::types::{LaneKey, Task, TaskKind};
+use super::types::{LaneKey, Task};
 
 /// The rate that stands for no limit. Workers of the Go SDK send it by default.
 pub const RATE_UNLIMITED: f64 = 100_000.0;
@@ -84,6 +84,11 @@ impl RateLimits {
         self.queue.is_some() || self.settings.key_rate.is_some()
     }
 
+    /// Returns whether a rate of zero holds back all tasks.
+    pub(super) fn is_paused(&self) -> bool {
+        self.settings.rate.or(self.requested) == Some(0.0) || self.settings.key_rate == Some(0.0)
+    }
+
     /// Returns whether the limit of the queue allows a task now.
     pub(super) fn allows(&mut self, now: i64) -> bool {
         self.queue.as_mut().is_none_or(|bucket| bucket.ready(now))
@@ -94,26 +99,11 @@ impl RateLimits {
         *lane == LaneKey::QUERIES || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.ready(now))
     }
 
-    pub(super) fn take(&mut self, now: i64, task: &Task) {
-        if let Some(bucket) = &mut self.queue {
-            bucket.take();
-        }
-        if !matches!(task.kind, TaskKind::Query(_)) {
-            if let Some(bucket) = self.key(now, &task.fairness_key, task.fairness_weight) {
-                bucket.take();
-            }
-        }
-    }
-
-    /// Returns the tokens that [`RateLimits::take`] took for this task.
-    pub(super) fn refund(&mut self, now: i64, task: &Task) {
-        if let Some(bucket) = &mut self.queue {
-            bucket.refund();
-        }
-        if !matches!(task.kind, TaskKind::Query(_)) {
-            if let Some(bucket) = self.key(now, &task.fairness_key, task.fairness_weight) {
-                bucket.refund();
-            }
+    /// Counts a task against the limits: 1 when it is dispatched, and -1 if it turns out not to exist.
+    pub(super) fn count(&mut self, now: i64, task: &Task, count: f64) {
+        self.queue.iter_mut().for_each(|bucket| bucket.take(count));
+        if task.query.is_none() {
+            self.key(now, &task.fairness_key, task.fairness_weight).into_iter().for_each(|bucket| bucket.take(count));
         }
     }
 
@@ -128,18 +118,14 @@ impl RateLimits {
     }
 
     /// Returns the time at which the limits allow a task of one of these fairness keys.
-    pub(super) fn next<'k>(&self, now: i64, mut waiting: impl Iterator<Item = &'k String>) -> Option<i64> {
+    pub(super) fn next<'k>(&self, now: i64, waiting: impl Iterator<Item = &'k String>) -> Option<i64> {
         let queue = match &self.queue {
             Some(bucket) => Some(bucket.next(now)?),
             None => None,
         };
         let keys = match self.settings.key_rate {
             Some(_) if self.keys.is_empty() => Some(now),
-            Some(_) => {
-                let times =
-                    waiting.by_ref().filter_map(|key| self.keys.get(key).map_or(Some(now), |one| one.next(now)));
-                Some(times.min()?)
-            }
+            Some(_) => Some(waiting.filter_map(|key| self.keys.get(key).map_or(Some(now), |one| one.next(now))).min()?),
             None => None,
         };
         queue.max(keys)

@@ -58,8 +58,8 @@ impl PriorityRates {
         self.0.values().map(|rate_meter| rate_meter.rate(now)).sum()
     }
 
-    pub(super) fn rates(&self, now: i64) -> BTreeMap<i32, f32> {
-        self.0.iter().map(|(&priority, rate_meter)| (priority, rate_meter.rate(now))).collect()
+    pub(super) fn rates(&self, now: i64) -> impl Iterator<Item = (i32, f32)> + '_ {
+        self.0.iter().map(move |(&priority, rate_meter)| (priority, rate_meter.rate(now)))
     }
 }
 
@@ -93,12 +93,9 @@ impl TokenBucket {
         self.tokens >= 1.0 - 1e-9
     }
 
-    pub(super) fn take(&mut self) {
-        self.tokens -= 1.0;
-    }
-
-    pub(super) fn refund(&mut self) {
-        self.tokens = (self.tokens + 1.0).min(self.capacity());
+    /// Takes tokens out, or puts them back if their number is negative.
+    pub(super) fn take(&mut self, tokens: f64) {
+        self.tokens = (self.tokens - tokens).min(self.capacity());
     }
 
     /// Returns the time of the next token; `None` if the rate is zero.

@@ -49,7 +49,7 @@ impl Core {
         let id = self.new_reservation_id();
         let queue = self.queues.get_mut(key)?;
         queue.set_home(home);
-        if !queue.may_skip_home() {
+        if !queue.may_skip_backlog() {
             return None;
         }
         let Some(poller) = queue.first_local() else {

@@ -15,12 +15,13 @@ use tokio::sync::{oneshot, watch, Notify};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::calls::Call;
 use super::core::Core;
 use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
 use super::offers::Outboxes;
 use super::query::Queries;
 use super::task_guards::UnstartedTask;
-use super::topology::{Call, TaskSource, Topology};
+use super::topology::{TaskSource, Topology};
 use super::types::{span, Exhausted, Limits, PollRequest, Reservation, Started, Task};
 use super::wire;
 use super::workers::Workers;
@@ -31,8 +32,6 @@ const RESERVED_GRACE: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum number of queues in a `ForgetPolls` request.
 const QUEUES_PER_CALL: usize = 1024;
-/// Timeout of calls to peers, except for polls.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle to this node's matching. Clones share the same state.
 #[derive(Clone)]
@@ -176,24 +175,23 @@ impl Matching {
             PollResult::Started(started) => started.task().map(|task| task.priority),
             PollResult::Empty => None,
         };
-        if priority.is_some_and(|priority| priority > 0) {
-            self.with_inner(|inner, now| inner.core.sticky_served(now, &poll.queue, priority));
+        if let Some(priority) = priority.filter(|priority| *priority > 0) {
+            self.with_inner(|inner, _| inner.core.sticky_served(&poll.queue, priority));
         }
         Ok(result)
     }
 
     async fn wait_for_task(&self, poll: &Poll, deadline: Instant) -> Result<PollResult, Exhausted> {
-        let mut ticket = match self.register(poll.clone(), None)? {
-            Registered::Task(task) => return Ok(PollResult::Task(self.unstarted(task))),
-            Registered::Started(started) => return Ok(PollResult::Started(started)),
-            Registered::Empty => return Ok(PollResult::Empty),
-            Registered::Parked(ticket) => ticket,
-        };
-        let id = ticket.id;
-        let delivery = tokio::select! {
-            biased;
-            delivery = ticket.wait(deadline) => delivery,
-            () = self.register_at_home(id, poll, deadline) => Delivery::Empty,
+        let delivery = match self.register(poll.clone(), None)? {
+            Registered::Served(delivery) => delivery,
+            Registered::Parked(mut ticket) => {
+                let id = ticket.id;
+                tokio::select! {
+                    biased;
+                    delivery = ticket.wait(deadline) => delivery,
+                    () = self.register_at_home(id, poll, deadline) => Delivery::Empty,
+                }
+            }
         };
         Ok(match delivery {
             Delivery::Task(task) => PollResult::Task(self.unstarted(task)),
@@ -205,9 +203,9 @@ impl Matching {
     pub(super) fn register(&self, poll: Poll, peer: Option<(u64, u64)>) -> Result<Registered, Exhausted> {
         self.with_inner(|inner, now| {
             Ok(match inner.core.poll(now, poll)? {
-                Polled::Task(task) => Registered::Task(task),
-                Polled::Started(started) => Registered::Started(started),
-                Polled::Empty => Registered::Empty,
+                Polled::Task(task) => Registered::Served(Delivery::Task(task)),
+                Polled::Started(started) => Registered::Served(Delivery::Started(started)),
+                Polled::Empty => Registered::Served(Delivery::Empty),
                 Polled::Parked(id) => {
                     let (sender, receiver) = oneshot::channel();
                     inner.waiting.insert(id, sender);
@@ -232,16 +230,8 @@ impl Matching {
             sticky_queue: sticky_queue.to_owned(),
             worker_instance_key: worker_instance_key.to_owned(),
         };
+        // Nodes that cannot be reached find out by themselves.
         self.call_others(Call::EndWorkerPolls(request)).await;
-    }
-
-    /// Calls all other nodes. Ignores failures: nodes that cannot be reached find out by themselves.
-    async fn call_others(&self, call: Call) {
-        let this = self.shared.topology.this_node();
-        let others = self.shared.topology.alive_nodes().into_iter().filter(|&node| node != this);
-        let calls =
-            others.map(|node| tokio::time::timeout(CALL_TIMEOUT, self.shared.topology.call(node, call.clone())));
-        join_all(calls).await;
     }
 
     pub(super) fn end_worker_polls(&self, namespace_id: &str, sticky_queue: &str, worker_instance_key: &str) {
@@ -302,16 +292,13 @@ impl Matching {
 
     /// Tells the queue's home that a dispatched task no longer existed.
     pub(super) fn refund(&self, task: Task) {
-        let topology = self.shared.topology.clone();
-        let Some(home) = topology.home(&task.queue).filter(|&home| home != topology.this_node()) else {
+        let Some(home) = self.home_elsewhere(&task.queue) else {
             return self.with_inner(|inner, now| inner.core.refund(now, &task));
         };
         let request = peer::RefundTaskRequest { task: Some(wire::task(&task, Reason::Ready)) };
-        self.shared.runtime.spawn(async move {
-            // A call that is lost only delays the next task.
-            let call = topology.call(home, Call::RefundTask(Box::new(request)));
-            let _unconfirmed = tokio::time::timeout(CALL_TIMEOUT, call).await;
-        });
+        let matching = self.clone();
+        // A call that is lost only delays the next task.
+        self.shared.runtime.spawn(async move { matching.call(home, Call::RefundTask(Box::new(request))).await });
     }
 
     fn give_back_started(&self, started: Started) {
@@ -344,6 +331,11 @@ impl Matching {
         } else {
             QueueHome::Elsewhere
         }
+    }
+
+    /// Returns the queue's home if it is known and another node.
+    pub(super) fn home_elsewhere(&self, queue: &QueueKey) -> Option<u64> {
+        self.shared.topology.home(queue).filter(|&home| home != self.shared.topology.this_node())
     }
 
     /// Runs one step of the core and executes its outputs.
@@ -440,10 +432,8 @@ fn count(reservation: &Reservation) {
 }
 
 pub(super) enum Registered {
-    Task(Box<Task>),
-    Started(Box<Started>),
+    Served(Delivery),
     Parked(Ticket),
-    Empty,
 }
 
 /// A parked poller. Dropping the ticket removes the poller from the core and returns a task that arrived meanwhile.

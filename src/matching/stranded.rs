@@ -5,13 +5,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 use statemachine::op::TaskRef;
-use tokio::time::timeout;
 
-use super::service::{Matching, CALL_TIMEOUT};
-use super::topology::{Call, Reply};
+use super::calls::{Call, Reply};
+use super::service::Matching;
 use super::types::{span, Started};
 use super::wire;
 
@@ -53,16 +51,11 @@ impl HeldElsewhere {
 
 impl Matching {
     pub(super) async fn return_stranded(self, inherited: Vec<Held>) {
-        let topology = &self.shared.topology;
         let Some(queue) = inherited.first().map(|held| wire::queue_of(&held.task)) else { return };
         let request = peer::DescribeQueueRequest { queue: Some(queue), polls_only: true };
-        let others = topology.alive_nodes().into_iter().filter(|&node| node != topology.this_node());
-        let calls = others.map(|node| timeout(CALL_TIMEOUT, topology.call(node, Call::DescribeQueue(request.clone()))));
-        let epoch = |answer| match answer {
-            Ok(Ok(Reply::DescribeQueue(response))) => Some(response.epoch),
-            _ => None,
-        };
-        let running: BTreeSet<u32> = join_all(calls).await.into_iter().filter_map(epoch).collect();
+        let epoch = |reply| if let Reply::DescribeQueue(response) = reply { Some(response.epoch) } else { None };
+        let running: BTreeSet<u32> =
+            self.call_others(Call::DescribeQueue(request)).await.into_iter().filter_map(epoch).collect();
         for Held { shard, task, .. } in inherited.into_iter().filter(|held| !running.contains(&held.epoch)) {
             if self.shared.source.is_started(shard, &task) {
                 metrics::counter!("everstep_matching_stranded_tasks_total").increment(1);

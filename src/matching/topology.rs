@@ -1,13 +1,15 @@
 //! Interfaces that matching needs to the cluster and to the shards' tables. Implemented by `effects`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use proto::everstep::peer::v1::{self as peer, QueryTask};
+use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::TaskRef;
 use statemachine::QueueKey;
 
 use super::backlog::Page;
+use super::calls::{Call, Reply};
+use super::describe::Levels;
 use super::types::Task;
 
 /// Locates queues and calls other nodes.
@@ -57,7 +59,7 @@ pub trait TaskSource: Send + Sync + 'static {
     fn return_task(&self, shard: u32, task: TaskRef);
 
     /// Returns the approximate number of ready tasks of the queue.
-    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, ReadyBacklog>;
+    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, Levels>;
 }
 
 /// Tasks from the ready tables, and where a list of lanes continues.
@@ -65,62 +67,4 @@ pub trait TaskSource: Send + Sync + 'static {
 pub struct Lanes {
     pub tasks: Vec<Task>,
     pub next: Option<Vec<u8>>,
-}
-
-/// Number and age of ready tasks, by priority.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ReadyBacklog {
-    pub levels: BTreeMap<i32, Level>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Level {
-    pub tasks: i64,
-    /// Ready time of the oldest task; 0 if there is none.
-    pub oldest: i64,
-}
-
-impl ReadyBacklog {
-    pub fn add(&mut self, priority: i32, tasks: i64, oldest: i64) {
-        let level = self.levels.entry(priority).or_default();
-        level.tasks += tasks;
-        let known = [level.oldest, oldest].into_iter().filter(|&time| time > 0);
-        level.oldest = known.min().unwrap_or_default();
-    }
-
-    pub fn total(&self) -> Level {
-        let mut all = Self::default();
-        self.levels.values().for_each(|level| all.add(0, level.tasks, level.oldest));
-        all.levels.get(&0).copied().unwrap_or_default()
-    }
-}
-
-/// A request from the matching of one node to that of another.
-#[derive(Debug, Clone)]
-pub enum Call {
-    PollTask(Box<peer::PollTaskRequest>),
-    CancelPolls(peer::CancelPollsRequest),
-    OfferTasks(peer::OfferTasksRequest),
-    PullTasks(peer::PullTasksRequest),
-    RefundTask(Box<peer::RefundTaskRequest>),
-    CompleteQuery(Box<peer::CompleteQueryRequest>),
-    EndWorkerPolls(peer::EndWorkerPollsRequest),
-    ForgetPolls(peer::ForgetPollsRequest),
-    DescribeQueue(peer::DescribeQueueRequest),
-    FindWorkers(peer::FindWorkersRequest),
-}
-
-/// The answer to the [`Call`] of the same name.
-#[derive(Debug, Clone)]
-pub enum Reply {
-    PollTask(Box<peer::PollTaskResponse>),
-    CancelPolls(peer::CancelPollsResponse),
-    OfferTasks(peer::OfferTasksResponse),
-    PullTasks(peer::PullTasksResponse),
-    RefundTask(peer::RefundTaskResponse),
-    CompleteQuery(peer::CompleteQueryResponse),
-    EndWorkerPolls(peer::EndWorkerPollsResponse),
-    ForgetPolls(peer::ForgetPollsResponse),
-    DescribeQueue(Box<peer::DescribeQueueResponse>),
-    FindWorkers(peer::FindWorkersResponse),
 }

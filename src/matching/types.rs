@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::RunKey;
-use statemachine::{op, QueueKey, TaskType};
+use statemachine::{op, QueueKey};
 use tokio::time::Instant;
 
 /// Temporal's default `priority_key`. Priority 1 is served first, 5 last.
@@ -26,23 +26,13 @@ pub struct Task {
     pub more_pollers: bool,
     /// Number of tasks that were known to wait when this one was dispatched.
     pub backlog: u32,
-    pub kind: TaskKind,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub enum TaskKind {
-    Workflow,
-    Activity,
-    Query(Box<QueryTask>),
+    /// Set if the task is a query, which has no row in a table.
+    pub query: Option<Box<QueryTask>>,
 }
 
 impl Task {
     /// Creates a task from `Effect::TaskReady`, with the default fairness key and weight.
     pub fn ready(queue: QueueKey, task: op::TaskRef, sticky: bool) -> Self {
-        let kind = match queue.task_type {
-            TaskType::Workflow => TaskKind::Workflow,
-            TaskType::Activity => TaskKind::Activity,
-        };
         let priority = if task.priority > 0 { task.priority } else { DEFAULT_PRIORITY };
         let ready_time = task.ready_time;
         Self {
@@ -55,7 +45,7 @@ impl Task {
             sticky,
             more_pollers: false,
             backlog: 0,
-            kind,
+            query: None,
         }
     }
 
@@ -67,34 +57,13 @@ impl Task {
     }
 
     pub(super) fn query(queue: QueueKey, query: QueryTask, now: i64) -> Self {
-        Self {
-            queue,
-            task: op::TaskRef::default(),
-            priority: 0,
-            fairness_key: String::new(),
-            fairness_weight: 1.0,
-            ready_time: now,
-            sticky: query.sticky,
-            more_pollers: false,
-            backlog: 0,
-            kind: TaskKind::Query(Box::new(query)),
-        }
-    }
-
-    /// Returns the time after which the task is useless. Only queries expire.
-    pub(super) fn expires(&self) -> Option<i64> {
-        match &self.kind {
-            TaskKind::Query(query) => Some(query.deadline),
-            TaskKind::Workflow | TaskKind::Activity => None,
-        }
+        let task = Self::ready(queue, op::TaskRef::default(), query.sticky);
+        Self { priority: 0, ready_time: now, query: Some(Box::new(query)), ..task }
     }
 
     /// Returns whether the task has been ready for so long that it must come from the ready table, which may hold more.
     pub(super) fn is_aged(&self, now: i64) -> bool {
-        match self.kind {
-            TaskKind::Query(_) => false,
-            TaskKind::Workflow | TaskKind::Activity => self.ready_time + span::SECOND <= now,
-        }
+        self.query.is_none() && self.ready_time + span::SECOND <= now
     }
 
     pub fn lane(&self) -> LaneKey {
@@ -103,23 +72,19 @@ impl Task {
 
     pub fn place(&self) -> Place {
         let op::TaskRef { namespace_id, workflow_id, run_id, scheduled_event_id, .. } = &self.task;
-        let (run_id, event_id) = match &self.kind {
-            TaskKind::Query(query) => (query.origin_node.to_string(), query.id as i64),
-            TaskKind::Workflow | TaskKind::Activity => (run_id.clone(), *scheduled_event_id),
+        let (run_id, event_id) = match &self.query {
+            Some(query) => (query.origin_node.to_string(), query.id as i64),
+            None => (run_id.clone(), *scheduled_event_id),
         };
         let slot = RunKey::new(namespace_id, workflow_id, &run_id).map_or(0, |key| key.slot);
         Place { ready_time: self.ready_time, slot, run_id, event_id }
     }
 
     pub fn key(&self) -> TaskKey {
-        match &self.kind {
-            TaskKind::Query(query) => TaskKey::Query { origin: query.origin_node, id: query.id },
-            TaskKind::Workflow | TaskKind::Activity => TaskKey::Stored {
-                run_id: self.task.run_id.clone(),
-                scheduled_event_id: self.task.scheduled_event_id,
-                stamp: self.task.stamp,
-                attempt: self.task.attempt,
-            },
+        let op::TaskRef { scheduled_event_id, stamp, attempt, .. } = self.task;
+        match &self.query {
+            Some(query) => TaskKey::Query { origin: query.origin_node, id: query.id },
+            None => TaskKey::Stored { run_id: self.task.run_id.clone(), scheduled_event_id, stamp, attempt },
         }
     }
 }

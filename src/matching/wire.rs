@@ -7,7 +7,7 @@ use statemachine::{QueueKey, TaskType};
 
 use super::backlog::Page;
 use super::messages::{Offered, Reason};
-use super::types::{LaneKey, Place, Task, TaskKind};
+use super::types::{LaneKey, Place, Task};
 
 pub(super) fn queue(key: &QueueKey) -> peer::MatchingQueue {
     peer::MatchingQueue {
@@ -29,10 +29,6 @@ pub(super) fn queue_from(wire: Option<peer::MatchingQueue>) -> Result<QueueKey, 
 }
 
 pub(super) fn task(task: &Task, reason: Reason) -> peer::MatchingTask {
-    let query = match &task.kind {
-        TaskKind::Query(query) => Some(query.as_ref().clone()),
-        TaskKind::Workflow | TaskKind::Activity => None,
-    };
     peer::MatchingTask {
         queue: Some(queue(&task.queue)),
         task: Some(task.task.clone()),
@@ -43,21 +39,15 @@ pub(super) fn task(task: &Task, reason: Reason) -> peer::MatchingTask {
         sticky: task.sticky,
         more_pollers: task.more_pollers,
         backlog: task.backlog,
-        query,
+        query: task.query.as_deref().cloned(),
         returned: reason == Reason::Returned,
         listed: reason == Reason::Listed,
     }
 }
 
 pub(super) fn task_from(wire: peer::MatchingTask) -> Result<(Task, Reason), tonic::Status> {
-    let queue = queue_from(wire.queue)?;
-    let kind = match (wire.query, queue.task_type) {
-        (Some(query), _) => TaskKind::Query(Box::new(query)),
-        (None, TaskType::Workflow) => TaskKind::Workflow,
-        (None, TaskType::Activity) => TaskKind::Activity,
-    };
     let task = Task {
-        queue,
+        queue: queue_from(wire.queue)?,
         task: wire.task.unwrap_or_default(),
         priority: wire.priority,
         fairness_key: wire.fairness_key,
@@ -66,7 +56,7 @@ pub(super) fn task_from(wire: peer::MatchingTask) -> Result<(Task, Reason), toni
         sticky: wire.sticky,
         more_pollers: wire.more_pollers,
         backlog: wire.backlog,
-        kind,
+        query: wire.query.map(Box::new),
     };
     let reason = match (wire.returned, wire.listed) {
         (true, _) => Reason::Returned,

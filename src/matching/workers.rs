@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Mutex;
 
-use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::find_workers_response::Seen as WireSeen;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
-use tokio::time::timeout;
 
-use super::service::{Matching, CALL_TIMEOUT};
-use super::topology::{Call, Reply};
+use super::calls::{Call, Reply};
+use super::service::Matching;
 use super::types::span;
 
 /// Time for which a silent worker is remembered (Temporal: matching.workerRegistry).
@@ -115,14 +113,8 @@ impl Matching {
     }
 
     async fn find_everywhere(&self, request: peer::FindWorkersRequest) -> Vec<Vec<WireSeen>> {
-        let this = self.shared.topology.this_node();
-        let others = self.shared.topology.alive_nodes().into_iter().filter(|&node| node != this);
-        let calls = others
-            .map(|node| timeout(CALL_TIMEOUT, self.shared.topology.call(node, Call::FindWorkers(request.clone()))));
-        let answers = join_all(calls).await.into_iter().filter_map(|answer| match answer {
-            Ok(Ok(Reply::FindWorkers(response))) => Some(response.workers),
-            _ => None,
-        });
+        let page = |reply| if let Reply::FindWorkers(response) = reply { Some(response.workers) } else { None };
+        let answers = self.call_others(Call::FindWorkers(request.clone())).await.into_iter().filter_map(page);
         answers.chain([self.find_workers_here(&request).workers]).collect()
     }
 

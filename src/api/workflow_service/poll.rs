@@ -26,7 +26,7 @@ use crate::api::quotas::LongPoll;
 use crate::api::validate;
 use crate::auth::Grant;
 use crate::cluster::{Queries, Target};
-use crate::matching::{PollRequest, PollResult, Started, TaskKind, UndeliveredTask, UnstartedTask};
+use crate::matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
 use crate::telemetry::tasks::{polled, Poll};
 use crate::telemetry::traces;
 
@@ -295,7 +295,7 @@ async fn workflow_task(
     poller: &Poller,
     deadline: Instant,
 ) -> Result<Option<PollWorkflowTaskQueueResponse>, ApiError> {
-    if let TaskKind::Query(query) = &unstarted.kind {
+    if let Some(query) = &unstarted.query {
         let rows = match query.sticky {
             true => None,
             false => Some(frontend.read(&query.namespace_id, &query.workflow_id, deadline).await?),

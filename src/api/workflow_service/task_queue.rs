@@ -52,7 +52,7 @@ pub async fn describe(
     #[expect(deprecated, reason = "clients still read the older fields")]
     let response = DescribeTaskQueueResponse {
         pollers: info.pollers.iter().map(poller).collect(),
-        stats: request.report_stats.then(|| stats(&info.total())),
+        stats: request.report_stats.then(|| stats(&info.levels.total())),
         stats_by_priority_key: if request.report_stats { stats_by_priority(&info) } else { BTreeMap::new() },
         versioning_info: Some(TaskQueueVersioningInfo {
             current_version: UNVERSIONED.into(),
@@ -64,7 +64,7 @@ pub async fn describe(
         config: config.filter(|_| request.report_config),
         task_queue_status: request
             .include_task_queue_status
-            .then(|| TaskQueueStatus { backlog_count_hint: info.total().backlog, ..Default::default() }),
+            .then(|| TaskQueueStatus { backlog_count_hint: info.levels.total().tasks, ..Default::default() }),
         ..Default::default()
     };
     Ok(response)
@@ -112,7 +112,7 @@ async fn enhanced(
     for &task_type in types.iter().filter(|kind| all.contains(kind)) {
         let info = queue_info(frontend, queue_key(namespace_id, name, task_type).as_ref()).await;
         let pollers = if request.report_pollers { info.pollers.iter().map(poller).collect() } else { Vec::new() };
-        let stats = request.report_stats.then(|| stats(&info.total()));
+        let stats = request.report_stats.then(|| stats(&info.levels.total()));
         types_info.insert(task_type, TaskQueueTypeInfo { pollers, stats });
     }
     let reachability = match request.report_task_reachability {
@@ -142,7 +142,7 @@ fn poller(info: &crate::matching::PollerInfo) -> PollerInfo {
 fn stats(level: &QueueLevel) -> TaskQueueStats {
     let age = if level.oldest > 0 { (crate::cluster::now() - level.oldest).max(0) } else { 0 };
     TaskQueueStats {
-        approximate_backlog_count: level.backlog,
+        approximate_backlog_count: level.tasks,
         approximate_backlog_age: Some(duration(age)),
         tasks_add_rate: level.add_rate,
         tasks_dispatch_rate: level.dispatch_rate,
@@ -151,10 +151,10 @@ fn stats(level: &QueueLevel) -> TaskQueueStats {
 }
 
 fn stats_by_priority(info: &QueueInfo) -> BTreeMap<i32, TaskQueueStats> {
-    if info.levels.is_empty() {
+    if info.levels.0.is_empty() {
         return BTreeMap::from([(PRIORITY_DEFAULT, stats(&QueueLevel::default()))]);
     }
-    info.levels.iter().map(|(&priority, level)| (priority, stats(level))).collect()
+    info.levels.0.iter().map(|(&priority, level)| (priority, stats(level))).collect()
 }
 
 /// Returns the rate limit in force: the one set for the queue, or else the one requested by its workers.

@@ -31,7 +31,7 @@ fn take_by_key(bench: &mut Bench, count: usize) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for _ in 0..count {
         *counts.entry(take(bench).split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
-        assert!(bench.core.describe(bench.now, &bench.queue).buffered <= 4 * ROOM);
+        assert!(bench.loaded() <= 4 * ROOM);
     }
     counts
 }
@@ -202,7 +202,7 @@ fn tasks_that_nobody_polls_for_leave_memory_and_are_found_again() {
     let runs = [(); 3].map(|()| add(&mut bench, 3, "", 1.0));
     bench.pass(21_000);
     bench.core.tick(bench.now, &|_| true);
-    assert_eq!(bench.core.describe(bench.now, &bench.queue).buffered, 0);
+    assert_eq!(bench.loaded(), 0);
     bench.table.remove(0);
     assert_eq!(take(&mut bench), runs[1], "the first one no longer exists");
     bench.now += span::IDLE_QUEUE;
@@ -244,13 +244,13 @@ fn a_sticky_poll_looks_for_more_urgent_tasks_once_a_second_and_after_each_find()
     let (mut bench, sticky) = (Bench::of_workflow_tasks(), sticky_queue("sticky"));
     bench.core.poll(bench.now, poll(&sticky, "w")).expect("within the limits");
     let look_after = |bench: &mut Bench, priority| {
-        bench.core.sticky_served(bench.now, &sticky, Some(priority));
+        bench.core.sticky_served(&sticky, priority);
         bench.core.begin_look(bench.now, &sticky)
     };
     assert_eq!([1, 5, 5].map(|priority| look_after(&mut bench, priority)), [None, Some(5), None]);
     bench.pass(1000);
     assert_eq!(look_after(&mut bench, 3), Some(3));
-    bench.core.sticky_served(bench.now, &sticky, None);
+    bench.core.look_again(bench.now, &sticky);
     assert_eq!(bench.core.begin_look(bench.now, &sticky), None, "the sticky queue has its turn");
     assert_eq!(look_after(&mut bench, 3), Some(3));
 }

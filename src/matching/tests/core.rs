@@ -7,6 +7,7 @@ use statemachine::{op, QueueKey};
 use super::support::{poll, queue, sticky_queue, task, Bench};
 use crate::matching::messages::{Offered, Origin, Polled, QueueHome, Reason};
 use crate::matching::types::{span, Exhausted, Limits, Started, Task};
+use crate::matching::QueueLevel;
 
 #[test]
 fn the_same_task_waits_once() {
@@ -108,10 +109,10 @@ fn how_long_tasks_wait_is_told_by_the_shards_time() {
         bench.queue = queue("asked");
         bench.pass(4999);
         bench.core.tick(bench.now, &|_| true);
-        assert_eq!(bench.core.describe(bench.now, &bench.queue).buffered, 1, "{skew}");
+        assert_eq!(bench.loaded(), 1, "{skew}");
         bench.pass(1);
         bench.core.tick(bench.now, &|_| true);
-        assert_eq!(bench.core.describe(bench.now, &bench.queue).buffered, 0, "{skew}");
+        assert_eq!(bench.loaded(), 0, "{skew}");
     }
 }
 
@@ -184,8 +185,7 @@ fn a_worker_shut_down_polls_no_more() {
     let sticky = bench.park("w", Origin::Remote);
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     assert_eq!(bench.served(), [(normal, "empty".to_owned()), (sticky, "empty".to_owned())]);
-    let seen = bench.core.describe(bench.now, &queue("q")).poller_history;
-    assert_eq!(seen.iter().map(|seen| &*seen.poller.identity).collect::<Vec<_>>(), ["x"]);
+    assert_eq!(bench.describe("q").pollers.iter().map(|seen| &*seen.identity).collect::<Vec<_>>(), ["x"]);
     let mut waiting = task(&bench.queue, "a", 3, 0);
     waiting.sticky = true;
     assert!(matches!(bench.offer_task(waiting), Offered::Unpolled(_)), "its sticky queue is forgotten");
@@ -300,7 +300,7 @@ fn a_queue_that_moved_away_lets_go() {
     let mut bench = Bench::new(Limits::default());
     bench.offer("a");
     bench.core.tick(bench.now, &|_| false);
-    assert_eq!(bench.core.describe(bench.now, &bench.queue).buffered, 0);
+    assert_eq!(bench.loaded(), 0);
     bench.table.clear();
     assert_eq!(bench.poll("w"), None);
     let far = bench.park("far", Origin::Remote);
@@ -331,15 +331,15 @@ fn a_queue_tells_who_polls_and_how_fast_it_moves() {
     for _ in 0..30 {
         bench.poll("w");
     }
-    let described = bench.core.describe(bench.now, &queue("q"));
-    assert_eq!((described.buffered, described.added[&3], described.dispatched[&3]), (30, 2.0, 1.0));
-    assert_eq!(described.poller_history.len(), 1);
+    let described = bench.describe("q");
+    assert_eq!(described.levels, [QueueLevel { priority: 3, add_rate: 2.0, dispatch_rate: 1.0, ..Default::default() }]);
+    assert_eq!((bench.loaded(), described.pollers.len()), (30, 1));
     assert!(bench.core.has_recent_poller(bench.now, &queue("q"), 1));
     bench.pass(30_000);
     assert!(!bench.core.has_recent_poller(bench.now, &queue("q"), span::STICKY_WINDOW));
-    assert_eq!(bench.core.describe(bench.now, &queue("q")).dispatched[&3], 0.0);
+    assert_eq!(bench.describe("q").levels[0].dispatch_rate, 0.0);
     bench.pass(270_000);
-    assert_eq!(bench.core.describe(bench.now, &queue("q")).poller_history, []);
+    assert_eq!(bench.describe("q").pollers, []);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tokio::time::{sleep, Instant};
 use super::support::sticky_queue;
 use super::three_nodes::{cluster, cluster_started_at, moment, request, FROZEN};
 use crate::matching::types::span;
-use crate::matching::{Limits, Matching, PollResult, QueryError, QueryRequest, TaskKind};
+use crate::matching::{Limits, Matching, PollResult, QueryError, QueryRequest};
 
 fn query(sticky: Option<QueueKey>, seconds: u64) -> QueryRequest {
     QueryRequest {
@@ -27,7 +27,7 @@ fn answer_one(matching: Matching, queue: QueueKey) -> tokio::task::JoinHandle<bo
         let PollResult::Task(task) = matching.poll(request(&queue, "w", 60)).await.expect("within the limits") else {
             panic!("no query came");
         };
-        let TaskKind::Query(query) = task.done().kind else { panic!("not a query") };
+        let query = task.done().query.expect("a query");
         let answer = RespondQueryTaskCompletedRequest { error_message: "answered".into(), ..Default::default() };
         matching.complete_query(query.origin_node, query.id, answer).await;
         query.sticky

@@ -76,7 +76,9 @@ fn a_rate_of_zero_stops_dispatch() {
     bench.try_poll("w", Origin::Local, Some(0.0));
     assert_eq!(bench.offer("a"), Offered::Kept);
     bench.pass(3_600_000);
+    bench.core.tick(bench.now, &|_| true);
     assert_eq!(bench.served(), []);
+    assert!(bench.core.queues[&bench.queue].backlog.is_empty(), "its task could die, and would stay for ever");
     bench.try_poll("x", Origin::Local, Some(100.0));
     bench.pass(100);
     assert_eq!(bench.served().len(), 1);

@@ -237,7 +237,7 @@ async fn a_description_is_merged_over_the_nodes() {
     let described = cluster.nodes[2].describe(&q).await;
     let identities: Vec<&str> = described.pollers.iter().map(|poller| poller.identity.as_str()).collect();
     assert_eq!(identities, ["one", "two"]);
-    assert_eq!((described.total().backlog, described.total().oldest), (2, 7));
+    assert_eq!((described.levels.total().tasks, described.levels.total().oldest), (2, 7));
     assert!(described.last_poll.is_some());
 }
 

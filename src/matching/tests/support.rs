@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::everstep::peer::v1::DescribeQueueResponse;
 use statemachine::{op, QueueKey, TaskType};
 
 use crate::matching::backlog::{merge_pages, Page};
@@ -114,6 +115,14 @@ impl Bench {
         }
     }
 
+    pub(super) fn loaded(&self) -> usize {
+        self.core.queues.get(&self.queue).map_or(0, |queue| queue.backlog.loaded())
+    }
+
+    pub(super) fn describe(&self, name: &str) -> DescribeQueueResponse {
+        self.core.describe(self.now, &queue(name), Default::default())
+    }
+
     pub(super) fn pass(&mut self, milliseconds: i64) {
         self.now += milliseconds * span::SECOND / 1000;
         self.core.wake(self.now);
@@ -135,7 +144,7 @@ impl Bench {
     fn offer_as(&mut self, task: Task, reason: Reason) -> Offered {
         let offered = self.core.offer(self.now, task.clone(), reason, QueueHome::Here);
         self.table.retain(|other| !matches!(offered, Offered::Unpolled(_)) || other.key() != task.key());
-        if matches!(offered, Offered::Kept | Offered::Full) && task.expires().is_none() {
+        if matches!(offered, Offered::Kept | Offered::Full) && task.query.is_none() {
             self.table.push(task);
         }
         self.settle();

@@ -17,8 +17,8 @@ use tonic::Request;
 use super::support::{first_of_lanes, pages_of, poller};
 use crate::matching::types::span;
 use crate::matching::{
-    Call, Lanes, Limits, Matching, Page, PeerService, PollRequest, PollResult, ReadyBacklog, Reply, Task, TaskSource,
-    Topology,
+    Call, Lanes, Levels, Limits, Matching, Page, PeerService, PollRequest, PollResult, QueueLevel, Reply, Task,
+    TaskSource, Topology,
 };
 
 /// A node that never answers.
@@ -165,14 +165,10 @@ impl TaskSource for Table {
         self.returned.lock().expect("test").push(task);
     }
 
-    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, ReadyBacklog> {
+    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, Levels> {
         let tasks = self.tasks.lock().expect("test").len() as i64;
-        async move {
-            let mut backlog = ReadyBacklog::default();
-            backlog.add(3, tasks, 7);
-            backlog
-        }
-        .boxed()
+        let level = QueueLevel { priority: 3, tasks, oldest: 7, ..Default::default() };
+        std::future::ready(Levels([(3, level)].into())).boxed()
     }
 }
 

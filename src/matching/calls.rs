@@ -1,0 +1,82 @@
+//! Calls to the matching of other nodes.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::everstep::peer::v1 as peer;
+use proto::everstep::peer::v1::matching_client::MatchingClient;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::service::Matching;
+use crate::cluster::Peer;
+
+/// Timeout of calls to peers, except for polls.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum message size. A query's answer may be as large as a client's message.
+pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// A request from the matching of one node to that of another.
+#[derive(Debug, Clone)]
+pub enum Call {
+    PollTask(Box<peer::PollTaskRequest>),
+    CancelPolls(peer::CancelPollsRequest),
+    OfferTasks(peer::OfferTasksRequest),
+    PullTasks(peer::PullTasksRequest),
+    RefundTask(Box<peer::RefundTaskRequest>),
+    CompleteQuery(Box<peer::CompleteQueryRequest>),
+    EndWorkerPolls(peer::EndWorkerPollsRequest),
+    ForgetPolls(peer::ForgetPollsRequest),
+    DescribeQueue(peer::DescribeQueueRequest),
+    FindWorkers(peer::FindWorkersRequest),
+}
+
+/// The answer to the [`Call`] of the same name.
+#[derive(Debug, Clone)]
+pub enum Reply {
+    PollTask(Box<peer::PollTaskResponse>),
+    CancelPolls(peer::CancelPollsResponse),
+    OfferTasks(peer::OfferTasksResponse),
+    PullTasks(peer::PullTasksResponse),
+    RefundTask(peer::RefundTaskResponse),
+    CompleteQuery(peer::CompleteQueryResponse),
+    EndWorkerPolls(peer::EndWorkerPollsResponse),
+    ForgetPolls(peer::ForgetPollsResponse),
+    DescribeQueue(Box<peer::DescribeQueueResponse>),
+    FindWorkers(peer::FindWorkersResponse),
+}
+
+/// Sends one request to the peer port of a node.
+pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
+    let mut client = MatchingClient::new(peer).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    Ok(match call {
+        Call::PollTask(request) => Reply::PollTask(Box::new(client.poll_task(*request).await?.into_inner())),
+        Call::CancelPolls(request) => Reply::CancelPolls(client.cancel_polls(request).await?.into_inner()),
+        Call::OfferTasks(request) => Reply::OfferTasks(client.offer_tasks(request).await?.into_inner()),
+        Call::PullTasks(request) => Reply::PullTasks(client.pull_tasks(request).await?.into_inner()),
+        Call::RefundTask(request) => Reply::RefundTask(client.refund_task(*request).await?.into_inner()),
+        Call::CompleteQuery(request) => Reply::CompleteQuery(client.complete_query(*request).await?.into_inner()),
+        Call::EndWorkerPolls(request) => Reply::EndWorkerPolls(client.end_worker_polls(request).await?.into_inner()),
+        Call::ForgetPolls(request) => Reply::ForgetPolls(client.forget_polls(request).await?.into_inner()),
+        Call::DescribeQueue(request) => {
+            Reply::DescribeQueue(Box::new(client.describe_queue(request).await?.into_inner()))
+        }
+        Call::FindWorkers(request) => Reply::FindWorkers(client.find_workers(request).await?.into_inner()),
+    })
+}
+
+impl Matching {
+    /// Calls another node. Returns `None` if it does not answer in time.
+    pub(super) async fn call(&self, node: u64, call: Call) -> Option<Reply> {
+        let reply = timeout(CALL_TIMEOUT, self.shared.topology.call(node, call)).await;
+        let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        reply.inspect_err(|status| tracing::debug!(node, %status, "a call to the matching of a peer failed")).ok()
+    }
+
+    /// Calls all other nodes, and returns the replies of those that answer in time.
+    pub(super) async fn call_others(&self, call: Call) -> Vec<Reply> {
+        let this = self.shared.topology.this_node();
+        let others = self.shared.topology.alive_nodes().into_iter().filter(|&node| node != this);
+        join_all(others.map(|node| self.call(node, call.clone()))).await.into_iter().flatten().collect()
+    }
+}
