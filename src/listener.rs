@@ -82,6 +82,10 @@ impl Listener {
                 Some((done, from)) = self.handshakes.next() => match done {
                     Ok(Some(connection)) => return (connection, from),
                     Ok(None) => continue,
+                    Err(error) if has_hung_up(&error) => {
+                        self.warn("a client has closed its connection during the TLS handshake", Some(from));
+                        continue;
+                    }
                     Err(error) => {
                         self.warn(&format!("refusing a connection: {error}"), Some(from));
                         continue;
@@ -130,6 +134,11 @@ impl Listener {
             Some((Ok(connection), listener))
         })
     }
+}
+
+/// Which of these errors the end of a connection causes depends on whether it was being read or written.
+fn has_hung_up(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }
 
 impl axum::serve::Listener for Listener {

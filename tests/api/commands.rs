@@ -1,7 +1,7 @@
 //! The commands for certificates, keys and configurations, and what a node's process logs about them.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use crate::support::{until, Client};
 const PEER_TLS: &str = "[peer_tls]\ncertificate = 'certs/node-1.pem'\nkey = 'certs/node-1.key'\nca = 'certs/ca.pem'\n";
 
 pub(crate) fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
+    crate::ports::free_addresses().next().expect("there are free ports")
 }
 
 fn everstep(folder: &Path, line: &str) -> Command {
@@ -64,8 +64,12 @@ impl<'f> Server<'f> {
         Self { folder, id, api, peer, web, metrics, process }
     }
 
+    fn log(&self) -> String {
+        fs_err::read_to_string(self.folder.join(format!("{}.log", self.id))).expect("readable")
+    }
+
     fn lines(&self, text: &str) -> usize {
-        fs_err::read_to_string(self.folder.join(format!("{}.log", self.id))).expect("readable").matches(text).count()
+        self.log().matches(text).count()
     }
 
     async fn logs(&self, text: &str) {
@@ -76,6 +80,9 @@ impl<'f> Server<'f> {
 impl Drop for Server<'_> {
     fn drop(&mut self) {
         self.process.kill().and_then(|()| self.process.wait()).ok();
+        if std::thread::panicking() {
+            eprintln!("the log of node {}:\n{}", self.id, self.log());
+        }
     }
 }
 
@@ -165,8 +172,8 @@ async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
     certificates(folder.path(), "certs", 830);
     let first = Server::start(folder.path(), 1, PEER_TLS);
     first.logs(" serving ").await;
-    // Probes of the port, and a client with another mistake.
-    for greeting in ["", "", "GET /"] {
+    // Probes of the port, clients that leave after the first byte of a handshake, and one with another mistake.
+    for greeting in ["", "", "\x16", "\x16", "GET /"] {
         TcpStream::connect(first.peer).and_then(|mut probe| probe.write_all(greeting.as_bytes())).expect("sent");
     }
     let second = Server::start(folder.path(), 2, &format!("join = ['{}']\n{PEER_TLS}", first.peer));
@@ -176,6 +183,7 @@ async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
     assert_eq!(second.lines("cannot open a TLS connection"), 1);
     assert_eq!((first.lines("node-1.pem: expired at"), first.lines("expires soon")), (1, 0));
     assert_eq!((first.lines("refusing a connection"), first.lines("does not use TLS")), (2, 1));
+    assert_eq!(first.lines("closed its connection during the TLS handshake"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

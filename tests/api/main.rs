@@ -11,6 +11,8 @@ mod limits;
 mod lists;
 mod namespaces;
 mod permissions;
+#[path = "../cluster/ports.rs"]
+mod ports;
 mod queries;
 mod queues;
 mod reflection;

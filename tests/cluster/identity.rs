@@ -12,8 +12,9 @@ use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::tables;
 
-use super::in_process::{configs, free_addresses, soon, start};
+use super::in_process::{configs, soon, start};
 use super::members::{joining, until, until_all_know_each_other};
+use super::ports::free_addresses;
 
 const KEPT: &str = "kept";
 

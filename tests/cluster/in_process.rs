@@ -1,8 +1,6 @@
 //! Three nodes in this process, without processes and clients in between: routing, reads, handing over.
 
-use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +15,8 @@ use statemachine::op::{answer, op::Kind, NamespaceFacts, Op, RegisterNamespace, 
 use statemachine::{state, tables};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::ports::free_addresses;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -40,18 +40,6 @@ pub fn configs_of(nodes: usize, directory: &Path) -> Vec<Config> {
         config
     };
     peers.iter().map(config).collect()
-}
-
-/// Returns addresses at which nobody listens, below the range of ports that the system gives to outgoing connections.
-/// No address is returned twice, as the tests of a process run at the same time; processes started together have
-/// different ranges. They are not bound here: a process started by another test could inherit the socket and keep the
-/// port for a moment.
-pub fn free_addresses() -> impl Iterator<Item = SocketAddr> {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let first = 27_000 + (std::process::id() % 45) as u16 * 100;
-    let ports = std::iter::repeat_with(move || first + TAKEN.fetch_add(1, Ordering::Relaxed));
-    let addresses = ports.take_while(|port| *port < 32_000).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    addresses.filter(|address| TcpStream::connect(address).is_err())
 }
 
 pub fn soon() -> Instant {

@@ -7,7 +7,7 @@ use everstep::config::Config;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 
-use super::in_process::free_addresses;
+use super::ports::free_addresses;
 use super::process::Process;
 
 const TIMEOUT: Duration = Duration::from_secs(40);

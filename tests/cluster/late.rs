@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
-use crate::in_process::free_addresses;
+use crate::ports::free_addresses;
 
 const SYSTEM_SHARD: u32 = 0;
 

@@ -20,6 +20,7 @@ mod in_process;
 mod joined;
 mod late;
 mod members;
+mod ports;
 mod process;
 mod quarantine;
 mod replace;

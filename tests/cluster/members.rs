@@ -17,7 +17,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use super::in_process::{configs, free_addresses, soon, starts};
+use super::in_process::{configs, soon, starts};
+use super::ports::free_addresses;
 use everstep::cluster::Target;
 
 async fn admin(address: SocketAddr) -> AdminClient<Channel> {
