@@ -2,17 +2,19 @@
 
 use std::ops::Range;
 
+use prost::Message;
 use proto::everstep::schedule::v1 as schedule;
 use proto::temporal::api::command::v1::{command::Attributes, *};
 use proto::temporal::api::common::v1::{ActivityType, Header, Memo, Payload, Payloads, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
+use proto::temporal::api::history::v1::SignalExternalWorkflowExecutionInitiatedEventAttributes;
 use proto::temporal::api::schedule::v1::{self as api, schedule_action::Action};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, StartWorkflowExecutionRequest};
 use statemachine::op::{self, op::Kind};
 use statemachine::time::{duration, timestamp, DAY, MINUTE, SECOND};
 
-use crate::shard::{command, input, largest, payload, queue, Case, Shard};
+use crate::shard::{command, execution, input, largest, payload, queue, Case, Shard};
 
 const LARGE: usize = 2_000_000;
 
@@ -37,6 +39,8 @@ pub const ALL: &[Named] = &[
     ("reset: 50,000 events", || with(long(), |shard| shard.reset(false))),
     ("reset: 48 MB of history", || with(heavy(), |shard| shard.reset(false))),
     ("reset: 48 MB of signals to reapply", || with(heavy(), |shard| shard.reset(true))),
+    ("delivery: 32 signals to a workflow with 20,000 timers", || signals_in_a_batch(crowded())),
+    ("delivery: 32 signals to a workflow with a memo of 2 MB", || signals_in_a_batch(Shard::started(with_memo(LARGE)))),
     ("resync: 2,000 children", || crowded().case(Kind::Resync(op::Resync {}))),
     ("retention: 50,000 events", || expired(long())),
     ("retention: 48 MB of history", || expired(heavy())),
@@ -136,6 +140,27 @@ fn changes_of_a_memo() -> Case {
         Attributes::ModifyWorkflowPropertiesCommandAttributes(attributes),
     );
     shard.case(largest(|count| complete(vec![change.clone(); count])))
+}
+
+fn signals_in_a_batch(shard: Shard) -> Case {
+    let message = |id: u64| {
+        let initiated = SignalExternalWorkflowExecutionInitiatedEventAttributes {
+            workflow_execution: execution(),
+            signal_name: "s".into(),
+            input: input(1900),
+            ..Default::default()
+        };
+        let signal = op::SignalExternal {
+            sender: Some(op::Sender { workflow_id: format!("sender-{id}"), ..Default::default() }),
+            namespace: shard.namespace(),
+            initiated: Some(initiated),
+            request_id: format!("signal-{id}"),
+        };
+        op::deliver::Later { id, op: op::Op { kind: Some(Kind::SignalExternal(signal)) }.encode_to_vec().into() }
+    };
+    let op::deliver::Later { id, op } = message(1);
+    let deliver = op::Deliver { from_shard: 2, id, floor: id, op, sent: 0, later: (2..=32).map(message).collect() };
+    shard.case(Kind::Deliver(deliver))
 }
 
 fn continued_with_large_memo() -> Case {

@@ -146,13 +146,17 @@ pub(super) fn of_message(message: &Op) -> Option<Subject> {
 
 /// Returns the workflow that a delivery is for.
 pub fn target_of(deliver: &Deliver) -> Option<Subject> {
-    of_message(&Op::decode(deliver.op.clone()).ok()?).filter(|subject| subject.kind() == SubjectKind::Workflow)
+    of_delivery(deliver).filter(|subject| subject.kind() == SubjectKind::Workflow)
+}
+
+fn of_delivery(deliver: &Deliver) -> Option<Subject> {
+    of_message(&Op::decode(deliver.op.clone()).ok()?)
 }
 
 /// Returns the subjects that a proposal names: that of its op or its messages, and those whose waiting tasks it starts.
 pub fn named_by(proposal: &Proposal) -> Vec<Subject> {
     let own = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-        Some(Kind::Deliver(deliver)) => Op::decode(deliver.op.clone()).ok().and_then(|message| of_message(&message)),
+        Some(Kind::Deliver(deliver)) => of_delivery(deliver),
         kind => kind.and_then(of_kind),
     };
     let waiting = proposal.reservations.iter().filter_map(|reserved| task(&reserved.task.as_deref().cloned()));
