@@ -9,7 +9,7 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::NodeStatus;
 use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
-use statemachine::quarantine::{self, describe, Refusal};
+use statemachine::quarantine::Refusal;
 use statemachine::{tables, Rule};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout, Instant};
@@ -19,7 +19,6 @@ use super::problems::shard_name;
 use super::verdict::{Answers, Needs, Verdict};
 use super::{members, Router};
 use crate::raft::{FailedEntry, Group, Stage};
-use crate::storage::blocking;
 
 /// The delay between two rounds of questions grows from the first to the second.
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -28,8 +27,6 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time for which an operator's command waits for the other replicas to follow its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum size of the list of workflows that a refusal may set back.
-const NOTE_BYTES_MAX: usize = 1 << 20;
 /// Time after which a missing decision is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
@@ -88,7 +85,12 @@ impl Router {
             Some(failed) if failed == index => {
                 let note = self.at_risk(&group, index);
                 if !note.is_empty() {
-                    tracing::warn!(shard, index, note, "an operator refuses an entry, which may set workflows back");
+                    tracing::warn!(
+                        shard,
+                        index,
+                        note,
+                        "an operator asks to refuse an entry, which may set workflows back"
+                    );
                 }
                 self.decide(&group, index, Needs::Majority)
                     .await
@@ -109,29 +111,6 @@ impl Router {
                 self.directory.this_node()
             )),
         }
-    }
-
-    /// Names the subjects of the log's entries from `index` on. Only their changes can be lost, and any of them can: without the entry,
-    /// later Ticks may fire other timers.
-    fn at_risk(&self, group: &Group, index: u64) -> String {
-        let (mut lines, mut bytes) = (BTreeSet::new(), 0);
-        let note = |proposal| {
-            for subject in quarantine::named_by(&proposal) {
-                let line =
-                    format!("\n  {} in namespace {:?}", describe(&subject), self.directory.namespace_of(&subject));
-                let length = line.len();
-                bytes += length * usize::from(lines.insert(line));
-            }
-            bytes < NOTE_BYTES_MAX
-        };
-        let rest = match blocking::in_place(|| group.failed_entries().visit_log(index, note)) {
-            Err(error) => format!("\n  and perhaps further ones: {error}"),
-            Ok(()) if bytes >= NOTE_BYTES_MAX => "\n  and further ones, which are too many to list".into(),
-            Ok(()) if lines.is_empty() => return String::new(),
-            Ok(()) => String::new(),
-        };
-        let lines: String = lines.into_iter().collect();
-        format!("if a missing node had applied the entry, these may be set back, and repeat activities and signals:{lines}{rest}")
     }
 
     /// Until then, the others may still go on with the missing node, and apply the entry.

@@ -21,6 +21,7 @@
 //! latency, not as an error.
 
 mod admin;
+mod at_risk;
 mod backup_status;
 mod balance;
 mod bootstrap;

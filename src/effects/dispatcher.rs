@@ -143,7 +143,7 @@ impl EffectDispatcher {
 }
 
 fn report_refusal(shard: u32, Refusal { index, op, reason, .. }: Refusal) {
-    tracing::error!(shard, index, op, reason, "the replicas have refused a log entry that none of them could apply");
+    tracing::error!(shard, index, op, reason, "the replicas have refused a log entry that could not be applied");
     metrics::counter!("everstep_refused_entries_total").increment(1);
 }
 

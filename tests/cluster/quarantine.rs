@@ -278,6 +278,24 @@ async fn an_operator_decides_while_a_node_that_has_the_entry_cannot_be_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_lists_the_workflows_of_its_tick() {
+    let cluster = Cluster::start(&[1, 2, 3]).await;
+    let client = cluster.client(0);
+    cluster.run("cluster transfer 1 1").expect("node 1 leads");
+    start(&client, "untouched").await;
+    cluster.nodes[2].signal("STOP");
+    let timeout = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+    let timer = StartTimerCommandAttributes { timer_id: "t".into(), start_to_fire_timeout: timeout };
+    let timer = Attributes::StartTimerCommandAttributes(timer);
+    start_with(&client, "timer", CommandType::StartTimer, timer).await.expect("two nodes suffice");
+    let failed = async || cluster.status()["nodes"][0]["replicas"][1]["failed_entry"]["index"].as_u64();
+    let index = until("the shard waits", failed).await;
+    let said =
+        until("the entry is refused", async || cluster.run(&format!("cluster refuse --yes 1 {index}")).ok()).await;
+    assert!(said.contains("workflow \"timer\" in namespace") && !said.contains("untouched"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_fail_on_an_entry_wait_while_they_are_the_majority() {
     let mut cluster = Cluster::start(&[1, 2]).await;
     let client = cluster.client(2);

@@ -182,8 +182,8 @@ impl Refuse {
         self.confirm.ask(&format!(
             "If a missing node or an earlier version has applied entry {index} of shard {shard}, its change may have been acknowledged.\n\
              It is then lost, with the later changes in the log that depend on it: those of the same workflow, and possibly those of\n\
-             any workflow of the shard with a timer since then. They may repeat activities and signals. The command and the log of\n\
-             its node list all that have later entries.\n\
+             any workflow of the shard with a timer since then. They may repeat activities and signals. What their lost steps did\n\
+             in other shards stays. The command and the log of its node list the workflows that may lose steps.\n\
              In shard 0, everything that depends on the entry is lost, such as all workflows of a namespace that it has created.\n"
         ))?;
         let answer = self.nodes.any().await?.refuse_entry(admin::RefuseEntryRequest { shard, index }).await;

@@ -2,10 +2,11 @@
 //! in order and calls the entity of each. A row with an old stamp is dropped: its entity has changed since.
 
 use crate::op::{answer, Tick, TickAnswer};
-use crate::quarantine::{self, About, SubjectKind};
+use crate::quarantine::{self, About, Subject, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow, Context};
+use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow};
+use crate::{Context, Fault, Kv};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;
@@ -25,6 +26,15 @@ pub fn tick(ctx: &mut Context<'_, '_>, op: &Tick) -> Decided<answer::Kind> {
     })?;
     let more = fired < due.len() || due.len() == ctx.items_max(max);
     Ok(answer::Kind::Tick(TickAnswer { fired: fired as u32, more }))
+}
+
+/// Visits the subjects of the first `max` deadlines that are due at `now`. Returns `false` if there may be more.
+pub fn visit_due(kv: &dyn Kv, now: i64, max: usize, mut visit: impl FnMut(Subject)) -> Result<bool, Fault> {
+    let due = DeadlineKey::due(kv, now, max)?;
+    for about in due.iter().filter_map(|(key, _)| Some(About::Row(owner(key)?, key.run))) {
+        visit(about.subject(kv)?);
+    }
+    Ok(due.len() < max)
 }
 
 /// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.
