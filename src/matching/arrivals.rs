@@ -104,6 +104,7 @@ impl Core {
         let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
         let poller = waits.then_some(poller).or_else(|| queue.first_local());
         queue.home_has_backlog = task.backlog > 0 || poller.is_none();
+        queue.home_is_behind = task.backlog > 0 && task.is_aged(now + self.skew);
         let Some(poller) = poller else { return Err(Box::new(task)) };
         self.serve(now, poller, Delivery::Task(Box::new(task)));
         Ok(())

@@ -37,6 +37,8 @@ pub(super) struct Queue {
     pub(super) counted: usize,
     /// The latest task from the home on another node left others behind.
     pub(super) home_has_backlog: bool,
+    /// That task had also waited for a second or more.
+    pub(super) home_is_behind: bool,
     pub(super) recent_tasks: RecentTasks,
     pub(super) poller_history: PollerHistory,
     pub(super) added: PriorityRates,
@@ -72,7 +74,7 @@ impl Queue {
     pub(super) fn set_home(&mut self, home: QueueHome) {
         if std::mem::replace(&mut self.home, home) != home {
             self.forget_backlog();
-            self.home_has_backlog = false;
+            (self.home_has_backlog, self.home_is_behind) = (false, false);
         }
     }
 

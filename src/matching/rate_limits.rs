@@ -37,6 +37,10 @@ impl Settings {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }
+
+    pub(super) fn has_rate(&self) -> bool {
+        self.rate.is_some() || self.key_rate.is_some()
+    }
 }
 
 #[derive(Debug, Default)]

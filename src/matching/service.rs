@@ -238,6 +238,11 @@ impl Matching {
         self.with_inner(|inner, now| inner.core.shut_down(now, namespace_id, sticky_queue, worker_instance_key));
     }
 
+    /// Returns whether an activity of this queue may start eagerly.
+    pub fn allows_eager(&self, queue: &QueueKey) -> bool {
+        self.with_inner(|inner, now| inner.core.allows_eager(now, queue))
+    }
+
     // ---- reservations ----
 
     /// Reserves a poller of this node, parked or expected, for a proposal that may create a task for it.

@@ -2,14 +2,16 @@
 
 use std::time::Instant;
 
-use proto::temporal::api::enums::v1::{DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
+use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
+use proto::temporal::api::common::v1::ActivityType;
+use proto::temporal::api::enums::v1::{CommandType, DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
 use proto::temporal::api::taskqueue::v1::{RateLimit, TaskQueueMetadata};
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::{
     CountWorkersRequest, DescribeTaskQueueRequest, DescribeTaskQueueResponse, DescribeWorkerRequest,
     ListTaskQueuePartitionsRequest, ListWorkersRequest, PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest,
-    RecordWorkerHeartbeatRequest, UpdateTaskQueueConfigRequest,
+    RecordWorkerHeartbeatRequest, RespondWorkflowTaskCompletedRequest, UpdateTaskQueueConfigRequest,
 };
 
 use crate::support::{node, queue, until, with_priority, Client};
@@ -117,6 +119,51 @@ async fn a_rate_that_was_set_holds_and_goes_before_that_of_workers() {
     let effective = told.effective_rate_limit.expect("told");
     assert_eq!((effective.requests_per_second, effective.rate_limit_source()), (7.0, RateLimitSource::Api));
     assert_eq!(told.config.expect("asked for").queue_rate_limit.expect("set").metadata.expect("why").reason, "calm");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn eager_activities_do_not_pass_a_rate_limit() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    let limit =
+        || Some(RateLimitUpdate { rate_limit: Some(RateLimit { requests_per_second: 1.0 }), ..Default::default() });
+    for (name, of_queue, of_keys) in [("limited", limit(), None), ("keys-limited", None, limit())] {
+        let config = UpdateTaskQueueConfigRequest {
+            namespace: "default".into(),
+            task_queue: name.into(),
+            task_queue_type: TaskQueueType::Activity as i32,
+            update_queue_rate_limit: of_queue,
+            update_fairness_key_rate_limit_default: of_keys,
+            ..Default::default()
+        };
+        client.update_task_queue_config(config).await.expect("it is set");
+    }
+    client.start_workflow_execution(with_priority("eager", 3, "")).await.expect("it starts");
+    let request =
+        PollWorkflowTaskQueueRequest { namespace: "default".into(), task_queue: queue("orders"), ..Default::default() };
+    let task = client.poll_workflow_task_queue(request).await.expect("a task").into_inner();
+    let schedule = |name: &str| Command {
+        command_type: CommandType::ScheduleActivityTask as i32,
+        attributes: Some(Attributes::ScheduleActivityTaskCommandAttributes(ScheduleActivityTaskCommandAttributes {
+            activity_id: name.into(),
+            activity_type: Some(ActivityType { name: "pay".into() }),
+            task_queue: queue(name),
+            start_to_close_timeout: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
+            request_eager_execution: true,
+            ..Default::default()
+        })),
+        ..Default::default()
+    };
+    let request = RespondWorkflowTaskCompletedRequest {
+        namespace: "default".into(),
+        task_token: task.task_token,
+        commands: ["limited", "free", "keys-limited"].map(schedule).into(),
+        ..Default::default()
+    };
+    let answer = client.respond_workflow_task_completed(request).await.expect("it completes").into_inner();
+    assert_eq!(answer.activity_tasks.iter().map(|task| &task.activity_id).collect::<Vec<_>>(), ["free"]);
     node.shutdown().await;
 }
 

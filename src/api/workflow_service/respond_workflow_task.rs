@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceFacts, TaskRef};
-use statemachine::{budget, state, Reject};
+use statemachine::{budget, state, QueueKey, Reject, TaskType};
 use tokio::time::Instant;
 
 use super::assemble;
@@ -44,6 +44,7 @@ pub async fn completed(
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
     let other_namespaces = other_namespaces(frontend, &call, &namespace).await?;
+    decline_eager_activities(frontend, &namespace, &mut call.message.commands);
     #[expect(deprecated, reason = "older workers send checksums")]
     let bad_binary = is_bad_binary(&namespace, &call.message.binary_checksum);
     let op = CompleteWorkflowTask {
@@ -88,6 +89,20 @@ pub async fn completed(
         activity_tasks: activities.collect::<Result<_, _>>()?,
         reset_history_event_id: answer.reset_history_event_id,
     })
+}
+
+/// Sends activities through their queue if it has a rate limit, or if others have been waiting in it.
+fn decline_eager_activities(frontend: &Frontend, namespace: &state::Namespace, commands: &mut [Command]) {
+    for command in commands {
+        let Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
+            continue;
+        };
+        if activity.request_eager_execution {
+            let name = activity.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
+            let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Activity, name };
+            activity.request_eager_execution = frontend.matching.allows_eager(&queue);
+        }
+    }
 }
 
 /// Fails a task whose completion cannot be proposed, so that its history says why.

@@ -254,3 +254,25 @@ fn a_sticky_poll_looks_for_more_urgent_tasks_once_a_second_and_after_each_find()
     assert_eq!(bench.core.begin_look(bench.now, &sticky), None, "the sticky queue has its turn");
     assert_eq!(look_after(&mut bench, 3), Some(3));
 }
+
+#[test]
+fn eager_activities_overtake_only_tasks_that_have_waited_less_than_a_second() {
+    let mut bench = Bench::new(Limits::default());
+    let allows = |bench: &Bench| bench.core.allows_eager(bench.now, &bench.queue);
+    bench.offer("a");
+    bench.pass(999);
+    assert!(allows(&bench));
+    bench.pass(1);
+    assert!(!allows(&bench));
+    assert_eq!(bench.dispatched_at_once(), 1);
+    assert!(allows(&bench));
+
+    // Another node learns it from the tasks that its pollers get.
+    for (waited, backlog, allowed) in [(span::SECOND, 1, false), (span::SECOND, 0, true), (0, 1, true)] {
+        let poll = Poll { home: QueueHome::Elsewhere, ..poll(&bench.queue, "w") };
+        let Ok(Polled::Parked(id)) = bench.core.poll(bench.now, poll) else { panic!("the poll waits") };
+        let task = Task { backlog, ..task(&bench.queue, "b", 3, bench.now - waited) };
+        bench.core.deliver(bench.now, id, task).expect("the poll takes it");
+        assert_eq!(allows(&bench), allowed, "{waited} {backlog}");
+    }
+}
