@@ -498,7 +498,7 @@ async fn serve_operators(
         let listener = bind("listen.web", address).await?;
         web::serve(
             listener,
-            pages::services(parts),
+            pages::services(parts, stop),
             config.web.clone(),
             LoginProvider::new(&config.login),
             stop.clone(),

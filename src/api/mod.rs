@@ -14,6 +14,7 @@
 
 mod admission;
 mod authorization;
+mod backlog_history;
 pub mod call;
 mod compression;
 mod connections;
@@ -36,6 +37,7 @@ pub mod validate;
 pub mod versions;
 pub mod workflow_service;
 
+pub use backlog_history::BacklogHistory;
 pub use frontend::{ApiParts, Frontend};
 pub use memory::Memory;
 pub use operator_service::OperatorService;

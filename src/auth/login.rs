@@ -101,20 +101,20 @@ impl LoginProvider {
         Ok((attempt, format!("{page}{separator}{query}")))
     }
 
-    /// Returns a session for the user to whom the provider has given `code`.
+    /// Returns a session for the user to whom the provider has given `code`, and the provider's access token.
     pub async fn finish(
         &self,
         authenticator: &Authenticator,
         attempt: &Attempt,
         code: &str,
-    ) -> Result<String, Refusal> {
+    ) -> Result<(String, Option<String>), Refusal> {
         let _permit = self.calls.acquire().await;
         let (key, https) = (authenticator.session_key()?, Https::new(&authenticator.settings));
         let provider = self.provider(&https).await?;
         let issued = self.redeem(&https, provider, attempt, code).await;
         let issued = issued.context("the provider gave no token").map_err(|error| refusal(&error))?;
         let identity = self.identify(authenticator, provider, &issued).await?;
-        Ok(key.sign(identity, authenticator.seconds()))
+        Ok((key.sign(identity, authenticator.seconds()), issued.access_token))
     }
 
     /// Exchanges the code for tokens. The client's credentials are in one place only, as RFC 6749, 2.3 demands.

@@ -28,6 +28,7 @@ pub use authenticator::{check_files, Authenticator, Credentials, KeyStore};
 pub use caller::{Caller, Grant};
 pub use login::{Attempt, LoginProvider};
 pub use refusal::Refusal;
+pub use session::is_session;
 
 #[cfg(test)]
 pub(crate) mod testing;

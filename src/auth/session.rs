@@ -22,7 +22,7 @@ struct Content {
 
 pub(super) struct SessionKey([u8; 32]);
 
-pub(super) fn is_session(text: &str) -> bool {
+pub fn is_session(text: &str) -> bool {
     text.starts_with(PREFIX)
 }
 

@@ -135,7 +135,7 @@ impl Pages {
         let (attempt, page) = login.begin(&node).await?;
         let query = self.provider.visit(&page);
         assert!(self.login.parameters.iter().all(|(name, value)| query[name] == *value));
-        login.finish(&node, &attempt, CODE).await
+        login.finish(&node, &attempt, CODE).await.map(|(session, _)| session)
     }
 
     /// Logs in, and returns the roles in the cluster that another node sees.

@@ -13,10 +13,9 @@ enum Takes {
 use Takes::{Nothing, Value};
 
 const CLIENT: &str = "it configures clients";
-const FLAGS: [(&str, Takes, &str); 17] = [
+const FLAGS: [(&str, Takes, &str); 16] = [
     ("sqlite-pragma", Value, "there is no SQLite"),
     ("ui-asset-path", Value, "the web pages are built in"),
-    ("ui-public-path", Value, "the web pages are at `/`"),
     ("ui-disable-news-fetch", Nothing, "the web pages show no news"),
     ("log-config", Nothing, "see `everstep config docs` instead"),
     ("output", Value, "the output is text"),

@@ -72,3 +72,25 @@ fn search_attribute(argument: &str) -> Result<(String, SearchAttributeKind), Str
     let (name, kind) = argument.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=TYPE")?;
     Ok((name.into(), kind.to_owned().try_into()?))
 }
+
+/// Settings of the web UI.
+#[derive(clap::Args)]
+pub(super) struct Web {
+    /// Codec server with which the web UI decodes and encodes payloads.
+    #[arg(long, value_name = "URL")]
+    ui_codec_endpoint: Option<String>,
+    /// Send the user's token to the codec server.
+    #[arg(long, requires = "ui_codec_endpoint")]
+    ui_codec_pass_access_token: bool,
+    /// Serve the web UI under this path, such as /everstep.
+    #[arg(long, value_name = "PATH")]
+    ui_public_path: Option<String>,
+}
+
+impl Web {
+    pub(super) fn apply(self, config: &mut Config) {
+        config.web.codec = self.ui_codec_endpoint;
+        config.web.codec_pass_access_token = self.ui_codec_pass_access_token;
+        config.web.public_path = self.ui_public_path;
+    }
+}

@@ -30,9 +30,8 @@ pub(super) struct Args {
     /// IP address of the web pages. Default: --ip.
     #[arg(long, value_parser = address::ip)]
     ui_ip: Option<IpAddr>,
-    /// Codec server with which the web pages decode and encode payloads.
-    #[arg(long, value_name = "URL")]
-    ui_codec_endpoint: Option<String>,
+    #[command(flatten)]
+    web: options::Web,
     /// Do not serve web pages.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = false)]
@@ -56,7 +55,7 @@ pub(super) struct Args {
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = Config::default();
     args.seeds.apply(&mut config);
-    config.web.codec = args.ui_codec_endpoint;
+    args.web.apply(&mut config);
     args.logs.apply(&mut config);
     let mut warnings = args.dynamic.apply(&mut config)?;
     warnings.extend(args.ignored.warnings);

@@ -3,6 +3,9 @@
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 
+/// First segments of the pages' own paths. As a prefix they would be ambiguous, because a proxy may remove it or not.
+const OWN_PATHS: [&str; 7] = ["assets", "cluster", "codec-token", "login", "logout", "namespaces", "open"];
+
 setting::section! {
     /// Web pages, served at `listen.web`.
     pub struct Web: "web." {
@@ -10,6 +13,10 @@ setting::section! {
         theme: Option<Theme> = None;
         /// Address of a codec server, which decodes and encodes payloads in the browser: `https://codec.example.com`.
         codec: Option<String> = None;
+        /// Send the user's token to the codec server, in the header `Authorization`.
+        codec_pass_access_token: bool = false;
+        /// Path under which a proxy serves the pages, such as `/everstep`. Absent: `/`.
+        public_path: Option<String> = None;
         /// Names under which browsers reach the pages, if these are public and users need no login. Other sites could otherwise
         /// change workflows ([security](security.md#web-pages)).
         hosts: Vec<String> = Vec::new();
@@ -24,7 +31,22 @@ pub enum Theme {
 }
 
 impl Web {
+    /// Returns the beginning of every path of the pages, without a final slash.
+    pub fn prefix(&self) -> &str {
+        self.public_path.as_deref().unwrap_or_default().trim_end_matches('/')
+    }
+
     pub(crate) fn check(&self) -> anyhow::Result<()> {
+        let prefix = self.prefix();
+        let is_segment = |segment: &str| {
+            segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_~.".contains(&byte))
+                && segment.bytes().any(|byte| byte != b'.')
+        };
+        let is_path = prefix.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
+        ensure!(prefix.is_empty() || is_path, "web.public_path: {prefix} must be a path such as /everstep");
+        let first = prefix.split('/').nth(1).unwrap_or_default();
+        ensure!(!OWN_PATHS.contains(&first), "web.public_path: the pages use /{first} themselves");
+        ensure!(self.codec.is_some() || !self.codec_pass_access_token, "web.codec_pass_access_token needs web.codec");
         let Some(codec) = &self.codec else { return Ok(()) };
         let is_url = ["https://", "http://"].iter().any(|scheme| codec.starts_with(scheme));
         // It becomes a part of a header with rules for the browser.

@@ -1,18 +1,67 @@
-//! Services for the web pages: the same handlers that serve API clients and operators.
+//! Services for the web UI: the handlers that serve API clients and operators, and the reads that only the web UI needs.
 
 use std::sync::Arc;
 
-use crate::api::{ApiParts, Frontend, OperatorService, WorkflowService};
-use crate::cluster::AdminService;
-use crate::web::Services;
+use proto::temporal::api::schedule::v1::ScheduleSpec;
+use proto::temporal::api::workflowservice::v1 as service;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status};
 
-pub(super) fn services(parts: &ApiParts) -> Services {
+use crate::api::call::Call;
+use crate::api::workflow_service::inspect;
+use crate::api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
+use crate::cluster::AdminService;
+use crate::reads::attention::Attention;
+use crate::reads::pending::Pending;
+use crate::reads::trend::Trend;
+use crate::web::{Inspect, Services};
+
+/// Builds the services, and records backlogs for them until `stop`.
+pub(super) fn services(parts: &ApiParts, stop: &CancellationToken) -> Services {
     let frontend = Arc::new(Frontend::new(parts.clone()));
+    let backlogs = Arc::new(BacklogHistory::default());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(backlogs.clone().record(parts.router.clone())));
     Services {
         workflows: Arc::new(WorkflowService::new(frontend.clone())),
-        operators: Arc::new(OperatorService::new(frontend)),
+        operators: Arc::new(OperatorService::new(frontend.clone())),
         admin: Arc::new(AdminService::new(parts.router.clone(), parts.audit.clone())),
+        inspect: Arc::new(Inspector { frontend, backlogs }),
         authenticator: parts.authenticator.clone(),
         audit: parts.audit.clone(),
+        caches: Default::default(),
+    }
+}
+
+struct Inspector {
+    frontend: Arc<Frontend>,
+    backlogs: Arc<BacklogHistory>,
+}
+
+#[tonic::async_trait]
+impl Inspect for Inspector {
+    async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status> {
+        Ok(inspect::pending(&self.frontend, Call::new(request)).await?)
+    }
+
+    async fn attention(&self, request: Request<service::ListWorkflowExecutionsRequest>) -> Result<Attention, Status> {
+        Ok(inspect::attention(&self.frontend, Call::new(request)).await?)
+    }
+
+    async fn trend(&self, request: Request<service::CountWorkflowExecutionsRequest>) -> Result<Trend, Status> {
+        Ok(inspect::trend(&self.frontend, &self.backlogs, Call::new(request)).await?)
+    }
+
+    async fn batch_request(
+        &self,
+        request: Request<service::DescribeBatchOperationRequest>,
+    ) -> Result<service::StartBatchOperationRequest, Status> {
+        Ok(inspect::batch_request(&self.frontend, Call::new(request)).await?)
+    }
+
+    async fn preview(
+        &self,
+        request: Request<service::CreateScheduleRequest>,
+    ) -> Result<(ScheduleSpec, Vec<i64>), Status> {
+        Ok(inspect::preview(&self.frontend, Call::new(request)).await?)
     }
 }

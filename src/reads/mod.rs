@@ -8,12 +8,14 @@
 //!                                          ├─► visibility ◄── query (text → tree → checked filter → evaluator)
 //!                                          │     └─ page, count ─► records ─► plan (uses the index) ─► postings
 //!                                          ├─► activities    one standalone activity, or the entry in its list
+//!                                          ├─► pending, attention, trend    what only the web UI shows
 //!                                          └─► namespaces    rows of the system shard
 //! ```
 //!
 //! Scans may read from disk: on an async runtime, run `visibility` on a blocking thread.
 
 pub mod activities;
+pub mod attention;
 mod count;
 pub mod describe;
 pub mod history;
@@ -21,6 +23,7 @@ pub mod history;
 mod index_test;
 pub mod namespaces;
 mod page;
+pub mod pending;
 mod plan;
 mod postings;
 pub mod query;
@@ -28,6 +31,7 @@ mod records;
 pub mod schedules;
 pub mod search_attributes;
 mod successor;
+pub mod trend;
 pub mod usage;
 pub mod visibility;
 

@@ -6,7 +6,7 @@ use statemachine::tables::{ListId, Place, RunKey, VisibleKey};
 use statemachine::{state, Fault, Kv};
 
 use super::plan::Plan;
-use super::postings::{after, Next, Postings};
+use super::postings::{after, Next, Postings, FIRST};
 use super::query::{Query, Record, Times};
 
 /// Maximum number of records read in one step.
@@ -47,6 +47,16 @@ impl<'a> Records<'a> {
             }
             None => self.step_by_all(from, visit),
         }
+    }
+
+    /// Visits all matches, in list order. Returns false if the time was over before the last one.
+    pub(super) fn visit_all(&mut self, in_time: &dyn Fn() -> bool, visit: &mut Visit<'_>) -> Result<bool, Fault> {
+        let mut from = FIRST;
+        while in_time() {
+            let Some(next) = self.step(&from, visit)? else { return Ok(true) };
+            from = next;
+        }
+        Ok(false)
     }
 
     /// Returns the first position from `from` on that can hold a match, and the end of that part of the list.

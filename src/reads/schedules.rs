@@ -12,7 +12,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListScheduleMatchingTimesResponse,
 };
 use statemachine::reject::{code, Decided};
-use statemachine::schedule::spec::Next;
+use statemachine::schedule::spec::{self, Next, Times};
 use statemachine::schedule::{is_open, is_starting, upcoming, Schedule, PAUSED, RECENT_MAX};
 use statemachine::tables::List;
 use statemachine::tables::RunKey;
@@ -109,6 +109,25 @@ pub fn matching_times(
         }
     }
     Ok(ListScheduleMatchingTimesResponse { start_time: found })
+}
+
+/// Returns a specification that is not stored yet in its canonical form, and its next times without jitter.
+pub fn preview(spec: &ScheduleSpec, now: i64) -> Result<(ScheduleSpec, Vec<i64>), Reject> {
+    let spec = spec::canonical(spec).map_err(Reject::invalid_argument)?;
+    let times = Times::new(&spec, "").map_err(Reject::invalid_argument)?;
+    let (mut after, mut steps) = (now, 0);
+    let next = || {
+        let Next::Time(time) = times.search(after, &mut |_| {
+            steps += times.take_steps();
+            steps < DESCRIBED_STEPS
+        }) else {
+            return None;
+        };
+        after = time.nominal;
+        Some(after)
+    };
+    let found = std::iter::from_fn(next).take(LISTED_MAX).collect();
+    Ok((spec, found))
 }
 
 /// Returns the entries for a page of records. Entries are larger than records, so the page may end earlier.

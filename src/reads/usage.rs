@@ -7,7 +7,6 @@ use statemachine::{state, Kv, Reject};
 
 use super::count::count;
 use super::page::out_of_time;
-use super::postings::FIRST;
 use super::query::Query;
 use super::records::Records;
 
@@ -22,16 +21,13 @@ pub fn stored_bytes(shards: &[&dyn Kv], namespace: &state::Namespace, in_time: &
     let query = Query::for_count("", &namespace.search_attributes, List::Workflows).map_err(Reject::from)?;
     let mut bytes = 0;
     for rows in shards {
-        let mut records = Records::new(*rows, List::Workflows.id(&namespace.id), &query)?;
-        let mut from = Some(FIRST);
-        while let Some(place) = from {
-            if !in_time() {
-                return Err(out_of_time().into());
-            }
-            from = records.step(&place, &mut |_, info| {
+        let is_whole =
+            Records::new(*rows, List::Workflows.id(&namespace.id), &query)?.visit_all(in_time, &mut |_, info| {
                 bytes += info.history_size_bytes;
                 true
             })?;
+        if !is_whole {
+            return Err(out_of_time().into());
         }
     }
     Ok(bytes)

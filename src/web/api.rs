@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::{Message, Name};
 use proto::everstep::admin::v1 as admin;
@@ -15,7 +16,7 @@ use proto::temporal::api::workflowservice::v1::workflow_service_server::Workflow
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
-use super::PAGE_TIMEOUT;
+use super::inspect::{Caches, Inspect};
 use crate::audit::{method_of, AuditLog};
 use crate::auth::{Access, Authenticator, Caller, Grant, Refusal};
 use crate::listener::Client;
@@ -25,11 +26,16 @@ const WORKFLOWS: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATORS: &str = "temporal.api.operatorservice.v1.OperatorService";
 const ADMIN: &str = "everstep.admin.v1.Admin";
 
+/// Shorter than the time for a page, so that the error of a call is shown.
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
+
 /// Services of this node.
 pub struct Services {
     pub workflows: Arc<dyn WorkflowService>,
     pub operators: Arc<dyn OperatorService>,
     pub admin: Arc<dyn Admin>,
+    pub inspect: Arc<dyn Inspect>,
+    pub caches: Caches,
     /// Absent: every user may do everything.
     pub authenticator: Option<Arc<Authenticator>>,
     /// Absent: changes are not recorded.
@@ -39,7 +45,7 @@ pub struct Services {
 /// The API for one user.
 #[derive(Clone)]
 pub(super) struct Api {
-    services: Arc<Services>,
+    pub(super) services: Arc<Services>,
     /// `None` if nobody needs a login.
     caller: Option<Arc<Caller>>,
     client: Option<Client>,
@@ -80,6 +86,10 @@ impl Api {
         self.is_granted(&format!("/{ADMIN}/DrainNode"), |_| true)
     }
 
+    pub(super) fn may_see_cluster(&self) -> bool {
+        self.is_granted(&format!("/{WORKFLOWS}/GetClusterInfo"), |_| true)
+    }
+
     fn is_granted(&self, path: &str, allows: impl FnOnce(&Grant) -> bool) -> bool {
         match &self.caller {
             Some(caller) => Grant::new(caller.clone(), Access::of(path)).is_some_and(|grant| allows(&grant)),
@@ -87,10 +97,15 @@ impl Api {
         }
     }
 
+    /// Creates the user's request for a call of the workflow service.
+    pub(super) fn workflow_request<T: Message + Name>(&self, message: T) -> Result<Request<T>, Status> {
+        self.request(&format!("/{WORKFLOWS}/{}", method_of::<T>()), message)
+    }
+
     /// Creates a request of the user that ends before the page's time is over.
     fn request<T: Message + Name>(&self, path: &str, message: T) -> Result<Request<T>, Status> {
         let mut request = Request::new(message);
-        request.set_timeout(PAGE_TIMEOUT);
+        request.set_timeout(CALL_TIMEOUT);
         if self.services.authenticator.is_some() {
             let grant = self.caller.clone().and_then(|caller| Grant::new(caller, Access::of(path)));
             let grant = grant.ok_or_else(|| self.refuse(path, request.get_ref()))?;
@@ -117,25 +132,25 @@ impl Api {
         run: &WorkflowExecution,
         range: RangeInclusive<i64>,
     ) -> Result<Vec<HistoryEvent>, Status> {
-        let (mut events, mut next) = (Vec::new(), *range.start());
+        let (mut events, mut next) = (Vec::new(), *range.start().max(&1));
         while next <= *range.end() {
             let message = workflow::GetWorkflowExecutionHistoryRequest {
                 namespace: namespace.to_owned(),
                 execution: Some(run.clone()),
+                maximum_page_size: i32::try_from((range.end() - next).saturating_add(1)).unwrap_or(i32::MAX),
                 ..Default::default()
             };
-            let mut request = self.request(&format!("/{WORKFLOWS}/GetWorkflowExecutionHistory"), message)?;
+            let mut request = self.workflow_request(message)?;
             // Without the events of a workflow task that is only being tried.
             request.metadata_mut().insert("client-name", MetadataValue::from_static("temporal-ui"));
             request.extensions_mut().insert(FromEvent(next));
             let page = self.services.workflows.get_workflow_execution_history(request).await?.into_inner();
             let found = page.history.unwrap_or_default().into_events();
             let found = found.map_err(|error| Status::internal(error.to_string()))?;
-            next = match found.last() {
-                Some(last) if !page.next_page_token.is_empty() => last.event_id + 1,
-                _ => i64::MAX,
-            };
+            let last = found.last().map(|last| last.event_id).filter(|_| !page.next_page_token.is_empty());
             events.extend(found.into_iter().filter(|event| range.contains(&event.event_id)));
+            let Some(last) = last else { break };
+            next = last + 1;
         }
         Ok(events)
     }
@@ -180,8 +195,6 @@ calls! { workflows, WORKFLOWS, workflow {
     describe_schedule(DescribeScheduleRequest) -> DescribeScheduleResponse;
     describe_task_queue(DescribeTaskQueueRequest) -> DescribeTaskQueueResponse;
     describe_workflow_execution(DescribeWorkflowExecutionRequest) -> DescribeWorkflowExecutionResponse;
-    get_workflow_execution_history_reverse(GetWorkflowExecutionHistoryReverseRequest)
-        -> GetWorkflowExecutionHistoryReverseResponse;
     list_activity_executions(ListActivityExecutionsRequest) -> ListActivityExecutionsResponse;
     list_batch_operations(ListBatchOperationsRequest) -> ListBatchOperationsResponse;
     list_namespaces(ListNamespacesRequest) -> ListNamespacesResponse;

@@ -9,13 +9,15 @@ use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
 use super::format::hex;
+use super::public_path;
 
 macro_rules! assets {
     ($($name:literal)*) => { [$(($name, include_str!(concat!("assets/", $name)))),*] };
 }
 
-const ALL: [(&str, &str); 10] = assets![
-    "style.css" "icon.svg" "page.js" "codec.js" "forms.js" "history.js" "keys.js" "live.js" "query.js" "times.js"
+const ALL: [(&str, &str); 17] = assets![
+    "style.css" "icon.svg" "idiomorph.min.js" "idiomorph.LICENSE.txt" "page.js" "codec.js" "dialogs.js" "forms.js" "fragments.js"
+    "history.js" "keys.js" "live.js" "messages.js" "payloads.js" "query.js" "server.js" "times.js"
 ];
 
 static HASH: LazyLock<String> = LazyLock::new(|| {
@@ -24,13 +26,14 @@ static HASH: LazyLock<String> = LazyLock::new(|| {
 });
 
 pub(super) fn path(name: &str) -> String {
-    format!("/assets/{}/{name}", *HASH)
+    public_path::of(&format!("/assets/{}/{name}", *HASH))
 }
 
 pub(super) async fn serve(Path((_, name)): Path<(String, String)>) -> Response {
     let kind = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
+        Some("txt") => "text/plain; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
     match ALL.iter().find(|(found, _)| *found == name) {

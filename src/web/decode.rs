@@ -1,34 +1,82 @@
-//! Converts messages of Temporal's API to readable JSON and text. Payloads that are not JSON are described by encoding and size; a codec
-//! server can decode them in the browser.
+//! Converts messages of Temporal's API to readable text. Payloads with JSON keep their exact text. Others are described by encoding
+//! and size; a codec server can decode them in the browser.
 
 use std::fmt::Write;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
-use maud::{Escaper, Markup, PreEscaped};
+use maud::{html, Escaper, Markup, PreEscaped};
+use proto::temporal::api::common::v1::Payload;
 use serde_json::{Map, Value};
+use statemachine::text::truncate;
 
+use super::format::bytes;
+use super::frame::is_hidden;
 use crate::effects::json;
 
-/// Keys of the object that stands for a payload which is not JSON: the payload itself, and its description.
-const ENCODED: &str = "\u{0}payload";
-const DESCRIPTION: &str = "\u{0}description";
+/// Key of the object that stands for a payload, whose value is the payload as protobuf JSON.
+const PAYLOAD: &str = "\u{0}payload";
+/// Maximum size of a payload in one line.
+const LINE_BYTES_MAX: usize = 200;
 
-/// Converts a message. A type missing in the descriptor pool becomes `null`.
+/// Converts a message for [`lines`] and [`one_line`]. A type missing in the descriptor pool becomes `null`.
 pub fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
     readable(json::to_json(message))
 }
 
-/// Replaces each Payload and Payloads by its content.
+fn encoding(payload: &Payload) -> &[u8] {
+    payload.metadata.get("encoding").map_or(&[], |encoding| encoding)
+}
+
+/// Returns the text of a payload with JSON. Characters that a page cannot show are escaped, which keeps their meaning.
+pub(super) fn json_text(payload: &Payload) -> Option<String> {
+    let text = match encoding(payload) {
+        b"binary/null" => "null",
+        b"json/plain" | b"json/protobuf" => std::str::from_utf8(&payload.data).ok()?,
+        _ => return None,
+    };
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars().filter(|character| *character != '\r') {
+        match is_hidden(character) {
+            true => shown.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => shown.push(character),
+        }
+    }
+    Some(shown)
+}
+
+/// Returns the value of a payload with JSON, such as a search attribute; otherwise `null`. Large numbers lose digits.
+pub(super) fn value(payload: &Payload) -> Value {
+    json_text(payload).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+fn description(payload: &Payload) -> String {
+    let encoding = String::from_utf8_lossy(encoding(payload));
+    format!("({}, {})", truncate(&encoding, LINE_BYTES_MAX), bytes(payload.data.len() as i64))
+}
+
+/// Shows a payload, or only its beginning if it is larger than `bytes_max`. The script adds a button that copies a whole one.
+pub(super) fn show(payload: &Payload, bytes_max: usize) -> Markup {
+    html! {
+        @match json_text(payload) {
+            Some(text) if text.len() <= bytes_max => span data-json { (text) },
+            Some(text) => { (truncate(&text, bytes_max)) "… " (description(payload)) },
+            None if payload.data.len() <= bytes_max => span data-payload=(json::to_json(payload).to_string()) { (description(payload)) },
+            None => (description(payload)),
+        }
+    }
+}
+
+/// Marks each Payload, and leaves out empty messages.
 fn readable(value: Value) -> Value {
     match value {
-        Value::Object(fields) => match payload(&fields) {
-            Some(content) => content,
-            None => {
-                let said = fields.into_iter().filter(|(_, value)| !is_empty_message(value));
-                unwrap_payloads(said.map(|(name, value)| (name, readable(value))).collect())
-            }
-        },
+        Value::Object(fields) if fields.get("metadata").is_some_and(|metadata| metadata["encoding"].is_string()) => {
+            Value::Object(Map::from_iter([(PAYLOAD.to_owned(), Value::Object(fields))]))
+        }
+        Value::Object(fields) => {
+            let said = fields.into_iter().filter(|(_, value)| !is_empty_message(value));
+            unwrap_payloads(said.map(|(name, value)| (name, readable(value))).collect())
+        }
         Value::Array(items) => Value::Array(items.into_iter().map(readable).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
     }
@@ -51,115 +99,89 @@ fn unwrap_payloads(mut fields: Map<String, Value>) -> Value {
     Value::Object(fields)
 }
 
-/// Decodes a Payload, if these are the fields of one.
-fn payload(fields: &Map<String, Value>) -> Option<Value> {
-    let encoding = STANDARD.decode(fields.get("metadata")?.as_object()?.get("encoding")?.as_str()?).ok()?;
-    let encoding = String::from_utf8_lossy(&encoding).into_owned();
-    let data = match fields.get("data") {
-        Some(data) => STANDARD.decode(data.as_str()?).ok()?,
-        None => Vec::new(),
-    };
-    Some(match encoding.as_str() {
-        "binary/null" => Value::Null,
-        "json/plain" | "json/protobuf" => match serde_json::from_slice(&data) {
-            Ok(value) => value,
-            Err(_) => Value::String(format!("({encoding}, but not JSON: {} bytes)", data.len())),
-        },
-        _ => {
-            let payload = Value::String(Value::Object(fields.clone()).to_string());
-            let description = Value::String(format!("({encoding}, {} bytes)", data.len()));
-            Value::Object(Map::from_iter([(ENCODED.to_owned(), payload), (DESCRIPTION.to_owned(), description)]))
-        }
-    })
+/// Returns the payload for which a value stands.
+fn payload(value: &Value) -> Option<Payload> {
+    let fields = value.get(PAYLOAD)?;
+    let decoded = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default().into();
+    let metadata = fields["metadata"].as_object()?.iter().map(|(name, value)| (name.clone(), decoded(value)));
+    Some(Payload { metadata: metadata.collect(), data: decoded(&fields["data"]), ..Payload::default() })
 }
 
-/// Formats a value as one line of JSON, without markup.
+/// Formats a value as one line of JSON, without markup. Of a large payload it has only the beginning.
 pub fn one_line(value: &Value) -> String {
+    if let Some(payload) = payload(value) {
+        return json_text(&payload)
+            .map_or_else(|| description(&payload), |text| truncate(&text, LINE_BYTES_MAX).into());
+    }
     match value {
-        Value::Object(fields) => match fields.get(DESCRIPTION).and_then(Value::as_str) {
-            Some(description) => description.to_owned(),
-            None => {
-                let fields =
-                    fields.iter().map(|(name, value)| format!("{}:{}", Value::from(name.as_str()), one_line(value)));
-                format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
-            }
-        },
+        Value::Object(fields) => {
+            let fields =
+                fields.iter().map(|(name, value)| format!("{}:{}", Value::from(name.as_str()), one_line(value)));
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
         Value::Array(items) => format!("[{}]", items.iter().map(one_line).collect::<Vec<_>>().join(",")),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.to_string(),
     }
 }
 
-/// Formats a value as indented `name: value` lines. Null becomes an empty text.
-pub fn lines(value: &Value) -> Markup {
-    let mut text = String::new();
+/// Formats a value as indented `name: value` lines, with at most `bytes_max` of each payload and text. Null becomes an empty text.
+pub fn lines(value: &Value, bytes_max: usize) -> Markup {
+    let mut lines = Lines { text: String::new(), bytes_max };
     if !value.is_null() {
-        write_value(value, 0, &mut text);
+        lines.write(value, 0);
     }
-    PreEscaped(text.trim().to_string())
+    PreEscaped(lines.text.trim().to_string())
 }
 
-fn escape(text: &str, into: &mut String) {
-    // Writing to a string cannot fail.
-    let _ = Escaper::new(into).write_str(text);
+struct Lines {
+    text: String,
+    bytes_max: usize,
 }
 
-fn write_value(value: &Value, depth: usize, text: &mut String) {
-    match value {
-        Value::Object(fields) if !fields.contains_key(ENCODED) => {
-            for (name, value) in fields {
-                indent(depth, text);
-                escape(name, text);
-                text.push(':');
-                write_nested(value, depth, text);
+impl Lines {
+    fn write(&mut self, value: &Value, depth: usize) {
+        match value {
+            Value::Object(fields) if !fields.contains_key(PAYLOAD) => {
+                for (name, value) in fields {
+                    self.add(depth, &format!("{name}:"));
+                    self.write_nested(value, depth);
+                }
             }
-        }
-        Value::Array(items) => {
-            for item in items {
-                indent(depth, text);
-                text.push('-');
-                write_nested(item, depth, text);
+            Value::Array(items) => {
+                for item in items {
+                    self.add(depth, "-");
+                    self.write_nested(item, depth);
+                }
             }
-        }
-        _ => write_nested(value, depth, text),
-    }
-}
-
-fn write_nested(value: &Value, depth: usize, text: &mut String) {
-    match value {
-        Value::Object(fields) if fields.contains_key(ENCODED) => {
-            let field = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
-            text.push_str(" <span data-payload=\"");
-            escape(field(ENCODED), text);
-            text.push_str("\">");
-            escape(field(DESCRIPTION), text);
-            text.push_str("</span>\n");
-        }
-        Value::Object(fields) if !fields.is_empty() => {
-            text.push('\n');
-            write_value(value, depth + 1, text);
-        }
-        Value::Array(items) if !items.is_empty() => {
-            text.push('\n');
-            write_value(value, depth + 1, text);
-        }
-        Value::String(string) if string.contains('\n') => {
-            text.push('\n');
-            for line in string.lines() {
-                indent(depth + 1, text);
-                escape(line, text);
-                text.push('\n');
-            }
-        }
-        _ => {
-            text.push(' ');
-            escape(&value.to_string(), text);
-            text.push('\n');
+            _ => self.write_nested(value, depth),
         }
     }
-}
 
-fn indent(depth: usize, text: &mut String) {
-    text.extend(std::iter::repeat_n("  ", depth));
+    fn write_nested(&mut self, value: &Value, depth: usize) {
+        if let Some(payload) = payload(value) {
+            return self.text.extend([" ", &show(&payload, self.bytes_max).0, "\n"]);
+        }
+        match value {
+            Value::String(string) if string.contains('\n') || string.len() > self.bytes_max => {
+                self.text.push('\n');
+                let ellipsis = if string.len() > self.bytes_max { "…" } else { "" };
+                for line in format!("{}{ellipsis}", truncate(string, self.bytes_max)).lines() {
+                    self.add(depth + 1, &format!("{line}\n"));
+                }
+            }
+            _ if value.as_object().is_some_and(|fields| !fields.is_empty()) || value.get(0).is_some() => {
+                self.text.push('\n');
+                self.write(value, depth + 1);
+            }
+            _ => self.add(0, &format!(" {value}\n")),
+        }
+    }
+
+    fn add(&mut self, depth: usize, text: &str) {
+        self.text.extend(std::iter::repeat_n("  ", depth));
+        // Writing to a string cannot fail.
+        let _ = Escaper::new(&mut self.text).write_str(text);
+    }
 }
 
 #[cfg(test)]
@@ -177,16 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn payloads_are_read() {
-        let one = Payloads { payloads: vec![payload("json/plain", "{\"a\":[1,null]}")] };
-        assert_eq!(to_json(&one), json!({"a": [1, null]}));
-        let many = Payloads {
-            payloads: vec![payload("binary/null", ""), payload("binary/encrypted", "xyz"), payload("json/plain", "{")],
-        };
-        let decoded = to_json(&many);
-        assert_eq!(one_line(&decoded), r#"[null,(binary/encrypted, 3 bytes),"(json/plain, but not JSON: 1 bytes)"]"#);
-        let shown = lines(&decoded).into_string();
+    fn payloads_keep_their_text() {
+        let exact = "{\"z\":19.90,\"a\":25000000000000000001,\"n\":NaN}";
+        let all =
+            [("binary/null", ""), ("binary/encrypted", "xyz"), ("json/plain", exact), ("json/plain", "\"\u{202e}\"")];
+        let decoded = to_json(&Payloads { payloads: all.map(|(encoding, data)| payload(encoding, data)).into() });
+        assert_eq!(one_line(&decoded), format!(r#"[null,(binary/encrypted, 3 B),{exact},"\u202e"]"#));
+        let shown = lines(&decoded, 100).into_string();
         assert!(shown.contains("<span data-payload=\"{&quot;data&quot;:&quot;eHl6&quot;"), "{shown}");
+        assert!(shown.contains(&format!("<span data-json>{}</span>", exact.replace('"', "&quot;"))), "{shown}");
+    }
+
+    #[test]
+    fn a_large_payload_is_cut_and_cannot_be_copied() {
+        assert_eq!(show(&payload("json/plain", "123456"), 3).into_string(), "123… (json/plain, 6 B)");
+        assert_eq!(show(&payload("binary/zlib", "123456"), 3).into_string(), "(binary/zlib, 6 B)");
     }
 
     #[test]
@@ -194,6 +221,6 @@ mod tests {
         let value = json!({"a": 1, "b": {"c": "<x>", "d": []}, "e": ["y", {"f": "two\nlines"}]});
         let expected =
             "a: 1\nb:\n  c: &quot;&lt;x&gt;&quot;\n  d: []\ne:\n  - &quot;y&quot;\n  -\n    f:\n      two\n      lines";
-        assert_eq!(lines(&value).into_string(), expected);
+        assert_eq!(lines(&value, 100).into_string(), expected);
     }
 }

@@ -44,6 +44,14 @@ pub(super) fn between(start: Option<&Timestamp>, end: Option<&Timestamp>) -> Str
     duration(Some(&Duration { seconds: (nanos / 1_000_000_000) as i64, nanos: (nanos % 1_000_000_000) as i32 }))
 }
 
+/// Formats a number with its noun: `1 workflow`, `2 workflows`.
+pub(super) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    match count.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
 pub(super) fn bytes(count: i64) -> String {
     match count {
         ..1024 => format!("{count} B"),

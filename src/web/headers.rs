@@ -52,7 +52,7 @@ impl Guard {
     /// Returns the reason for which a request may change nothing.
     fn objection(&self, headers: &HeaderMap) -> Option<&'static str> {
         if is_from_another_site(headers) {
-            Some("Another site has sent this request, or a proxy has changed its header `Host`.")
+            Some("Another site has sent this request, or a proxy has changed its header `Host`. Without JavaScript and TLS, a proxy must pass that on.")
         } else if !self.knows_host(headers) {
             Some("Changes under this name need a login, or the name in `web.hosts` of the configuration.")
         } else {
@@ -103,6 +103,7 @@ pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     match text(headers, "sec-fetch-site") {
         Some("same-origin") => false,
+        Some("none") | None if is_from_script(headers) => false,
         Some("none") | None => {
             let host = text(headers, HOST.as_str()).unwrap_or_default();
             let origin = text(headers, ORIGIN.as_str());
@@ -110,6 +111,12 @@ pub fn is_from_another_site(headers: &HeaderMap) -> bool {
         }
         Some(_) => true,
     }
+}
+
+/// Returns true if the script of the pages sent a request. A browser lets another site set its header only if the server agrees
+/// beforehand, which this one never does.
+pub(super) fn is_from_script(headers: &HeaderMap) -> bool {
+    text(headers, "x-requested-with") == Some("everstep")
 }
 
 fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

@@ -23,9 +23,9 @@ const SUMMARY: &[(&str, &str)] = &[
     ("/activityId", "activity "),
     ("/workflowExecution/workflowId", "workflow "),
     ("/parentWorkflowExecution/workflowId", "child of "),
-    ("/outcome/failure/message", "failure "),
-    ("/failure/message", "failure "),
-    ("/lastFailure/message", "after failure "),
+    ("/outcome/failure", "failure "),
+    ("/failure", "failure "),
+    ("/lastFailure", "after failure "),
     ("/cause", "cause "),
     ("/timeoutType", ""),
     ("/retryState", "retry state "),
@@ -52,9 +52,9 @@ pub struct EventText {
 }
 
 impl EventText {
-    /// Returns all attributes, one per line.
-    pub fn details(&self) -> Markup {
-        decode::lines(&self.details)
+    /// Returns all attributes, one per line, with at most `bytes_max` of each.
+    pub fn details(&self, bytes_max: usize) -> Markup {
+        decode::lines(&self.details, bytes_max)
     }
 }
 
@@ -68,7 +68,7 @@ pub fn event(event: &HistoryEvent) -> EventText {
     EventText { id: event.event_id, name: name(event.event_type), summary: summary(attributes), details }
 }
 
-fn name(event_type: i32) -> String {
+pub(super) fn name(event_type: i32) -> String {
     match EventType::try_from(event_type) {
         Ok(known) => pascal(known.as_str_name(), "EVENT_TYPE_"),
         Err(_) => format!("Event type {event_type}"),
@@ -87,6 +87,10 @@ fn summary(attributes: &Value) -> String {
         let Some(value) = attributes.pointer(path).filter(|value| !is_nothing(value)) else { continue };
         let text = match value {
             Value::String(text) => without_prefix(path, text),
+            failure if path.ends_with("ailure") => {
+                let chain = std::iter::successors(Some(failure), |failure| failure.get("cause"));
+                chain.filter_map(|failure| failure["message"].as_str()).last().unwrap_or_default().to_owned()
+            }
             other => decode::one_line(other),
         };
         parts.push(format!("{label}{}", shortened(&text, SUMMARY_LENGTH / 2)));
@@ -143,7 +147,7 @@ mod tests {
         let text = event(&scheduled);
         assert_eq!((text.id, text.name.as_str()), (5, "ActivityTaskScheduled"));
         assert_eq!(text.summary, "charge · activity 1");
-        let details = text.details().into_string();
+        let details = text.details(100).into_string();
         assert_eq!(details, "activityId: &quot;1&quot;\nactivityType:\n  name: &quot;charge&quot;");
     }
 
@@ -167,7 +171,7 @@ mod tests {
             ..HistoryEvent::default()
         });
         assert_eq!(text.summary, "failure too slow · of event 5");
-        let details = text.details().into_string();
+        let details = text.details(100).into_string();
         assert!(details.contains("timeoutType: &quot;TIMEOUT_TYPE_START_TO_CLOSE&quot;"), "{details}");
     }
 
@@ -191,7 +195,7 @@ mod tests {
     fn an_unknown_event_is_shown_as_such() {
         let text = event(&HistoryEvent { event_type: 999, ..HistoryEvent::default() });
         assert_eq!(
-            (text.name.as_str(), text.summary.as_str(), text.details().into_string().as_str()),
+            (text.name.as_str(), text.summary.as_str(), text.details(100).into_string().as_str()),
             ("Event type 999", "", "")
         );
     }

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use percent_encoding::percent_decode_str;
 use prost_types::{Duration, Timestamp};
 use proto::temporal::api::common::v1::{Payload, Payloads};
-use serde_json::Value;
+use serde::de::IgnoredAny;
+use sha2::{Digest, Sha256};
 use statemachine::rfc3339;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::decode::json_text;
+use super::format::hex;
+use super::frame::visible;
 use crate::config::duration;
 use crate::effects::json;
 
@@ -16,7 +21,9 @@ pub struct Fields(Vec<(String, String)>);
 
 impl Fields {
     pub fn parse(body: &str) -> Self {
-        Self(form_urlencoded::parse(body.as_bytes()).into_owned().collect())
+        // Browsers send each line end of a field as CRLF.
+        let fields = form_urlencoded::parse(body.as_bytes());
+        Self(fields.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n"))).collect())
     }
 
     /// Returns the text of a field without spaces around it; empty if it is missing.
@@ -24,8 +31,14 @@ impl Fields {
         self.0.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value.trim())
     }
 
-    pub(super) fn all<'f>(&'f self, name: &'f str) -> impl Iterator<Item = &'f str> {
-        self.0.iter().filter(move |(found, _)| found == name).map(|(_, value)| value.as_str())
+    /// Returns the values of hidden fields and check boxes, which are percent-encoded so that browsers leave them as they are.
+    pub(super) fn values<'f>(&'f self, name: &'f str) -> impl Iterator<Item = String> + 'f {
+        let found = self.0.iter().filter(move |(found, _)| found == name);
+        found.map(|(_, value)| percent_decode_str(value).decode_utf8_lossy().into_owned())
+    }
+
+    pub(super) fn value(&self, name: &str) -> String {
+        self.values(name).next().unwrap_or_default()
     }
 
     pub(super) fn is_set(&self, name: &str) -> bool {
@@ -34,13 +47,30 @@ impl Fields {
 
     /// Returns the field, or an error that names it.
     pub(super) fn require(&self, name: &str, label: &str) -> Result<&str, Status> {
-        Some(self.get(name))
-            .filter(|text| !text.is_empty())
-            .ok_or_else(|| Status::invalid_argument(format!("{label}: missing")))
+        required(self.get(name), label)
     }
 
-    /// Returns the arguments in a field: JSON values, one after the other. If it is empty, those in the field `NAME_encoded`, which are
-    /// already payloads: the page's script makes them with the codec server, or they were there before. `None` means no arguments.
+    /// Returns the text of a field if the user has changed it. The field `NAME_was` has the [`fingerprint`] of what it showed.
+    pub(super) fn edited(&self, name: &str) -> Option<&str> {
+        let text = self.get(name);
+        (fingerprint(text) != self.get(&format!("{name}_was"))).then_some(text)
+    }
+
+    /// Replaces a value by what the user has entered, unless its field is unchanged.
+    pub(super) fn update<T>(
+        &self,
+        name: &str,
+        value: &mut T,
+        read: impl FnOnce(&str) -> Result<T, Status>,
+    ) -> Result<(), Status> {
+        if let Some(text) = self.edited(name) {
+            *value = read(text)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the arguments in a field: JSON values, one after the other. If it is empty, those in the field `NAME_encoded`, which the
+    /// script makes with the codec server. `None` means no arguments.
     pub fn payloads(&self, name: &str) -> Result<Option<Payloads>, Status> {
         match (self.get(name), self.get(&format!("{name}_encoded"))) {
             ("", "") => Ok(None),
@@ -51,31 +81,75 @@ impl Fields {
         }
     }
 
-    /// Returns the id by which a repeated request is recognised. The script of the pages makes one for each dialog.
+    /// Replaces earlier arguments by those in a field, if it is changed. An argument whose text is the same stays as it is.
+    pub(super) fn update_payloads(&self, name: &str, earlier: &mut Option<Payloads>) -> Result<(), Status> {
+        if self.edited(name).is_none() && !self.is_set(&format!("{name}_encoded")) {
+            return Ok(());
+        }
+        let mut entered = self.payloads(name)?;
+        let pairs =
+            entered.iter_mut().flat_map(|all| &mut all.payloads).zip(earlier.iter().flat_map(|all| &all.payloads));
+        for (new, old) in pairs {
+            if json_text(old).is_some_and(|old| json_text(new).is_some_and(|new| old.trim() == new)) {
+                new.clone_from(old);
+            }
+        }
+        *earlier = entered;
+        Ok(())
+    }
+
+    /// Returns the id by which a repeated request is recognised.
     pub(super) fn request_id(&self) -> String {
         match self.get("request_id") {
             "" => uuid::Uuid::new_v4().to_string(),
             id => id.to_owned(),
         }
     }
+
+    /// Returns true if the form was sent before, and got no answer.
+    pub(super) fn is_repeated(&self) -> bool {
+        self.is_set("repeated")
+    }
+
+    /// Takes an error for a success if it means that an earlier try has made the change. For calls that have no request id.
+    pub(super) fn unless_done_before<T>(&self, code: Code, result: Result<T, Status>) -> Result<(), Status> {
+        match result {
+            Err(status) if status.code() != code || !self.is_repeated() => Err(status),
+            _ => Ok(()),
+        }
+    }
 }
 
+pub(super) fn required<'t>(text: &'t str, label: &str) -> Result<&'t str, Status> {
+    Some(text).filter(|text| !text.is_empty()).ok_or_else(|| Status::invalid_argument(format!("{label}: missing")))
+}
+
+/// Identifies the text of a field as a browser sends it back. That of an empty text is empty.
+pub(super) fn fingerprint(text: &str) -> String {
+    match visible(text).trim() {
+        "" => String::new(),
+        text => hex(&Sha256::digest(text)[..12]),
+    }
+}
+
+/// Checks that the text consists of JSON values, and passes on their bytes.
 fn payloads(text: &str) -> Result<Option<Payloads>, Status> {
-    let values: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
-    let values = values.map_err(|error| {
-        Status::invalid_argument(format!("The input is not JSON ({error}). Put a text in quotes: \"hello\"."))
-    })?;
-    let payloads: Vec<Payload> = values.iter().map(payload).collect();
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let (mut payloads, mut start) = (Vec::new(), 0);
+    while let Some(value) = values.next() {
+        value.map_err(|error| {
+            Status::invalid_argument(format!("The input is not JSON ({error}). Put a text in quotes: \"hello\"."))
+        })?;
+        payloads.push(payload(text[start..values.byte_offset()].trim()));
+        start = values.byte_offset();
+    }
     Ok((!payloads.is_empty()).then_some(Payloads { payloads }))
 }
 
-pub(super) fn payload(value: &Value) -> Payload {
-    let (encoding, data) = match value {
-        Value::Null => ("binary/null", String::new()),
-        value => ("json/plain", value.to_string()),
-    };
+pub(super) fn payload(json: &str) -> Payload {
+    let (encoding, data) = if json == "null" { ("binary/null", "") } else { ("json/plain", json) };
     let metadata = BTreeMap::from([("encoding".to_owned(), encoding.to_owned().into())]);
-    Payload { metadata, data: data.into(), ..Payload::default() }
+    Payload { metadata, data: data.to_owned().into(), ..Payload::default() }
 }
 
 /// Reads a duration such as `30s`; a number alone means seconds.
@@ -95,6 +169,7 @@ pub fn duration_text(duration: Option<&Duration>) -> String {
             format!("{}d", seconds / 86_400)
         }
         Some(Duration { seconds, nanos: 0 }) if *seconds > 0 && seconds % 3600 == 0 => format!("{}h", seconds / 3600),
+        Some(Duration { seconds, nanos: 0 }) if *seconds > 0 && seconds % 60 == 0 => format!("{}m", seconds / 60),
         Some(Duration { seconds, nanos: 0 }) => format!("{seconds}s"),
         Some(Duration { seconds, nanos }) => format!("{seconds}s{nanos}ns"),
     }
@@ -102,7 +177,7 @@ pub fn duration_text(duration: Option<&Duration>) -> String {
 
 /// Reads a time such as `2026-03-01 09:30`, in UTC if it has no zone.
 pub fn time(name: &str, text: &str) -> Result<Option<Timestamp>, Status> {
-    let text = text.trim().replacen(' ', "T", 1);
+    let text = shown_time(text.trim()).unwrap_or_else(|| text.trim().replacen(' ', "T", 1));
     if text.is_empty() {
         return Ok(None);
     }
@@ -112,6 +187,16 @@ pub fn time(name: &str, text: &str) -> Result<Option<Timestamp>, Status> {
         .ok_or_else(|| Status::invalid_argument(format!("{name}: `{text}` is not a time like 2026-03-01 09:30")))?;
     let second = 1_000_000_000;
     Ok(Some(Timestamp { seconds: nanos.div_euclid(second), nanos: nanos.rem_euclid(second) as i32 }))
+}
+
+/// Converts a time as the pages show it, such as `2026-03-01 09:30:00 UTC+5:30`, to RFC 3339.
+pub(super) fn shown_time(text: &str) -> Option<String> {
+    let (local, offset) = text.split_once(" UTC")?;
+    let offset = if offset.is_empty() { "+0" } else { offset };
+    let (sign, amount) = offset.split_at_checked(1)?;
+    let (hours, minutes) = amount.split_once(':').unwrap_or((amount, "00"));
+    Some(format!("{}{sign}{hours:0>2}:{minutes}", local.replacen(' ', "T", 1)))
+        .filter(|time| rfc3339::nanos(time).is_some())
 }
 
 #[cfg(test)]
@@ -124,6 +209,14 @@ mod tests {
         assert_eq!(read(" ").expect("none"), 0);
         assert_eq!(read("{\"a\": 1}\n\"b\" null").expect("three"), 3);
         assert!(read("hello").expect_err("no quotes").message().contains("Put a text in quotes"));
+    }
+
+    #[test]
+    fn arguments_keep_their_bytes() {
+        let values =
+            ["{\"z\": 19.90,\n \"a\":25000000000000000001}", "1e999", "\"\\u00e9 é\"", "0.1234567890123456789"];
+        let read = payloads(&values.join("\n")).expect("JSON").expect("four").payloads;
+        assert_eq!(read.iter().map(|payload| &payload.data).collect::<Vec<_>>(), values);
     }
 
     #[test]
@@ -144,7 +237,7 @@ mod tests {
 
     #[test]
     fn durations_are_kept() {
-        for text in ["", "2d", "5h", "5400s", "1s500ns"] {
+        for text in ["", "2d", "5h", "90m", "90s", "1s500ns"] {
             assert_eq!(duration_text(duration("Jitter", text).expect("a duration").as_ref()), text);
         }
     }
@@ -152,7 +245,14 @@ mod tests {
     #[test]
     fn times_need_no_zone() {
         let seconds = |text: &str| time("From", text).expect("a time").expect("not empty").seconds;
-        for text in ["1970-01-02", "1970-01-02 00:00", "1970-01-02T00:00:00Z", " 1970-01-02 01:00:00+01:00 "] {
+        for text in [
+            "1970-01-02",
+            "1970-01-02 00:00",
+            "1970-01-02T00:00:00Z",
+            " 1970-01-02 01:00:00+01:00 ",
+            "1970-01-02 00:00:00 UTC",
+            "1970-01-01 20:30:00 UTC-3:30",
+        ] {
             assert_eq!(seconds(text), 86_400, "{text}");
         }
         assert!(time("From", "tomorrow").is_err() && time("From", "").expect("none").is_none());

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::public_path;
+
 /// Path with encoded segments and parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Link {
@@ -10,18 +12,21 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn to(segments: &[&str]) -> Self {
-        let mut path = String::new();
-        for segment in segments {
-            path.push('/');
-            encode(segment, &mut path);
-        }
-        Self { path }
+        segments.iter().fold(Self { path: public_path::of("") }, |link, segment| link.then(segment))
+    }
+
+    pub(super) fn home() -> Self {
+        Self::to(&[""])
     }
 
     /// Adds one more segment.
     pub(super) fn then(mut self, segment: &str) -> Self {
         self.path.push('/');
-        encode(segment, &mut self.path);
+        match segment {
+            // Browsers resolve these even if they are encoded.
+            "." | ".." => self.path.extend(["+", segment]),
+            _ => encode(segment, &mut self.path),
+        }
         self
     }
 
@@ -85,11 +90,12 @@ mod tests {
 
     #[test]
     fn links_have_only_safe_characters() {
-        for text in ["<script>alert(1)</script>", "\" onclick=\"", "javascript:x", "\u{202e}", "..", "a/b", "ä?#&"] {
+        for text in ["<script>alert(1)</script>", "\" onclick=\"", "javascript:x", "\u{202e}", "...", "a/b", "ä?#&"] {
             let path = Link::to(&["namespaces", text]).then(text).with("query", text).path;
             assert!(path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_~%/?=".contains(&byte)), "{path}");
             assert_eq!(path.matches('/').count(), 3, "{path}");
         }
         assert_eq!(Link::to(&["a b"]).with("x", "").with("y", "1").path, "/a%20b?y=1");
+        assert_eq!(Link::to(&["..", "+.."]).path, "/+../%2B%2E%2E");
     }
 }

@@ -12,18 +12,23 @@ use axum::extract::{Query, Request, State};
 use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use axum::Form;
 use serde::Deserialize;
+use tonic::Status;
 
 pub(super) use self::destination::Destination;
 use super::api::{Api, Services};
-use super::frame::Page;
-use super::{client_of, cookie, pages};
-use crate::auth::{LoginProvider, Refusal};
+use super::headers::is_from_script;
+use super::link::Link;
+use super::page::Page;
+use super::{client_of, cookie, pages, public_path};
+use crate::auth::{is_session, LoginProvider, Refusal};
 use crate::listener::Client;
 
 pub(super) const COOKIE_NAME: &str = "everstep-session";
+/// Cookie with the access token of the identity provider, for a codec server.
+const TOKEN_COOKIE: &str = "everstep-token";
 /// Browsers keep no larger cookies, attributes included.
 const COOKIE_BYTES_MAX: usize = 3900;
 /// Duration of a login with a key or a token.
@@ -37,6 +42,8 @@ pub(super) struct Login {
     pub(super) provider: Option<Arc<LoginProvider>>,
     /// True if the port takes only connections with TLS.
     pub(super) is_encrypted: bool,
+    /// True if the script may have the user's token, for a codec server.
+    pub(super) passes_token: bool,
 }
 
 #[derive(Deserialize)]
@@ -59,14 +66,36 @@ pub(super) async fn require(State(login): State<Login>, mut request: Request, ne
         Some(open) => Ok(open),
         None => login.user(client_of(&request), request.headers().clone()).await,
     };
-    match user {
-        Ok(user) => request.extensions_mut().insert(user),
-        Err(Refusal::Unavailable(_)) => {
-            return pages::error::page(&tonic::Status::unavailable(UNAVAILABLE)).into_response()
+    let user = match user {
+        Ok(user) => user,
+        Err(Refusal::Unavailable(_)) => return pages::error::page(&Status::unavailable(UNAVAILABLE)).into_response(),
+        Err(_) if is_from_script(request.headers()) => {
+            let ended = "Your login has ended. Log in again in another tab, and this one keeps what you have entered.";
+            return pages::error::page(&Status::unauthenticated(ended)).into_response();
         }
         Err(_) => return Redirect::to(&Destination::of(&request).via("/login")).into_response(),
     };
-    next.run(request).await
+    request.extensions_mut().insert(user.clone());
+    let mut response = next.run(request).await;
+    // The frame shows the health of the cluster only to users.
+    response.extensions_mut().insert(user);
+    response
+}
+
+/// Gives the script the token for a codec server: that of the identity provider, or what the user has logged in with.
+pub(super) async fn codec_token(State(login): State<Login>, headers: HeaderMap) -> Response {
+    let entered = || cookie(&headers, COOKIE_NAME).filter(|secret| !is_session(secret));
+    match entered().or_else(|| cookie(&headers, TOKEN_COOKIE)) {
+        _ if !login.passes_token || !is_from_script(&headers) => {
+            pages::error::not_found("There is no such page.").into_response()
+        }
+        Some(token) => token.to_owned().into_response(),
+        None if login.services.authenticator.is_none() => {
+            pages::error::forbidden("Users have no token without a login.").into_response()
+        }
+        None => pages::error::forbidden("Your login has no access token that fits into a cookie. Log in again.")
+            .into_response(),
+    }
 }
 
 pub(super) async fn page(State(login): State<Login>, headers: HeaderMap, Query(wanted): Query<Wanted>) -> Response {
@@ -84,7 +113,8 @@ pub(super) async fn log_in(State(login): State<Login>, headers: HeaderMap, Form(
             // A proxy may have ended TLS.
             let is_https = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
             let login = Login { is_encrypted: login.is_encrypted || is_https, ..login };
-            return ([(SET_COOKIE, login.cookie(key, KEY_LIFETIME))], Redirect::to(next.path())).into_response();
+            return ([(SET_COOKIE, login.cookie(COOKIE_NAME, key, KEY_LIFETIME))], Redirect::to(next.path()))
+                .into_response();
         }
         Ok(_) => (StatusCode::FORBIDDEN, "This token is too large for a cookie."),
         Err(Refusal::Unavailable(_)) => (StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE),
@@ -94,7 +124,8 @@ pub(super) async fn log_in(State(login): State<Login>, headers: HeaderMap, Form(
 }
 
 pub(super) async fn log_out(State(login): State<Login>) -> Response {
-    ([(SET_COOKIE, login.cookie("", Duration::ZERO))], Redirect::to("/login")).into_response()
+    let cookies = [COOKIE_NAME, TOKEN_COOKIE].map(|name| (SET_COOKIE, login.cookie(name, "", Duration::ZERO)));
+    (AppendHeaders(cookies), Redirect::to(Link::to(&["login"]).path())).into_response()
 }
 
 impl Login {
@@ -108,8 +139,8 @@ impl Login {
         Api::log_in(&self.services, client, secret).await
     }
 
-    fn cookie(&self, secret: &str, lifetime: Duration) -> String {
-        format!("{COOKIE_NAME}={secret}; Path=/; {}", self.cookie_attributes(lifetime))
+    fn cookie(&self, name: &str, secret: &str, lifetime: Duration) -> String {
+        format!("{name}={secret}; Path={}; {}", public_path::of_cookies(), self.cookie_attributes(lifetime))
     }
 
     fn cookie_attributes(&self, lifetime: Duration) -> String {

@@ -2,9 +2,9 @@
 //! functions as gRPC clients, with the permissions of their user.
 //!
 //! ```text
-//! browser ─► headers ─► live ─► frame ─► login ─► routes ─► pages/* ─► Api ─► the services of gRPC clients
-//!           (foreign    (sends a (navigation)                 └─► maud (escapes all text), history_text, decode
-//!            sites)      page again when it has changed)
+//! browser ─► public_path ─► headers ─► frame ─────► login ─► routes ─► pages/* ─► Api ─► the services of gRPC clients, Inspect
+//!                          (foreign    (navigation,                     └─► maud (escapes all text), decode, markdown
+//!                           sites)      notice, live)
 //! ```
 
 use std::sync::Arc;
@@ -29,22 +29,29 @@ use crate::listener::{Client, Listener};
 
 mod api;
 mod assets;
+mod cache;
 pub mod decode;
 pub mod format;
 mod frame;
 pub mod headers;
 pub mod history_text;
 pub mod input;
+mod inspect;
 pub mod link;
 mod live;
 mod login;
+pub mod markdown;
+mod notice;
+mod page;
 mod pages;
+mod public_path;
 mod routes;
 
 pub use api::Services;
+pub use inspect::Inspect;
 
 /// Time allowed to build a page; after it the browser gets an error page.
-pub const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The API for the user of a page.
 type User = Extension<Api>;
@@ -58,8 +65,9 @@ pub fn serve(
     stop: CancellationToken,
 ) {
     let provider = provider.map(Arc::new);
-    let login = Login { services: Arc::new(services), provider, is_encrypted: listener.is_encrypted() };
-    run(listener, router(login, Arc::new(settings), stop.clone()), stop);
+    let (is_encrypted, passes_token) = (listener.is_encrypted(), settings.codec_pass_access_token);
+    let login = Login { services: Arc::new(services), provider, is_encrypted, passes_token };
+    run(listener, router(login, Arc::new(settings)), stop);
 }
 
 /// Serves the port of the HTTP API, and answers every request with Unimplemented.
@@ -81,21 +89,29 @@ fn run(listener: Listener, app: Router, stop: CancellationToken) {
     });
 }
 
-fn router(login: Login, settings: Arc<Web>, stop: CancellationToken) -> Router {
+fn router(login: Login, settings: Arc<Web>) -> Router {
     let guard = Guard { settings: settings.clone(), needs_login: login.services.authenticator.is_some() };
-    routes::pages()
+    let pages = routes::pages()
+        .route("/codec-token", get(login::codec_token))
         .fallback(async || pages::error::not_found("There is no such page."))
-        .layer(middleware::from_fn_with_state(login.clone(), login::require))
+        .method_not_allowed_fallback(async || pages::error::wrong_method())
+        .layer(middleware::from_fn(guard_handler))
+        .layer(middleware::from_fn_with_state(login.clone(), login::require));
+    let logins = Router::new()
         .route("/login", get(login::page).post(login::log_in))
         .route("/login/provider", get(login::at_provider::begin))
         .route("/login/callback", get(login::at_provider::finish))
         .route("/logout", post(login::log_out))
-        .layer(middleware::from_fn(guard_handler))
-        .layer(middleware::from_fn_with_state(settings, frame::add))
-        .layer(middleware::from_fn_with_state(stop, live::serve))
+        .method_not_allowed_fallback(async || pages::error::wrong_method())
+        .layer(middleware::from_fn(guard_handler));
+    let routes = logins
+        .merge(pages)
+        .layer(middleware::from_fn_with_state(settings.clone(), frame::add))
         .route("/assets/{hash}/{name}", get(assets::serve))
         .layer(middleware::from_fn_with_state(guard, headers::protect))
-        .with_state(login)
+        .with_state(login);
+    // A router's own layers run after it has chosen the route.
+    Router::new().fallback_service(routes).layer(middleware::from_fn_with_state(settings, public_path::remove))
 }
 
 /// Answers with an error page if the handler takes too long or panics.

@@ -6,14 +6,23 @@ use axum::Router;
 
 use super::login::Login;
 use super::pages::{
-    activities, batches, cluster, exported, namespaces, schedules, settings, task_queues, workers, workflow, workflows,
+    activities, attention, batches, cluster, exported, namespaces, overview, schedules, settings, task_queues, workers,
+    workflow, workflows,
 };
 
 /// Maximum size of an exported history.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
+/// Maximum size of a form: the largest payload, encoded.
+const FORM_BYTES_MAX: usize = 8 << 20;
+/// Views of a run in Temporal's UI whose content is on the first page here.
+const OTHER_VIEWS: [&str; 6] =
+    ["/pending-activities", "/workers", "/relationships", "/user-metadata", "/search-attributes", "/memo"];
+
 pub(super) fn pages() -> Router<Login> {
     let in_namespace = Router::new()
+        .route("/", get(overview::page))
+        .route("/attention", get(attention::page))
         .route("/workflows", get(workflows::page))
         .route("/workflows/+change", post(workflows::change))
         .route("/workflows/+views", post(workflows::save_view))
@@ -22,6 +31,7 @@ pub(super) fn pages() -> Router<Login> {
         .nest("/workflows/{workflow}/{run}", run())
         .route("/schedules", get(schedules::list).post(schedules::change_many))
         .route("/schedules/+new", get(schedules::new).post(schedules::create))
+        .route("/schedules/+preview", post(schedules::preview))
         .route("/schedules/{schedule}", get(schedules::page).post(schedules::act))
         .route("/schedules/{schedule}/edit", get(schedules::edit).post(schedules::change))
         .route("/batches", get(batches::list))
@@ -36,16 +46,23 @@ pub(super) fn pages() -> Router<Login> {
     Router::new()
         .route("/", get(namespaces::page))
         .route("/namespaces", post(namespaces::create))
-        .nest("/namespaces/{namespace}", in_namespace)
+        .nest("/namespaces/{namespace}", in_namespace.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
         .route("/cluster", get(cluster::page).post(cluster::change))
         .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(FILE_BYTES_MAX)))
 }
 
 /// Pages of one run.
 fn run() -> Router<Login> {
-    Router::new()
+    OTHER_VIEWS
+        .into_iter()
+        .fold(Router::new(), |router, view| router.route(view, get(workflow::page)))
         .route("/", get(workflow::page))
         .route("/history", get(workflow::history_page))
+        .route("/history/events/{event}", get(workflow::event_page))
+        .route("/reset", get(workflow::reset_form))
+        .route("/metadata", get(workflow::metadata))
+        .route("/query", get(workflow::queries_page))
+        .route("/call-stack", get(workflow::queries_page))
         .route("/events", get(workflow::events))
         .route("/export", get(workflow::export))
         .route("/timeline", get(workflow::timeline))

@@ -31,6 +31,9 @@ use tower::ServiceExt;
 use super::*;
 use crate::auth::testing::{Keys, KEY};
 use crate::auth::Authenticator;
+use crate::reads::attention::{Attention, Reason, StuckRun};
+use crate::reads::pending::Pending;
+use crate::reads::trend::Trend;
 use statemachine::quarantine::{Quarantine, Subject};
 
 const HOSTILE: &str = "<script>alert('x')</script>\"\u{202e}";
@@ -44,6 +47,7 @@ fn info() -> WorkflowExecutionInfo {
         r#type: Some(WorkflowType { name: HOSTILE.into() }),
         status: WorkflowExecutionStatus::Running.into(),
         task_queue: HOSTILE.into(),
+        history_length: 1,
         ..WorkflowExecutionInfo::default()
     }
 }
@@ -105,13 +109,9 @@ answers! {
     get_workflow_execution_history(GetWorkflowExecutionHistoryRequest) -> GetWorkflowExecutionHistoryResponse = |_| {
         Ok(GetWorkflowExecutionHistoryResponse { history: history(), ..Default::default() })
     };
-    get_workflow_execution_history_reverse(GetWorkflowExecutionHistoryReverseRequest)
-        -> GetWorkflowExecutionHistoryReverseResponse = |_| {
-        Ok(GetWorkflowExecutionHistoryReverseResponse { history: history(), ..Default::default() })
-    };
     signal_workflow_execution(SignalWorkflowExecutionRequest) -> SignalWorkflowExecutionResponse = |request| {
         assert_eq!((request.signal_name.as_str(), request.request_id.as_str()), ("approve", "r1"));
-        assert_eq!(request.input.expect("an argument").payloads[0].data, "{\"by\":\"me\"}");
+        assert_eq!(request.input.expect("an argument").payloads[0].data, "{\"by\": \"me\"}");
         Ok(SignalWorkflowExecutionResponse::default())
     };
     query_workflow(QueryWorkflowRequest) -> QueryWorkflowResponse = |_| Err(Status::invalid_argument(HOSTILE));
@@ -198,6 +198,42 @@ impl admin::admin_server::Admin for Hostile {
     }
 }
 
+#[tonic::async_trait]
+impl Inspect for Hostile {
+    async fn pending(&self, _: Call<DescribeWorkflowExecutionRequest>) -> Result<Pending, Status> {
+        let timers = vec![statemachine::state::Timer { timer_id: HOSTILE.into(), ..Default::default() }];
+        Ok(Pending { timers, ..Pending::default() })
+    }
+
+    async fn attention(&self, _: Call<ListWorkflowExecutionsRequest>) -> Result<Attention, Status> {
+        let (mut found, text) = (Attention::default(), || HOSTILE.to_owned());
+        let run = StuckRun {
+            workflow_id: text(),
+            run_id: "run/1".into(),
+            workflow_type: text(),
+            message: text(),
+            attempt: 3,
+        };
+        found.add(Reason::ActivityRetries { activity_type: text(), pattern: text() }, run);
+        Ok(found)
+    }
+
+    async fn trend(&self, _: Call<CountWorkflowExecutionsRequest>) -> Result<Trend, Status> {
+        Ok(Trend::until(crate::cluster::now()))
+    }
+
+    async fn batch_request(
+        &self,
+        _: Call<DescribeBatchOperationRequest>,
+    ) -> Result<StartBatchOperationRequest, Status> {
+        Ok(StartBatchOperationRequest { visibility_query: HOSTILE.into(), ..Default::default() })
+    }
+
+    async fn preview(&self, _: Call<CreateScheduleRequest>) -> Result<(ScheduleSpec, Vec<i64>), Status> {
+        Err(Status::invalid_argument(HOSTILE))
+    }
+}
+
 fn quarantined() -> admin::Quarantined {
     let subject = Some(Subject { id: HOSTILE.into(), ..Default::default() });
     let quarantine = Some(Quarantine { subject, op: HOSTILE.into(), reason: HOSTILE.into(), ..Default::default() });
@@ -209,7 +245,9 @@ fn services() -> Services {
     Services {
         workflows: hostile.clone(),
         operators: hostile.clone(),
-        admin: hostile,
+        admin: hostile.clone(),
+        inspect: hostile,
+        caches: Default::default(),
         authenticator: None,
         audit: None,
     }
@@ -218,11 +256,11 @@ fn services() -> Services {
 fn login(needs_login: bool) -> Login {
     let authenticator = Authenticator::new(&Default::default(), &Default::default(), Arc::new(Keys::default()));
     let services = Services { authenticator: needs_login.then(|| Arc::new(authenticator)), ..services() };
-    Login { services: Arc::new(services), provider: None, is_encrypted: needs_login }
+    Login { services: Arc::new(services), provider: None, is_encrypted: needs_login, passes_token: false }
 }
 
 fn pages(login: Login) -> Router {
-    router(login, Arc::default(), CancellationToken::new())
+    router(login, Arc::default())
 }
 
 async fn get_page(path: &str) -> (StatusCode, Response<Body>) {
@@ -241,6 +279,11 @@ async fn text(path: &str) -> (StatusCode, String) {
 async fn foreign_text_is_escaped() {
     let pages = [
         ("/", StatusCode::OK),
+        ("/namespaces/a", StatusCode::OK),
+        ("/namespaces/a/attention", StatusCode::OK),
+        ("/namespaces/a/workflows/w%3Cscript%3E/run%2F1/history/events/1", StatusCode::OK),
+        ("/namespaces/a/workflows/w%3Cscript%3E/run%2F1/history?kind=failures&text=%3Cscript%3E", StatusCode::OK),
+        ("/namespaces/a/workflows/w%3Cscript%3E/run%2F1/pending-activities", StatusCode::OK),
         ("/namespaces/a%3Cscript%3E/workflows?query=%3Cscript%3E%22", StatusCode::OK),
         ("/namespaces/a/workflows?query=bad+%3D+1", StatusCode::OK),
         ("/namespaces/a/workflows?query=gone+%3D+1", StatusCode::NOT_FOUND),
@@ -269,7 +312,7 @@ async fn foreign_text_is_escaped() {
     for (path, expected) in pages {
         let (status, body) = text(path).await;
         assert_eq!(status, expected, "{path}: {body}");
-        let foreign = body.replace("<script type=\"module\" src=\"/assets/", "");
+        let foreign = body.replace("<script type=\"module\" src=\"/assets/", "").replace("<script src=\"/assets/", "");
         assert!(!foreign.contains("<script") && !foreign.contains('\u{202e}'), "{path}: {body}");
         assert!(body.contains("&lt;script&gt;"), "{path}: {body}");
     }
@@ -318,14 +361,29 @@ async fn every_answer_has_the_headers() {
 }
 
 #[tokio::test]
-async fn a_page_is_sent_again_as_an_event() {
-    use futures::StreamExt;
-    let request = Request::builder().uri("/cluster").header("accept", "text/event-stream").body(Body::empty());
-    let response = pages(login(false)).oneshot(request.expect("a request")).await.expect("infallible");
-    assert_eq!(response.headers()["content-type"], "text/event-stream");
-    let first = response.into_body().into_data_stream().next().await.expect("an event").expect("a body");
-    let first = String::from_utf8_lossy(&first);
-    assert!(first.starts_with("event: page\ndata: <!DOCTYPE html>"), "{first}");
+async fn an_unchanged_page_is_not_sent_again() {
+    let ask = async |version: &str| {
+        let request =
+            Request::builder().uri("/cluster").header("x-requested-with", "everstep").header("if-none-match", version);
+        pages(login(false)).oneshot(request.body(Body::empty()).expect("a request")).await.expect("infallible")
+    };
+    let first = ask("W/\"old\"").await;
+    assert_eq!(first.status(), StatusCode::OK);
+    assert_eq!(ask(first.headers()["etag"].to_str().expect("text")).await.status(), StatusCode::NOT_MODIFIED);
+}
+
+#[tokio::test]
+async fn every_link_has_the_prefix() {
+    let settings = Arc::new(Web { public_path: Some("/ui/".into()), ..Web::default() });
+    for path in ["/ui", "/ui/cluster", "/open", "/ui/login", "/ui/namespaces/a/workflows/w/run%2F1", "/ui/nothing"] {
+        let request = Request::builder().uri(path).body(Body::empty()).expect("a request");
+        let response = router(login(false), settings.clone()).oneshot(request).await.expect("infallible");
+        assert_eq!(response.status().is_success(), path != "/ui/nothing", "{path}");
+        let page =
+            String::from_utf8_lossy(&to_bytes(response.into_body(), 1 << 20).await.expect("a body")).into_owned();
+        let paths: Vec<_> = page.split("=\"/").skip(1).collect();
+        assert!(paths.len() > 5 && paths.iter().all(|rest| rest.starts_with("ui")), "{path}: {page}");
+    }
 }
 
 /// Sends a request to the pages. Returns the status, and the headers `location` and `set-cookie`.
@@ -357,7 +415,10 @@ async fn a_signal_is_sent_and_the_page_says_so() {
     let body = "name=approve&input=%7B%22by%22%3A+%22me%22%7D&request_id=r1";
     let (status, location, cookie) = ask_pages(login(false), "POST", path, &[], body).await;
     assert_eq!((status, location.as_str()), (303, "/namespaces/a/workflows/w/run%2F1"));
-    assert!(cookie.starts_with("everstep-notice=Signal%20sent; "), "{cookie}");
+    assert!(
+        cookie.starts_with("everstep-notice=Signal%20sent%3A%20approve; Path=/namespaces/a/workflows/w/run%2F1; "),
+        "{cookie}"
+    );
     for (headers, body) in
         [([("sec-fetch-site", "cross-site")], body), ([("accept", "*/*")], "name=approve&input=hello")]
     {

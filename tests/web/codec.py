@@ -27,12 +27,14 @@ def turned(data):
 
 class CodecServer(BaseHTTPRequestHandler):
     is_down = False
+    authorization = None
 
     def do_OPTIONS(self):
         self.answer(b"")
 
     def do_POST(self):
         sent = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["payloads"]
+        CodecServer.authorization = self.headers["Authorization"]
         if self.headers["X-Namespace"] == NAMESPACE:
             sent = [{"/codec/encode": encoded, "/codec/decode": decoded}[self.path](payload) for payload in sent]
         self.answer(json.dumps({"payloads": sent}).encode())
@@ -41,7 +43,7 @@ class CodecServer(BaseHTTPRequestHandler):
         self.send_response(503 if self.is_down else 200)
         self.send_header("Access-Control-Allow-Origin", self.headers["Origin"])
         self.send_header("Access-Control-Allow-Credentials", "true")
-        self.send_header("Access-Control-Allow-Headers", "Content-Type, X-Namespace")
+        self.send_header("Access-Control-Allow-Headers", "Authorization, Content-Type, X-Namespace")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -7,14 +7,18 @@ import asyncio
 import os
 import pathlib
 import shutil
+import socket
 import subprocess
 import sys
 import threading
+import time
 from http.server import ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
 from codec import CodecServer
 from playwright.sync_api import sync_playwright
+from steps import free_port
 from workflows import connect
 
 FOLDER = pathlib.Path(__file__).parent
@@ -25,6 +29,9 @@ FLAGS = [
     "--disable-quic",
     "--disable-sync",
     "--no-first-run",
+    # Without TLS, a browser tells less to a site that is not localhost.
+    "--host-resolver-rules=MAP flows.test 127.0.0.1",
+    "--no-proxy-server",
 ]
 
 
@@ -34,7 +41,11 @@ class Cluster:
     def __init__(self, address):
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
-        self.client = self.run(connect(address))
+        self.address = address
+        self.client = self.in_namespace("default")
+
+    def in_namespace(self, namespace):
+        return self.run(connect(self.address, namespace=namespace))
 
     def run(self, call):
         return asyncio.run_coroutine_threadsafe(call, self.loop).result(60)
@@ -61,6 +72,33 @@ def codec_server():
 
 
 @pytest.fixture(scope="session")
+def nginx(tmp_path_factory):
+    """Passes the prefix on over TLS, and removes it without TLS."""
+    folder, ports, web = tmp_path_factory.mktemp("nginx"), (free_port(), free_port()), os.environ["EVERSTEP_WEB"]
+    temporary = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (folder / "nginx.conf").write_text(f"""
+        daemon off; master_process off; pid pid; events {{}}
+        http {{
+            access_log off; {temporary}
+            ssl_certificate {os.environ["EVERSTEP_TLS_CERT"]}; ssl_certificate_key {os.environ["EVERSTEP_TLS_KEY"]};
+            server {{ listen 127.0.0.1:{ports[0]} ssl; location /everstep {{ proxy_pass {web}; }} }}
+            server {{ listen 127.0.0.1:{ports[1]}; location /everstep/ {{ proxy_pass {web}/; }} }}
+        }}
+    """)
+    server = subprocess.Popen(["nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr"])
+    end = time.monotonic() + 30
+    while True:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", ports[1])) == 0:
+                break
+        assert server.poll() is None and time.monotonic() < end, "nginx does not start"
+        time.sleep(0.05)
+    yield SimpleNamespace(url=f"https://127.0.0.1:{ports[0]}", plain_url=f"http://flows.test:{ports[1]}")
+    server.kill()
+    server.wait()
+
+
+@pytest.fixture(scope="session")
 def browser():
     with sync_playwright() as playwright:
         program = shutil.which("chromium") or shutil.which("google-chrome")
@@ -68,10 +106,10 @@ def browser():
 
 
 @pytest.fixture
-def page(browser):
+def page(browser, nginx):
     """A page that allows no dialog and no error of a script."""
     context = browser.new_context(
-        base_url=os.environ["EVERSTEP_WEB"], viewport={"width": 1280, "height": 900}, ignore_https_errors=True
+        base_url=nginx.url, timezone_id="Asia/Kolkata", viewport={"width": 1280, "height": 900}, ignore_https_errors=True
     )
     page = context.new_page()
     wrong = []

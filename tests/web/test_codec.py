@@ -36,7 +36,7 @@ async def stored(workflow_id):
 
 
 def start_by_hand(page, workflow_id):
-    page.goto(f"/namespaces/{NAMESPACE}/workflows/+start")
+    page.goto(f"/everstep/namespaces/{NAMESPACE}/workflows/+start")
     for field, value in {"id": workflow_id, "type": "Order", "queue": QUEUE, "input": "false"}.items():
         page.locator(f"[name={field}]").fill(value)
     page.get_by_role("button", name="Start", exact=True).click()
@@ -55,10 +55,17 @@ def test_what_users_enter_is_encoded_and_what_is_stored_decoded(page, cluster, s
     expect(main).to_contain_text("approved by Ada 東京")
     assert b"Ada" not in cluster.run(stored(name))
 
-    page.get_by_role("link", name="Call stack and queries").click()
-    page.locator("[name=name]").fill("state")
-    page.get_by_role("button", name="Ask a worker").click()
-    expect(main).to_contain_text("Ada 東京")
+    page.get_by_role("link", name="Queries and call stack").click()
+    page.get_by_role("button", name="state", exact=True).click()
+    page.get_by_role("button", name="Run query").click()
+    expect(page.locator("#answer")).to_contain_text("Ada 東京")
+
+    page.get_by_role("link", name="Start again").click()
+    expect(page.locator("[name=input]")).to_have_value("false")
+    with page.expect_request("**/+start") as sent:
+        page.get_by_role("button", name="Start", exact=True).click()
+    assert "false" not in sent.value.post_data
+    expect(main).to_contain_text("Waits for a signal or an update")
 
 
 def test_nothing_is_sent_in_plain_text_when_the_codec_server_is_down(page, monkeypatch):

@@ -1,23 +1,21 @@
 """Logins at a node of its own, which demands one. Its pages are at `localhost`, so the provider is another site."""
 
+import json
 import os
-import socket
 import subprocess
 import threading
 import time
+from base64 import urlsafe_b64decode
 from types import SimpleNamespace
 from urllib.parse import urlencode
 
 import pytest
+from codec import CodecServer
 from playwright.sync_api import expect
 from provider import CLIENT_ID, ROLE, Provider
+from steps import free_port
 
 WANTED = "/namespaces/default/workflows?query=WorkflowId%3D%27a%27"
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +26,11 @@ def site(tmp_path_factory):
     (folder / "node.toml").write_text(f"""
         listen = {{ api = "127.0.0.1:0", peer = "127.0.0.1:0", web = "127.0.0.1:{port}" }}
         tls = {{ certificate = "{os.environ["EVERSTEP_TLS_CERT"]}", key = "{os.environ["EVERSTEP_TLS_KEY"]}" }}
-        login = {{ issuer = "{provider.issuer}", client_id = "{CLIENT_ID}", url = "https://localhost:{port}" }}
+        login = {{ issuer = "{provider.issuer}", client_id = "{CLIENT_ID}", url = "https://localhost:{port}/ui" }}
+        [web]
+        public_path = "/ui"
+        codec = "http://127.0.0.1:{os.environ["EVERSTEP_CODEC_PORT"]}/codec"
+        codec_pass_access_token = true
         [auth]
         required = true
         token_keys = ["{provider.issuer}/keys"]
@@ -44,7 +46,7 @@ def site(tmp_path_factory):
         while " serving " not in log.read_text():
             assert node.poll() is None and time.monotonic() < end, log.read_text()
             time.sleep(0.05)
-        yield SimpleNamespace(url=f"https://localhost:{port}", provider=provider)
+        yield SimpleNamespace(url=f"https://localhost:{port}/ui", provider=provider)
     finally:
         node.kill()
         node.wait()
@@ -78,3 +80,20 @@ def test_a_token_opens_the_pages_only_if_it_is_meant_for_them(page, site):
     expect(page.get_by_role("alert")).to_have_text("This key is not valid.")
     enter(CLIENT_ID)
     page.wait_for_url(site.url + WANTED)
+
+
+def test_the_codec_server_gets_the_token_of_the_provider_and_a_form_outlasts_the_login(page, site):
+    page.goto(f"{site.url}/namespaces/default/workflows/+start")
+    page.get_by_role("link", name="Log in with your account").click()
+    page.get_by_role("link", name="Sign in").click()
+    for field, value in {"type": "Order", "queue": "orders", "input": "false"}.items():
+        page.locator(f"[name={field}]").fill(value)
+    cookies = page.context.cookies()
+    page.context.clear_cookies()
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("Your login has ended")
+    page.context.add_cookies(cookies)
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("status")).to_contain_text("The workflow has started")
+    claims = json.loads(urlsafe_b64decode(CodecServer.authorization.removeprefix("Bearer ").split(".")[1] + "=="))
+    assert claims["realm_access"] == {"roles": [ROLE]}

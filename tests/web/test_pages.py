@@ -6,13 +6,13 @@ import re
 import subprocess
 import sys
 import time
-import uuid
 from datetime import timedelta
 from urllib.parse import quote
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
+from steps import NAMESPACE, WORKFLOWS, dialog, fill_and_send, link, new_id, open_dialog
 from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
@@ -21,38 +21,22 @@ from temporalio.client import (
 )
 from workflows import Long, Order, Sleeper
 
-WORKFLOWS = "/namespaces/default/workflows"
 HOSTILE = "<script>alert(1)</script>\"'"
 NAMES = [HOSTILE, "東京 注文", "שלום עולם", "../../cluster", "long-" + "x" * 300]
 
 
-def new_id(name):
-    return f"{name}-{uuid.uuid4().hex[:8]}"
-
-
-def link(workflow_id):
-    return f"{WORKFLOWS}/{quote(workflow_id, safe='').replace('.', '%2E')}"
-
-
-def fill_and_send(page, action, **fields):
-    """Opens the dialog of an action, fills it in and sends it."""
-    page.get_by_role("button", name=action, exact=True).first.click()
-    dialog = page.locator(".dialog:popover-open")
-    for name, value in fields.items():
-        dialog.locator(f"[name={name}]").fill(value)
-    dialog.locator("button.main").click()
-
-
-def test_every_page_shows_text_as_text_and_is_accessible(page, cluster):
+def test_every_page_shows_text_as_text_and_is_accessible(page, cluster, nginx):
     for name in NAMES:
-        cluster.start(Order.run, False, name, queue=name, memo={name: name}, static_summary=name, id_conflict_policy=2)
+        cluster.start(Order.run, False, name, queue=name, memo={name: name}, static_summary=name, static_details=f"{name} [a](javascript:alert(1)) ![b](x)", id_conflict_policy=2)
     action = ScheduleActionStartWorkflow(Order.run, False, id=HOSTILE, task_queue=HOSTILE)
     schedule = Schedule(action=action, spec=ScheduleSpec(cron_expressions=["0 0 1 1 *"]))
     cluster.run(cluster.client.create_schedule(HOSTILE, schedule))
     page.goto(link(HOSTILE))
-    run = page.url.removeprefix(os.environ["EVERSTEP_WEB"])
+    run = page.url.removeprefix(nginx.url)
     hostile = quote(HOSTILE, safe="")
     views = [
+        "",
+        "attention",
         "schedules",
         "schedules/+new",
         f"schedules/{hostile}",
@@ -64,10 +48,10 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster):
         "workers",
         "settings",
     ]
-    pages = ["/", "/cluster", "/open", WORKFLOWS, f"{WORKFLOWS}/+start", run, *(link(name) for name in NAMES)]
-    pages += [f"/namespaces/default/{view}" for view in views]
+    pages = ["/everstep", "/everstep/cluster", "/everstep/open", WORKFLOWS, f"{WORKFLOWS}/+start", run, *(link(name) for name in NAMES)]
+    pages += [f"{NAMESPACE}/{view}" for view in views]
     pages += [
-        f"{run}/{view}" for view in ("history?form=full", "history?form=json", "timeline", "queries", "state?event=1")
+        f"{run}/{view}" for view in ("history?form=full", "history?form=json", "timeline", "queries", "state?event=1", "history/events/1", "reset")
     ]
     shots = os.environ.get("PAGES_SHOTS")
     for scheme, width in (("light", 1280), ("dark", 390)):
@@ -86,7 +70,7 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster):
 
 
 def test_the_browser_speaks_http_2_over_tls(page):
-    page.goto("/")
+    page.goto(os.environ["EVERSTEP_WEB"])
     assert page.url.startswith("https://")
     assert page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
 
@@ -142,7 +126,7 @@ def test_what_fails_or_has_no_worker_is_said(page, cluster):
     expect(page.locator(".waits")).to_contain_text("no money on the account")
     page.get_by_role("button", name="Pause", exact=True).last.click()
     expect(page.locator(".waits")).to_contain_text("is paused")
-    page.get_by_role("button", name="Continue", exact=True).last.click()
+    page.get_by_role("button", name="Resume", exact=True).last.click()
     expect(page.locator(".waits")).not_to_contain_text("is paused")
 
 
@@ -154,8 +138,8 @@ def test_children_timers_call_stack_and_timeline_are_shown(page, cluster):
     expect(page.locator(".waits")).to_contain_text("Sleeps until")
     page.get_by_role("link", name="Timeline", exact=True).click()
     expect(page.locator(".timeline")).to_contain_text("Timer 1")
-    page.get_by_role("link", name="Call stack and queries").click()
-    page.get_by_role("button", name="Ask a worker").click()
+    page.get_by_role("link", name="Queries and call stack").click()
+    page.get_by_role("button", name="Show the call stack").click()
     expect(page.locator("main")).to_contain_text("Stack for")
 
 
@@ -165,10 +149,9 @@ def test_many_workflows_are_changed_at_once(page, cluster):
     page.goto(f"{WORKFLOWS}?query=many-")
     for name in names[:2]:
         page.get_by_label(f"Select {name}").check()
-    page.get_by_role("button", name="Change many…").click()
-    page.locator("[name=operation]").select_option("terminate")
-    page.locator("[name=reason]").fill("a test")
-    page.get_by_role("button", name="Change them").click()
+    send = open_dialog(page, "Terminate", reason="a test")
+    expect(send).to_have_text("Terminate 2 workflows")
+    send.click()
     page.wait_for_url("**/batches/*")
     expect(page.locator("h1")).to_contain_text("Completed")
     states = [cluster.run(handle.describe()).status for handle in handles]
@@ -193,7 +176,7 @@ def test_columns_are_chosen_and_sorted_and_a_view_is_saved(page, cluster):
     page.goto(WORKFLOWS)
     page.get_by_role("link", name=view).click()
     expect(page.locator("tbody tr")).to_have_count(3)
-    page.get_by_label(f"Remove the view {view}").click()
+    fill_and_send(page, "Remove this view")
     expect(page.get_by_role("link", name=view)).to_have_count(0)
 
 
@@ -212,7 +195,7 @@ def test_a_leader_dies_between_click_and_answer(page, cluster):
         name = new_id("killed")
         handle = cluster.start(Order.run, False, name)
         page.goto(link(name))
-        page.get_by_role("button", name="Terminate", exact=True).first.click()
+        open_dialog(page, "Terminate")
         killing = subprocess.Popen(kill, stdout=subprocess.DEVNULL)
         page.locator(".dialog:popover-open button.main").click()
         assert killing.wait(30) == 0
@@ -239,14 +222,17 @@ def test_a_closed_workflow_is_started_again_with_its_input_and_reset(page, clust
     expect(page.locator(".waits")).to_contain_text("Waits for a signal")
     expect(page.locator("main")).to_contain_text("Other runs")
     first = page.url
-    fill_and_send(page, "Reset", reason="a test")
+    page.locator("#more > summary").click()
+    page.locator("#more").get_by_role("link", name="Reset").click()
+    dialog(page).get_by_role("link", name="The beginning").click()
+    dialog(page).get_by_role("button", name="Reset this workflow").click()
     page.wait_for_url(lambda url: url != first)
     expect(page.locator("h1")).to_contain_text("Running")
 
 
 def test_schedules_are_created_changed_and_paused_together(page, cluster):
     name = new_id("nightly")
-    page.goto("/namespaces/default/schedules")
+    page.goto(f"{NAMESPACE}/schedules")
     page.get_by_role("link", name="Create a schedule").click()
     form = page.locator("form.fields").first
     values = {
@@ -261,19 +247,24 @@ def test_schedules_are_created_changed_and_paused_together(page, cluster):
     }
     for field, value in values.items():
         form.locator(f"[name={field}]").fill(value)
+    expect(page.locator("#preview")).to_contain_text("Every day at 2:00, Europe/Berlin")
+    expect(page.locator("#preview li")).to_have_count(5)
     form.locator("button.main").click()
-    expect(page.locator("ol.times li")).to_have_count(10)
+    expect(page.get_by_label("Times", exact=True)).to_contain_text("Every day at 2:00, Europe/Berlin")
     page.get_by_role("link", name="Edit").click()
     form = page.locator("form.fields").first
     assert form.locator("[name=jitter]").input_value() == "90s"
+    assert form.locator("[name=cron]").input_value() == "0 2 * * *"
+    form.locator("[name=cron]").fill("0 10 * * MON-FRI")
     form.locator("[name=notes]").fill("for the books")
     form.locator("button.main").click()
     expect(page.locator("main dl")).to_contain_text("for the books")
-    expect(page.locator("main")).to_contain_text("Europe/Berlin")
-    page.goto("/namespaces/default/schedules")
-    page.get_by_role("button", name="Pause all").click()
+    expect(page.get_by_label("Times", exact=True)).to_contain_text("Every weekday at 10:00, Europe/Berlin")
+    expect(page.locator("main")).not_to_contain_text("at 2:00")
+    page.goto(f"{NAMESPACE}/schedules")
+    fill_and_send(page, "Pause all")
     expect(page.locator("tr", has_text=name)).to_contain_text("Paused")
-    page.goto(f"/namespaces/default/schedules/{name}")
+    page.goto(f"{NAMESPACE}/schedules/{name}")
     fill_and_send(page, "Delete")
     page.wait_for_url("**/schedules")
     expect(page.locator("main")).not_to_contain_text(name)
@@ -283,7 +274,7 @@ def test_a_long_history_is_scrolled_to_its_end(page, cluster):
     handle = cluster.start(Long.run, 3000, new_id("long"))
     cluster.run(handle.result(rpc_timeout=timedelta(seconds=60)))
     page.goto(link(handle.id))
-    page.get_by_role("link", name="History", exact=True).click()
+    page.locator("#views").get_by_role("link", name="History").click()
     expect(page.locator("#event-1")).to_be_visible()
     page.get_by_role("link", name="Full").click()
     expect(page.locator("#event-2")).to_be_visible()
@@ -294,18 +285,21 @@ def test_a_long_history_is_scrolled_to_its_end(page, cluster):
         page.wait_for_timeout(100)
     expect(page.locator(f"#event-{events}")).to_be_in_viewport()
     assert page.locator("#events details").count() < events / 2, "what is far away is dropped"
+    page.get_by_label("Text in events").fill("executioncompleted")
+    page.keyboard.press("Enter")
+    expect(page.locator("details.event")).to_have_count(1)
 
 
 def test_an_exported_history_is_opened(page, cluster, tmp_path):
     name = new_id("exported")
     cluster.start(Order.run, False, name)
     page.goto(f"{link(name)}")
-    page.get_by_role("link", name="History", exact=True).click()
+    page.locator("#views").get_by_role("link", name="History").click()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download").click()
     file = tmp_path / "history.json"
     download.value.save_as(file)
-    page.goto("/open")
+    page.goto("/everstep/open")
     page.locator("input[type=file]").set_input_files(file)
     expect(page.locator("#history")).to_have_value(re.compile("events"))
     page.get_by_role("button", name="Show").click()
@@ -319,3 +313,23 @@ def test_times_are_shown_as_the_user_likes(page, label):
         page.locator("#times").click()
     page.reload()
     expect(page.locator("#times")).to_have_text(label)
+
+
+def test_a_time_names_its_zone_and_can_be_copied_into_a_query(page, cluster):
+    name = new_id("timed")
+    cluster.start(Order.run, False, name)
+    page.goto(f"{WORKFLOWS}?query={name}")
+    shown = page.locator("tbody time")
+    expect(shown).to_contain_text("UTC+5:30")
+    text = shown.inner_text()
+    for sign, rows in ((">=", 1), ("<", 0)):
+        page.goto(f"{WORKFLOWS}?query=" + quote(f"WorkflowId = '{name}' AND StartTime {sign} '{text}'"))
+        expect(page.locator("#statuses")).to_contain_text(f"All {rows}")
+
+
+@pytest.mark.parametrize("name", [".", ".."])
+def test_ids_of_dots_open(page, cluster, name):
+    cluster.start(Order.run, False, name)
+    page.goto(f"{WORKFLOWS}?query=" + quote(f"WorkflowId = '{name}'"))
+    page.get_by_role("link", name=name, exact=True).click()
+    expect(page.locator("h1")).to_have_text(f"Running {name}")

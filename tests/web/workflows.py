@@ -8,6 +8,8 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 from temporalio.client import Client, TLSConfig
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 QUEUE = "orders"
@@ -64,6 +66,65 @@ class Long:
         return timers
 
 
+@workflow.defn
+class Wallet:
+    """Counts payments. One above 100 is refused, and each waits until the wallet is open."""
+
+    def __init__(self) -> None:
+        self.paid = 0
+        self.is_open = False
+
+    @workflow.run
+    async def run(self, _: None) -> None:
+        workflow.set_current_details("Waits for **payments**")
+        await workflow.sleep(timedelta(days=30))
+
+    @workflow.signal
+    def open(self) -> None:
+        self.is_open = True
+
+    @workflow.signal
+    def deposit(self, amount: int) -> None:
+        self.paid += amount
+
+    @workflow.update
+    async def pay(self, amount: int) -> str:
+        if amount > 100:
+            raise ApplicationError(f"{amount} is too high")
+        await workflow.wait_condition(lambda: self.is_open)
+        self.paid += amount
+        return f"paid {self.paid} " + "." * 3000
+
+    @workflow.query
+    def total(self) -> int:
+        return self.paid
+
+
+@activity.defn
+async def ship(fails: bool) -> None:
+    if fails:
+        raise ApplicationError("no shipment") from ValueError("card declined")
+
+
+@workflow.defn
+class Shipment:
+    """Has a local activity and an activity that succeed, and then one that fails for good."""
+
+    @workflow.run
+    async def run(self, _: None) -> None:
+        options = {"start_to_close_timeout": timedelta(seconds=10), "retry_policy": RetryPolicy(maximum_attempts=2)}
+        await workflow.execute_local_activity(ship, False, **options)
+        await workflow.execute_activity(charge, False, summary="Charge **Visa**", **options)
+        await workflow.execute_activity(ship, True, **options)
+
+
+@workflow.defn
+class Buggy:
+    @workflow.run
+    async def run(self, number: int) -> None:
+        raise KeyError(f"no price for item {number}")
+
+
 async def connect(address: str, **options) -> Client:
     authority = pathlib.Path(os.environ["EVERSTEP_TLS_CA"]).read_bytes()
     return await Client.connect(address, tls=TLSConfig(server_root_ca_cert=authority), **options)
@@ -71,9 +132,9 @@ async def connect(address: str, **options) -> Client:
 
 async def main(address: str) -> None:
     client = await connect(address)
-    workflows = [Order, Sleeper, Long]
+    workflows = [Order, Sleeper, Long, Wallet, Shipment, Buggy]
     runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=QUEUE, workflows=workflows, activities=[charge], workflow_runner=runner):
+    async with Worker(client, task_queue=QUEUE, workflows=workflows, activities=[charge, ship], workflow_runner=runner):
         await asyncio.Event().wait()
 
 

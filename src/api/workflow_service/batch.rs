@@ -80,6 +80,15 @@ pub async fn describe(
     frontend: &Frontend,
     call: Call<service::DescribeBatchOperationRequest>,
 ) -> Result<service::DescribeBatchOperationResponse, ApiError> {
+    let (job, request) = read(frontend, call).await?;
+    Ok(described(&job, request))
+}
+
+/// Returns a job and the request that started it.
+pub(super) async fn read(
+    frontend: &Frontend,
+    call: Call<service::DescribeBatchOperationRequest>,
+) -> Result<(Job, service::StartBatchOperationRequest), ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let job_id = &call.message.job_id;
     validate::required("JobId", job_id)?;
@@ -87,7 +96,7 @@ pub async fn describe(
     let (key, job) = tables::batch_named(&rows, &namespace.id, job_id)?
         .ok_or_else(|| Reject::not_found(format!("workflow not found for ID: {job_id}")))?;
     let start = tables::batch_start(&rows, key)?.unwrap_or_default();
-    Ok(described(&job, start.request.unwrap_or_default()))
+    Ok((job, start.request.unwrap_or_default()))
 }
 
 pub async fn list(

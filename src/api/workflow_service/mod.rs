@@ -8,6 +8,7 @@ pub mod batch;
 mod control;
 mod describe;
 mod history;
+pub mod inspect;
 mod multi_operation;
 mod namespace;
 mod pause;

@@ -44,9 +44,8 @@ pub struct Args {
     /// Port of the web pages. Default: 1000 more than --port.
     #[arg(long)]
     ui_port: Option<u16>,
-    /// Codec server with which the web pages decode and encode payloads.
-    #[arg(long, value_name = "URL")]
-    ui_codec_endpoint: Option<String>,
+    #[command(flatten)]
+    web: options::Web,
     /// Do not serve web pages.
     #[arg(long)]
     headless: bool,
@@ -123,7 +122,7 @@ pub(super) fn above(port: u16, distance: u16) -> u16 {
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = Config::default();
     args.seeds.apply(&mut config);
-    config.web.codec = args.ui_codec_endpoint;
+    args.web.apply(&mut config);
     args.logs.apply(&mut config);
     let warnings = args.dynamic.apply(&mut config)?;
     let ports = FrontPorts {

@@ -50,7 +50,8 @@ pub(super) fn announce(layout: &Layout, state: &State, started: Instant) {
     println!("Server:   {}", state.address);
     let scheme = if layout.encryption.is_some() { "https" } else { "http" };
     if let Some(web) = state.web {
-        println!("UI:       {scheme}://{web}");
+        let prefix = layout.configs.first().map_or("", |config| config.web.prefix());
+        println!("UI:       {scheme}://{web}{prefix}");
     }
     if let Some(http) = state.http {
         println!("HTTP:     {scheme}://{http}");

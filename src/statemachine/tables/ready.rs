@@ -229,6 +229,17 @@ impl ReadyKey {
         }
         bad.map_or(Ok(()), Err)
     }
+
+    /// Visits the namespace id of every row of the shard.
+    pub fn count_all(kv: &dyn Kv, visit: &mut dyn FnMut([u8; 16])) -> Result<(), Fault> {
+        for table in [Table::Ready, Table::Lane] {
+            let prefix = KeyWriter::new(SHARD_WIDE, table).done();
+            kv.scan(&prefix, &prefix_end(&prefix), &mut |key, _| {
+                KeyReader::new(key).and_then(|mut key| key.id()).map(&mut *visit).is_ok()
+            })?;
+        }
+        Ok(())
+    }
 }
 
 fn is_lane(key: &[u8]) -> bool {

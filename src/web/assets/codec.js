@@ -1,72 +1,84 @@
 // Lets a codec server decode payloads that are not JSON, and encode what users enter. Only the browser sees their content.
+import {call, refusal} from './server.js';
+
+const {codec, codecToken, namespace, root} = document.body.dataset;
+const TIMEOUT = 15_000;
+// Tokens of JSON: strings, signs, and everything else.
+export const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+|"/g;
+
+export const hasCodec = Boolean(codec);
+
+const authorization = async () => {
+  if (codecToken === undefined) return {};
+  const answer = await call(`${root}/codec-token`);
+  const text = await answer.text();
+  if (!answer.ok) throw new Error(refusal(answer, text));
+  return {Authorization: `Bearer ${text}`};
+};
 
 const ask = async (action, payloads) => {
-  const {codec, namespace} = document.body.dataset;
-  const headers = {'Content-Type': 'application/json', 'X-Namespace': namespace ?? ''};
-  const body = JSON.stringify({payloads});
-  const answer = await fetch(`${codec.replace(/\/$/, '')}/${action}`, {method: 'POST', headers, body, credentials: 'include'});
-  if (!answer.ok) throw new Error(`it answered ${answer.status}`);
-  return (await answer.json()).payloads;
-};
-
-const text = payload => {
-  const bytes = Uint8Array.from(atob(payload.data ?? ''), character => character.charCodeAt(0));
-  const content = new TextDecoder().decode(bytes);
-  try {
-    return JSON.stringify(JSON.parse(content), null, 2);
-  } catch {
-    return content;
+  const headers = {'Content-Type': 'application/json', 'X-Namespace': namespace ?? '', ...await authorization()};
+  const options = {method: 'POST', headers, body: JSON.stringify({payloads}), credentials: 'include', signal: AbortSignal.timeout(TIMEOUT)};
+  const answer = await fetch(`${codec.replace(/\/$/, '')}/${action}`, options).catch(() => {
+    throw new Error(`The codec server ${codec} does not answer, or does not allow requests from ${location.origin}.`);
+  });
+  if (answer.status === 401 || answer.status === 403) {
+    const why = codecToken === undefined ? 'It got no token: see web.codec_pass_access_token.' : 'If your token has expired, log in again.';
+    throw new Error(`The codec server refused with ${answer.status}. ${why}`);
   }
+  if (!answer.ok) throw new Error(`The codec server answered ${answer.status}.`);
+  const answered = (await answer.json().catch(() => undefined))?.payloads;
+  if (answered?.length !== payloads.length) throw new Error('The codec server did not answer with one payload for each that it got.');
+  return answered;
 };
 
-export const decodePayloads = async () => {
-  const elements = document.body.dataset.codec ? [...document.querySelectorAll('[data-payload]')] : [];
-  if (!elements.length) return;
-  const payloads = elements.map(element => JSON.parse(element.dataset.payload));
-  elements.forEach(element => element.removeAttribute('data-payload'));
-  try {
-    const decoded = await ask('decode', payloads);
-    elements.forEach((element, at) => { element.textContent = text(decoded[at]); });
-  } catch (error) {
-    elements.forEach(element => { element.title = `The codec server failed: ${error.message}`; });
-  }
-};
+// Returns the texts of payloads; `undefined` for each that is still not JSON.
+export const decode = async payloads => (await ask('decode', payloads)).map(({metadata, data}) => {
+  const encoding = atob(metadata?.encoding ?? '');
+  if (encoding === 'binary/null') return 'null';
+  if (!encoding.startsWith('json/')) return undefined;
+  return new TextDecoder().decode(Uint8Array.from(atob(data ?? ''), sign => sign.charCodeAt(0)));
+});
 
-// Splits JSON values that follow each other. A value ends with its last bracket or quote, or before a space.
+// Splits JSON values that follow each other.
 const values = content => {
   const found = [];
-  const token = /"(?:[^"\\]|\\.)*"|[[\]{}]|[^\s"[\]{}]+|"/g;
   let depth = 0;
   let start = 0;
-  for (const match of content.matchAll(token)) {
-    if (!depth) start = match.index;
-    if ('[{'.includes(match[0])) depth += 1;
-    if (']}'.includes(match[0])) depth -= 1;
-    if (!depth) found.push(content.slice(start, match.index + match[0].length));
+  for (const {0: token, index} of content.matchAll(TOKENS)) {
+    if (!depth) start = index;
+    if ('[{'.includes(token)) depth += 1;
+    if (']}'.includes(token)) depth -= 1;
+    if (!depth) found.push(content.slice(start, index + token.length));
   }
-  if (depth) throw new SyntaxError('a bracket is open');
-  found.forEach(value => JSON.parse(value));
+  try {
+    if (depth) throw new SyntaxError('a bracket is open');
+    found.forEach(value => JSON.parse(value));
+  } catch (error) {
+    throw new Error(`The input is not JSON (${error.message}). Put a text in quotes: "hello".`);
+  }
   return found;
 };
 
 const payload = value => {
+  if (value === 'null') return {metadata: {encoding: btoa('binary/null')}};
   const data = new TextEncoder().encode(value).reduce((bytes, byte) => bytes + String.fromCharCode(byte), '');
   return {metadata: {encoding: btoa('json/plain')}, data: btoa(data)};
 };
 
-// Replaces the arguments in a form's fields by what the codec server makes of them. What is not JSON stays, and the server says so.
-export const encodeInput = async fields => {
-  const entered = fields.get('input')?.trim();
-  if (!document.body.dataset.codec || !entered) return;
-  let payloads;
-  try {
-    payloads = values(entered).map(payload);
-  } catch {
+// Replaces edited arguments in a form's fields by what the codec server makes of them.
+export const encodeInput = async (form, fields) => {
+  const area = form.querySelector('textarea[name=input]');
+  if (!hasCodec || !area) return;
+  if (area.value.trim() === area.defaultValue.trim()) {
+    // The server keeps the earlier arguments, and has not seen decoded ones.
+    if (area.closest('[data-arguments]')) fields.set('input', '');
     return;
   }
-  const encoded = await ask('encode', payloads).catch(error => {
-    throw new Error(`The codec server failed, and nothing was sent: ${error.message}`);
-  });
+  const payloads = values(area.value).map(payload);
+  const encoded = payloads.length ? await ask('encode', payloads).catch(error => {
+    throw new Error(`${error.message} So nothing was sent.`);
+  }) : [];
   fields.delete('input');
   fields.set('input_encoded', JSON.stringify({payloads: encoded}));
 };

@@ -1,82 +1,141 @@
-// Sends forms and shows a refusal beside them, so that nothing entered is lost.
+// Sends forms, each change once, and shows a refusal beside them, so that nothing entered is lost.
 import {encodeInput} from './codec.js';
+import {ask, finish, markUsed} from './dialogs.js';
+import {isLive, refresh} from './live.js';
+import {addNotice, addRefusal} from './messages.js';
+import {call, element, parse, refusal} from './server.js';
+
+// After these answers a change is known not to have happened, also by an earlier try.
+const REFUSED = [400, 404, 409];
+// For this long, the same change counts as another try of one that got no answer.
+const REPEAT_TIME = 15 * 60_000;
+const ONCE = 'The change may have happened. Sending it again as it is does not repeat it.';
+
+const sending = new Set();
+// The fields with which unanswered changes were first sent.
+const firstSent = new Map();
 
 const newId = () => [...crypto.getRandomValues(new Uint8Array(16))].map(byte => byte.toString(16).padStart(2, '0')).join('');
 
+// FNV-1a, so that the storage does not have what was entered.
+const hash = text => [...text].reduce((sum, sign) => BigInt.asUintN(64, (sum ^ BigInt(sign.codePointAt(0))) * 0x100000001b3n), 0xcbf29ce484222325n);
+
+// Returns the name of a change. Live updates change the field `attempt` by themselves.
+const nameOf = (action, fields) => `change-${hash(action + JSON.stringify([...fields].filter(([name]) => !['request_id', 'attempt'].includes(name))))}`;
+
+// Returns the fields to send. Another try has the id of the first, also after the page was loaded again.
+const withRequestId = (name, fields) => {
+  const earlier = JSON.parse(sessionStorage.getItem(name));
+  const isRepeated = earlier && Date.now() - earlier.time < REPEAT_TIME;
+  const sent = isRepeated && firstSent.get(name) || fields;
+  sent.set('request_id', isRepeated ? earlier.id : newId());
+  if (isRepeated) sent.set('repeated', 'true');
+  sessionStorage.setItem(name, JSON.stringify({id: sent.get('request_id'), time: Date.now()}));
+  firstSent.set(name, sent);
+  return sent;
+};
+
+const forget = name => {
+  sessionStorage.removeItem(name);
+  firstSent.delete(name);
+};
+
 const refuse = (form, text) => {
-  const note = form.querySelector(':scope .refusal') ?? document.createElement('p');
-  note.className = 'note refusal';
-  note.setAttribute('role', 'alert');
-  note.textContent = text;
-  (form.querySelector(':popover-open') ?? form).append(note);
+  const dialog = form.closest('.dialog');
+  if (dialog ? !dialog.matches(':popover-open') : !form.matches('.fields')) return addRefusal(text);
+  const note = form.appendChild(element('p', {className: 'note refusal', role: 'alert', textContent: text}));
+  note.scrollIntoView({block: 'nearest'});
 };
 
-// Sends the fields as the browser would, and shows the page that comes back.
-const showAnswer = (form, fields) => {
-  const copy = document.createElement('form');
-  Object.assign(copy, {method: 'post', action: form.action, hidden: true});
-  fields.forEach((value, name) => copy.append(Object.assign(document.createElement('textarea'), {name, value})));
-  document.body.append(copy);
-  copy.submit();
+const showDone = (form, {notice, to}, isRepeated) => {
+  const target = new URL(to, location.href);
+  addNotice(notice + (isRepeated ? '<p class="soft">It was sent more than once, and has happened once.</p>' : ''), target.pathname);
+  if (form.closest('.dialog')) finish(form.closest('.dialog'));
+  if (target.pathname + target.search !== location.pathname + location.search || !isLive()) return leave(target);
+  document.querySelectorAll('[data-selection] :checked').forEach(box => { box.checked = false; });
+  countSelected();
+  return refresh();
 };
 
-const send = async (form, submitter) => {
-  const body = new URLSearchParams(new FormData(form, submitter));
+// Never ends, so that the form stays disabled until the next page is there.
+const leave = url => new Promise(() => location.assign(url));
+
+const send = async (form, action, fields, prepare) => {
+  const name = nameOf(action, fields);
+  const isChange = fields.has('request_id');
   try {
-    await encodeInput(body);
+    await encodeInput(form, fields);
   } catch (error) {
-    refuse(form, error.message);
-    return;
+    return refuse(form, error.message);
   }
-  if (form.dataset.plain !== undefined) {
-    showAnswer(form, body);
-    return;
-  }
-  // The same for every try, so that the server recognises a repeated one.
-  form.dataset.request ??= newId();
-  body.set('request_id', form.dataset.request);
+  const body = isChange ? withRequestId(name, fields) : fields;
+  let answer, text;
   try {
-    const answer = await fetch(form.getAttribute('action'), {method: 'POST', body});
-    if (answer.ok) {
-      if (answer.url.split('#')[0] === location.href.split('#')[0]) location.reload();
-      else location.assign(answer.url);
-      return;
-    }
-    const page = new DOMParser().parseFromString(await answer.text(), 'text/html');
-    refuse(form, page.querySelector('.note')?.textContent ?? `The server answered ${answer.status}.`);
+    answer = await call(action, {method: 'POST', body});
+    text = await answer.text();
   } catch {
-    refuse(form, 'The server does not answer. Trying again does not repeat the change.');
+    return refuse(form, `The server does not answer. ${isChange ? ONCE : ''}`);
+  }
+  const isDone = answer.ok && answer.headers.get('Content-Type') === 'application/json';
+  if (isDone || REFUSED.includes(answer.status) || answer.status < 500 && !body.has('repeated')) forget(name);
+  if (isDone) return showDone(form, JSON.parse(text), body.has('repeated'));
+  if (answer.redirected) {
+    if (form.id === 'log-out') sessionStorage.clear();
+    return leave(answer.url);
+  }
+  if (!answer.ok) return refuse(form, `${refusal(answer, text)} ${isChange && answer.status >= 500 ? ONCE : ''}`);
+  const page = parse(text);
+  prepare(page);
+  if (page.querySelector('.question')) return ask(page);
+  document.getElementById(form.dataset.answer).replaceWith(page.getElementById(form.dataset.answer));
+};
+
+// Shows how many rows are selected.
+const countSelected = () => {
+  for (const form of document.querySelectorAll('[data-selection]')) {
+    const [boxes, checked] = ['', ':checked'].map(state => form.querySelectorAll(`tbody [type=checkbox]${state}`).length);
+    const [all, text] = ['[data-all]', '[data-selected]'].map(selector => form.querySelector(selector));
+    if (!all) continue;
+    Object.assign(all, {checked: checked === boxes, indeterminate: checked > 0 && checked < boxes});
+    text.textContent = checked ? `${checked} selected; the list stands still` : text.dataset.selected;
   }
 };
 
-export const listenToForms = () => {
-  document.addEventListener('submit', async event => {
-    const form = event.target;
-    for (const joined of form.querySelectorAll('[data-join]')) {
-      const parts = [...form.querySelectorAll(`[data-part="${joined.dataset.join}"]:checked`)];
-      joined.value = parts.map(part => part.value).join(',');
-    }
-    const isEncoded = document.body.dataset.codec && form.elements.input;
-    if (form.method !== 'post' || (form.dataset.plain !== undefined && !isEncoded)) return;
-    event.preventDefault();
-    if (form.dataset.sending) return;
-    form.dataset.sending = 'true';
-    await send(form, event.submitter);
-    delete form.dataset.sending;
-  });
-  document.addEventListener('change', event => {
-    const name = event.target.dataset?.all;
-    if (!name) return;
-    const boxes = event.target.closest('form').querySelectorAll(`input[name="${name}"]`);
-    boxes.forEach(box => { box.checked = event.target.checked; });
-  });
+const submit = async (event, prepare) => {
+  const form = event.target;
+  for (const joined of form.querySelectorAll('[data-join]')) {
+    joined.value = [...form.querySelectorAll(`[data-part="${joined.dataset.join}"]:checked`)].map(part => part.value).join(',');
+  }
+  if (form.getAttribute('method') !== 'post') return;
+  event.preventDefault();
+  // A live update may replace a form by an equal one.
+  const key = form.getAttribute('id') ?? form;
+  if (sending.has(key)) return;
+  const fields = new URLSearchParams(new FormData(form, event.submitter));
+  const button = event.submitter ?? form.querySelector('button');
+  sending.add(key);
+  markUsed(form.closest('.dialog') ?? form);
+  form.querySelector('.refusal')?.remove();
+  Object.assign(button, {disabled: true, ariaBusy: 'true'});
+  try {
+    await send(form, form.getAttribute('action'), fields, prepare);
+  } finally {
+    sending.delete(key);
+    Object.assign(button, {disabled: false, ariaBusy: null});
+  }
 };
 
-// Puts the content of a chosen file into a field.
-export const readFiles = () => {
-  for (const input of document.querySelectorAll('input[data-into]')) {
-    input.addEventListener('change', async () => {
-      document.getElementById(input.dataset.into).value = await input.files[0]?.text() ?? '';
-    });
-  }
+export const listenToForms = prepare => {
+  document.addEventListener('submit', event => submit(event, prepare));
+  document.addEventListener('change', async ({target}) => {
+    const {all, into, submits} = target.dataset;
+    if (all) target.form.querySelectorAll(`input[name="${all}"]`).forEach(box => { box.checked = target.checked; });
+    if (into) document.getElementById(into).value = await target.files[0]?.text() ?? '';
+    if (submits !== undefined) target.form.requestSubmit();
+    countSelected();
+  });
+  document.addEventListener('updated', countSelected);
+  // A page that the browser has kept may have a form that waits for the next page.
+  addEventListener('pageshow', event => event.persisted && location.reload());
+  countSelected();
 };

@@ -1,4 +1,7 @@
 // Shows a long history as one list. Pieces are loaded when they come into view, and dropped when they are far away.
+import {morph} from './live.js';
+import {load as loadPage} from './server.js';
+
 const ROW = 29;
 const LOADED_MAX = 12;
 const MARGIN = '1500px';
@@ -21,28 +24,25 @@ const drop = piece => {
   delete piece.dataset.loaded;
 };
 
-const load = async (list, piece, enhance) => {
+const load = async (list, piece, prepare) => {
   if (piece.dataset.loaded) return;
   piece.dataset.loaded = Date.now();
   const url = new URL(list.dataset.src, location.href);
   url.searchParams.set('from', piece.dataset.from);
-  const answer = await fetch(url).catch(() => undefined);
-  if (!answer?.ok) {
+  const page = await loadPage(url).catch(() => undefined);
+  if (!page) {
     delete piece.dataset.loaded;
     return;
   }
-  const page = new DOMParser().parseFromString(await answer.text(), 'text/html');
-  piece.replaceChildren(...page.body.childNodes);
+  prepare(page);
+  morph(piece, page.body);
   piece.style.minHeight = '';
-  enhance();
   const loaded = [...list.querySelectorAll('[data-loaded]')].sort((a, b) => a.dataset.loaded - b.dataset.loaded);
   const isFar = other => Math.abs(other.getBoundingClientRect().top) > 4 * innerHeight + other.offsetHeight;
   loaded.slice(0, -LOADED_MAX).filter(isFar).forEach(drop);
 };
 
-export const showHistory = enhance => {
-  const list = document.getElementById('events');
-  if (!list) return;
+const showPieces = (list, prepare) => {
   const count = Number(list.dataset.events);
   if (!shown) {
     const first = [...list.childNodes];
@@ -62,7 +62,7 @@ export const showHistory = enhance => {
     if (event) event.open = true;
     if (event || from > 1) (event || piece).scrollIntoView();
     const observer = new IntersectionObserver(entries => {
-      entries.filter(entry => entry.isIntersecting).forEach(entry => load(list, entry.target, enhance));
+      entries.filter(entry => entry.isIntersecting).forEach(entry => load(list, entry.target, prepare));
     }, {rootMargin: MARGIN});
     shown = {count, observer};
     [...list.children].forEach(piece => observer.observe(piece));
@@ -74,7 +74,14 @@ export const showHistory = enhance => {
     [...list.children].slice(known).forEach(piece => shown.observer.observe(piece));
     if (last?.dataset.loaded) {
       delete last.dataset.loaded;
-      load(list, last, enhance);
+      load(list, last, prepare);
     }
   }
+};
+
+export const showHistory = prepare => {
+  const list = document.getElementById('events');
+  if (!list) return;
+  showPieces(list, prepare);
+  document.addEventListener('updated', () => showPieces(list, prepare));
 };

@@ -1,8 +1,8 @@
 // Keyboard shortcuts.
-const GO = {w: 'workflows', s: 'schedules', b: 'batches', a: 'activities', q: 'task-queues', n: 'settings'};
+const GO = {e: 'attention', w: 'workflows', s: 'schedules', b: 'batches', a: 'activities', q: 'task-queues', n: 'settings'};
 const HELP = [
   ['/', 'search'], ['j, k', 'next and previous row'], ['Enter', 'open the row'], ['x', 'select the row'],
-  ['g w', 'workflows'], ['g s', 'schedules'], ['g b', 'batch operations'], ['g q', 'task queues'], ['g c', 'cluster'],
+  ['g e', 'needs attention'], ['g w', 'workflows'], ['g s', 'schedules'], ['g b', 'batch operations'], ['g q', 'task queues'], ['g c', 'cluster'],
   ['?', 'this help'],
 ];
 
@@ -34,14 +34,14 @@ export const listenToKeys = () => {
   let previous = '';
   document.addEventListener('keydown', event => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, textarea, select')) return;
-    const {namespace} = document.body.dataset;
+    const {namespace, root} = document.body.dataset;
     const pair = previous + event.key;
     previous = event.key === 'g' ? 'g' : '';
-    if (event.key === '/') document.getElementById('query')?.focus();
+    if (event.key === '/') document.querySelector('.search input')?.focus();
     else if (event.key === '?') document.getElementById('help').togglePopover();
-    else if (pair === 'gc') location.assign('/cluster');
+    else if (pair === 'gc') location.assign(`${root}/cluster`);
     else if (pair[0] === 'g' && GO[pair[1]] && namespace) {
-      location.assign(`/namespaces/${encodeURIComponent(namespace).replaceAll('.', '%2E')}/${GO[pair[1]]}`);
+      location.assign(`${root}/namespaces/${encodeURIComponent(namespace).replaceAll('.', '%2E')}/${GO[pair[1]]}`);
     } else if (event.key === 'j') moveBy(1);
     else if (event.key === 'k') moveBy(-1);
     else if (event.key === 'x') document.activeElement?.closest('tr')?.querySelector('input[type=checkbox]')?.click();

@@ -1,73 +1,94 @@
-// Takes over every new version of the page, without disturbing what the user does.
-const RETRY = 3000;
+// Asks for the page again and again, and takes over each new version without changing what the user is about to do.
+import {withoutHeldDialogs} from './dialogs.js';
+import {showStale} from './messages.js';
+import {call, parse, refusal} from './server.js';
 
-const key = node => node.id || node.dataset?.key;
-const isSame = (a, b) => a.nodeType === b.nodeType && a.nodeName === b.nodeName;
+const RETRY = 2000;
+// A button that has just come under the pointer takes no click for this long.
+const SHIFT_GUARD = 800;
+// Attributes that are the user's choice.
+const CHOSEN = ['open', 'checked', 'selected', 'disabled', 'aria-busy'];
 
-const copyAttributes = (from, to) => {
-  for (const {name, value} of to.attributes) {
-    if (from.getAttribute(name) !== value) from.setAttribute(name, value);
-  }
-  for (const {name} of [...from.attributes]) {
-    // Whether something is open is the user's choice.
-    if (!to.hasAttribute(name) && name !== 'open') from.removeAttribute(name);
+const main = document.getElementById('main');
+let pointer = [-1, -1];
+let version;
+let timer;
+let newest = 0;
+let prepare;
+
+// Changes the children of `target` into those of `source`.
+export const morph = (target, source) => Idiomorph.morph(target, [...source.childNodes], {
+  morphStyle: 'innerHTML',
+  callbacks: {
+    beforeNodeMorphed: (old, fresh) => {
+      if (old.dataset?.keep === undefined) return true;
+      if (old.dataset.events) old.dataset.events = fresh.dataset.events;
+      return false;
+    },
+    beforeAttributeUpdated: (name, node) => !CHOSEN.includes(name) && (name !== 'value' || node.matches('[type=hidden], [type=checkbox], button, progress')),
+  },
+});
+
+const buttonAtPointer = () => document.elementFromPoint(...pointer)?.closest('main form button');
+
+const show = page => {
+  const before = buttonAtPointer();
+  withoutHeldDialogs(page);
+  prepare(page);
+  morph(main, page.getElementById('main'));
+  document.dispatchEvent(new Event('updated'));
+  const after = buttonAtPointer();
+  if (after && after !== before && !after.disabled) {
+    after.disabled = true;
+    setTimeout(() => { after.disabled = false; }, SHIFT_GUARD);
   }
 };
 
-// Changes `from` into `to`. Elements with a key keep their identity when they move.
-export const morph = (from, to) => {
-  if (from.nodeType !== Node.ELEMENT_NODE) {
-    if (from.data !== to.data) from.data = to.data;
-    return;
-  }
-  copyAttributes(from, to);
-  if (from.dataset?.keep !== undefined || from === document.activeElement) return;
-  const known = new Map([...from.children].filter(key).map(child => [key(child), child]));
-  let at = from.firstChild;
-  for (const wanted of [...to.childNodes]) {
-    const name = key(wanted);
-    const found = name ? known.get(name) : at && !key(at) && isSame(at, wanted) ? at : null;
-    if (!found) {
-      from.insertBefore(document.adoptNode(wanted), at);
-    } else {
-      if (found === at) at = at.nextSibling;
-      else from.insertBefore(found, at);
-      morph(found, wanted);
-    }
-  }
-  while (at) {
-    const next = at.nextSibling;
-    at.remove();
-    at = next;
-  }
+const showHealth = page => {
+  const [old, fresh] = [document, page].map(root => root.getElementById('health'));
+  if (fresh && !old.isEqualNode(fresh)) old.replaceWith(fresh);
 };
 
-export const keepUpToDate = enhance => {
-  const main = document.querySelector('main[data-live]');
-  if (!main) return;
-  let source;
-  const open = () => {
-    if (document.hidden || source) return;
-    source = new EventSource(location.href.split('#')[0]);
-    source.addEventListener('page', event => {
-      document.body.classList.remove('offline');
-      const page = new DOMParser().parseFromString(event.data, 'text/html');
-      morph(main, page.querySelector('main'));
-      enhance();
-    });
-    source.addEventListener('error', () => {
-      document.body.classList.add('offline');
-      if (source?.readyState === EventSource.CLOSED) {
-        source = undefined;
-        setTimeout(open, RETRY);
-      }
-    });
-  };
-  const close = () => {
-    source?.close();
-    source = undefined;
-  };
-  document.addEventListener('visibilitychange', () => document.hidden ? close() : open());
-  addEventListener('pagehide', close);
-  open();
+// Returns the time after which to ask again.
+const update = async isNewest => {
+  const answer = await call(location.href, {headers: version ? {'If-None-Match': version} : {}});
+  const text = await answer.text();
+  if (!isNewest()) return RETRY;
+  const page = parse(text);
+  showHealth(page);
+  if (answer.status !== 304 && !(answer.ok && page.querySelector('main[data-live]'))) {
+    version = undefined;
+    showStale(`What you see may be old. ${refusal(answer, text)}`);
+    return RETRY;
+  }
+  showStale();
+  // A list stands still while rows are selected.
+  if (answer.ok && !main.querySelector('[data-selection] tbody :checked')) {
+    version = answer.headers.get('ETag');
+    show(page);
+  }
+  return Number(answer.headers.get('Everstep-Pause') ?? RETRY);
+};
+
+// Gets the page now, and then regularly.
+export const refresh = async () => {
+  clearTimeout(timer);
+  if (document.hidden) return;
+  const own = ++newest;
+  const pause = await update(() => own === newest).catch(() => {
+    if (own === newest) showStale('No connection. What you see may be old.');
+    return RETRY;
+  });
+  if (own === newest) timer = setTimeout(refresh, pause);
+};
+
+export const isLive = () => main.dataset.live !== undefined;
+
+// `prepareAgain` does with each new version what was done with the first.
+export const keepUpToDate = prepareAgain => {
+  if (!isLive()) return;
+  prepare = prepareAgain;
+  document.addEventListener('pointermove', event => { pointer = [event.clientX, event.clientY]; });
+  document.addEventListener('visibilitychange', refresh);
+  timer = setTimeout(refresh, 1000);
 };

@@ -1,17 +1,19 @@
 // Makes the pages comfortable. They work without it too.
-import {decodePayloads} from './codec.js';
-import {listenToForms, readFiles} from './forms.js';
+import {listenToDialogs} from './dialogs.js';
+import {listenToForms} from './forms.js';
+import {loadFragments} from './fragments.js';
 import {showHistory} from './history.js';
 import {listenToKeys} from './keys.js';
 import {keepUpToDate} from './live.js';
+import {showMessages} from './messages.js';
+import {listenToPayloads, showPayloads} from './payloads.js';
 import {completeQueries} from './query.js';
-import {showTimes} from './times.js';
+import {keepTimes, showTimes} from './times.js';
 
-// What has to be done again after each change of the page.
-const enhance = () => {
-  showTimes();
-  showHistory(enhance);
-  decodePayloads();
+// What is done with all markup from the server before it is shown.
+const prepare = root => {
+  showTimes(root);
+  showPayloads(root);
 };
 
 const theme = document.getElementById('theme');
@@ -21,12 +23,21 @@ theme.addEventListener('click', () => {
     !document.documentElement.dataset.theme && matchMedia('(prefers-color-scheme: dark)').matches;
   const next = isDark ? 'light' : 'dark';
   document.documentElement.dataset.theme = next;
-  document.cookie = `everstep-theme=${next}; Path=/; SameSite=Strict; Max-Age=31536000`;
+  document.cookie = `everstep-theme=${next}; Path=${document.body.dataset.root || '/'}; SameSite=Strict; Max-Age=31536000`;
 });
 
-enhance();
-listenToForms();
-readFiles();
+for (const tabs of document.querySelectorAll('.tabs')) {
+  tabs.scrollLeft = (tabs.querySelector('[aria-current]')?.offsetLeft ?? 0) - tabs.clientWidth / 2;
+}
+
+prepare(document);
+keepTimes();
+showMessages();
+showHistory(prepare);
+listenToDialogs();
+listenToForms(prepare);
+listenToPayloads();
 listenToKeys();
 completeQueries();
-keepUpToDate(enhance);
+loadFragments();
+keepUpToDate(prepare);

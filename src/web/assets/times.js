@@ -3,14 +3,21 @@ const MODES = ['local', 'age', 'UTC'];
 const UNITS = [['day', 86400], ['hour', 3600], ['minute', 60], ['second', 1]];
 const age = new Intl.RelativeTimeFormat('en', {numeric: 'auto'});
 let mode = localStorage.getItem('times') ?? 'local';
-let timer;
 
-const digits = (date, zone) => date.toLocaleString('sv-SE', {timeZone: zone});
+// Writes a time with its zone, in a form that queries and forms accept.
+const digits = (date, isUtc) => {
+  const offset = isUtc ? 0 : -date.getTimezoneOffset();
+  const [hours, minutes] = [Math.trunc(Math.abs(offset) / 60), Math.abs(offset) % 60];
+  const zone = offset ? `${offset < 0 ? '-' : '+'}${hours}${minutes ? `:${minutes}` : ''}` : '';
+  return `${date.toLocaleString('sv-SE', {timeZone: isUtc ? 'UTC' : undefined})} UTC${zone}`;
+};
 
-const format = date => {
-  if (mode === 'UTC') return digits(date, 'UTC');
-  if (mode === 'local') return digits(date);
+// `word` stands before the time: at, since or until.
+const format = (date, word = '') => {
+  if (mode !== 'age') return `${word} ${digits(date, mode === 'UTC')}`.trim();
   const seconds = Math.round((date - Date.now()) / 1000);
+  if (word === 'since') return `for ${duration(Math.max(0, -seconds))}`;
+  if (word === 'until') return `for another ${duration(Math.max(0, seconds))}`;
   const [unit, length] = UNITS.find(([, length]) => Math.abs(seconds) >= length) ?? UNITS.at(-1);
   return age.format(Math.trunc(seconds / length), unit);
 };
@@ -23,22 +30,32 @@ const duration = seconds => {
   return `${Math.trunc(seconds / length)} ${short[unit]}${rest ? ` ${rest} ${short[next[0]]}` : ''}`;
 };
 
-export const showTimes = () => {
-  for (const element of document.querySelectorAll('time[datetime]')) {
+// An unchanged text keeps its node, and so stays selected.
+const setText = (element, text) => {
+  if (element.textContent !== text) element.textContent = text;
+};
+
+export const showTimes = root => {
+  for (const element of root.querySelectorAll('time[datetime]')) {
     const date = new Date(element.dateTime);
-    element.textContent = format(date);
-    element.title = `${digits(date, 'UTC')} UTC`;
+    setText(element, format(date, element.dataset.word));
+    element.title = digits(date, mode !== 'UTC');
   }
-  for (const element of document.querySelectorAll('[data-since]')) {
-    element.textContent = duration(Math.max(0, (Date.now() - new Date(element.dataset.since)) / 1000));
+  for (const element of root.querySelectorAll('[data-since]')) {
+    setText(element, duration(Math.max(0, (Date.now() - new Date(element.dataset.since)) / 1000)));
   }
+};
+
+export const keepTimes = () => {
   const button = document.getElementById('times');
+  const name = () => setText(button, {local: 'Local time', age: 'Ages', UTC: 'UTC'}[mode]);
+  name();
   button.hidden = false;
-  button.textContent = mode === 'local' ? 'Local time' : mode === 'age' ? 'Ages' : 'UTC';
   button.onclick = () => {
     mode = MODES[(MODES.indexOf(mode) + 1) % MODES.length];
     localStorage.setItem('times', mode);
-    showTimes();
+    name();
+    showTimes(document);
   };
-  timer ??= setInterval(() => document.hidden || showTimes(), 1000);
+  setInterval(() => document.hidden || showTimes(document), 1000);
 };

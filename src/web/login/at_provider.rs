@@ -11,7 +11,9 @@ use base64::Engine;
 use serde::Deserialize;
 use statemachine::text::truncate;
 
-use super::{cookie, is_cookie_value, pages, Destination, Login, Wanted, UNAVAILABLE};
+use super::{
+    cookie, is_cookie_value, pages, public_path, Destination, Login, Wanted, COOKIE_NAME, TOKEN_COOKIE, UNAVAILABLE,
+};
 use crate::auth::{Attempt, Refusal};
 
 /// Beginning of the name of an attempt's cookie. Its `state` follows, so that each tab has its own.
@@ -33,7 +35,7 @@ pub(in crate::web) struct Returned {
 
 pub(in crate::web) async fn begin(State(login): State<Login>, Query(wanted): Query<Wanted>) -> Response {
     let (Some(provider), Some(authenticator)) = (&login.provider, &login.services.authenticator) else {
-        return Redirect::to("/login").into_response();
+        return Redirect::to(&public_path::of("/login")).into_response();
     };
     match provider.begin(authenticator).await {
         Ok((attempt, page)) => {
@@ -51,7 +53,7 @@ pub(in crate::web) async fn finish(
     Query(returned): Query<Returned>,
 ) -> Response {
     let (Some(provider), Some(authenticator)) = (&login.provider, &login.services.authenticator) else {
-        return Redirect::to("/login").into_response();
+        return Redirect::to(&public_path::of("/login")).into_response();
     };
     let Some((attempt, next)) = kept_attempt(&headers, &returned.state) else {
         let refusal = Refusal::Denied("the browser has not begun this login at login.url".into());
@@ -62,13 +64,17 @@ pub(in crate::web) async fn finish(
         let refusal = Refusal::Denied(format!("the provider answered {:?}", truncate(&reason, REASON_BYTES_MAX)));
         return login.failed(&refusal, &next);
     }
-    let session = match provider.finish(authenticator, &attempt, &returned.code).await {
-        Ok(session) if is_cookie_value(&session) => session,
+    let (session, token) = match provider.finish(authenticator, &attempt, &returned.code).await {
+        Ok((session, token)) if is_cookie_value(&session) => (session, token),
         Ok(_) => return login.failed(&Refusal::Denied("the user has too many roles for a cookie".into()), &next),
         Err(refusal) => return login.failed(&refusal, &next),
     };
     let mut response = pages::login::welcome(&next).into_response();
-    for cookie in [login.cookie(&session, provider.lifetime()), login.attempt_cookie(&attempt, "", Duration::ZERO)] {
+    let token = token.filter(|token| is_cookie_value(token));
+    let lifetime = if token.is_some() { provider.lifetime() } else { Duration::ZERO };
+    let token = login.passes_token.then(|| login.cookie(TOKEN_COOKIE, &token.unwrap_or_default(), lifetime));
+    let session = login.cookie(COOKIE_NAME, &session, provider.lifetime());
+    for cookie in [session, login.attempt_cookie(&attempt, "", Duration::ZERO)].into_iter().chain(token) {
         response.headers_mut().extend(cookie.parse().map(|value| (SET_COOKIE, value)));
     }
     response
@@ -85,7 +91,12 @@ fn kept_attempt(headers: &HeaderMap, state: &str) -> Option<(Attempt, Destinatio
 impl Login {
     /// Returns the cookie of an attempt. The browser sends it when the provider leads it back.
     fn attempt_cookie(&self, attempt: &Attempt, value: &str, lifetime: Duration) -> String {
-        format!("{ATTEMPT_COOKIE}{}={value}; Path=/login; {}", attempt.state, self.cookie_attributes(lifetime))
+        format!(
+            "{ATTEMPT_COOKIE}{}={value}; Path={}; {}",
+            attempt.state,
+            public_path::of("/login"),
+            self.cookie_attributes(lifetime)
+        )
     }
 
     fn failed(&self, refusal: &Refusal, next: &Destination) -> Response {

@@ -5,6 +5,8 @@ use axum::http::header::REFERER;
 use axum::http::{Method, Uri};
 use serde::Deserialize;
 
+use crate::web::public_path;
+
 /// Maximum size of a path. It must fit into a cookie, with the rest of an attempt.
 const PATH_BYTES_MAX: usize = 2500;
 
@@ -15,7 +17,7 @@ pub(in crate::web) struct Destination(String);
 
 impl Default for Destination {
     fn default() -> Self {
-        Self("/".into())
+        Self(public_path::of("/"))
     }
 }
 
@@ -35,9 +37,12 @@ impl From<String> for Destination {
 impl Destination {
     /// Returns the page that a request asks for. A form is not sent again: its user returns to the page with the form.
     pub(super) fn of(request: &Request) -> Self {
-        let referer = || Uri::try_from(request.headers().get(REFERER)?.as_bytes()).ok();
-        let uri = if request.method() == Method::GET { Some(request.uri().clone()) } else { referer() };
-        uri.and_then(|uri| Some(uri.path_and_query()?.to_string().into())).unwrap_or_default()
+        let path = |uri: &Uri| uri.path_and_query().map(ToString::to_string);
+        let wanted = match request.method() == Method::GET {
+            true => path(request.uri()).map(|path| public_path::of(&path)),
+            false => request.headers().get(REFERER).and_then(|from| path(&Uri::try_from(from.as_bytes()).ok()?)),
+        };
+        wanted.map(Self::from).unwrap_or_default()
     }
 
     pub(in crate::web) fn path(&self) -> &str {
@@ -46,8 +51,9 @@ impl Destination {
 
     /// Returns the address of a step of the login that passes this destination on.
     pub(in crate::web) fn via(&self, step: &str) -> String {
+        let step = public_path::of(step);
         match *self == Self::default() {
-            true => step.into(),
+            true => step,
             false => format!("{step}?next={}", form_urlencoded::byte_serialize(self.0.as_bytes()).collect::<String>()),
         }
     }

@@ -4,6 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::Extension;
 use maud::{html, Markup};
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value as Outcome;
 use proto::temporal::api::activity::v1::ActivityExecutionListInfo;
 use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
 use proto::temporal::api::workflowservice::v1::{
@@ -12,14 +13,14 @@ use proto::temporal::api::workflowservice::v1::{
 };
 
 use super::error::ErrorPage;
-use super::parts::{
-    action, button, data, fact, label, older, taken, task_queue_link, text_field, time, PageOf, PAGE_SIZE,
-};
+use super::forms::{drastic, hidden, reason_field};
+use super::parts::{copyable, detail, heading, label, older, taken, task_queue_link, time, PageOf, PAGE_SIZE};
 use crate::web::format::pascal;
-use crate::web::frame::{done, Page, Tab};
 use crate::web::input::Fields;
 use crate::web::link::Link;
-use crate::web::pages::quarantine;
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
+use crate::web::pages::{payloads, quarantine};
 use crate::web::User;
 use statemachine::quarantine::SubjectKind;
 
@@ -40,7 +41,7 @@ pub(in crate::web) async fn list(
     };
     let answer = api.list_activity_executions(request).await?;
     let body = html! {
-        h1.above { "Activities outside workflows" }
+        h1 { "Standalone activities" }
         @if answer.executions.is_empty() { p.soft { "None." } } @else {
             div.scroll { table.list {
                 thead { tr { th { "Status" } th { "Activity" } th { "Type" } th { "Task queue" } th { "Scheduled" } th { "Duration" } } }
@@ -54,7 +55,7 @@ pub(in crate::web) async fn list(
 
 fn row(namespace: &str, activity: &ActivityExecutionListInfo) -> Markup {
     html! {
-        tr {
+        tr id={ "run-" (activity.run_id) } {
             td { (status_label(activity.status())) }
             td.id { a href=(activity_link(namespace, &activity.activity_id, &activity.run_id)) { (activity.activity_id) } }
             td { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) }
@@ -95,27 +96,31 @@ pub(in crate::web) async fn one(
     let link = activity_link(&namespace, &id, &run);
     let quarantined = quarantine::note(&api, SubjectKind::Activity, &namespace, &id).await?;
     let body = html! {
-        h1 { (id) " " (status_label(info.status())) }
-        (quarantined)
-        @if info.status() == Status::Running && api.may("TerminateActivityExecution", &namespace) {
-            div.tools {
-                (button("Request cancellation", &link, &[("change", "cancel")]))
-                (action("terminate", "Terminate", &link, text_field("Reason", "reason", "", "why")))
+        (heading(html! { (status_label(info.status())) " " (copyable(&id)) }, html! {
+            @if info.status() == Status::Running && api.may("TerminateActivityExecution", &namespace) {
+                (drastic("cancel", "Request cancellation", "Cancel this activity", &link, html! { (hidden("change", "cancel")) (reason_field()) }))
+                (drastic("terminate", "Terminate", "Terminate this activity", &link, reason_field()))
             }
-        }
+        }))
+        (quarantined)
         dl {
-            (fact("Type", info.activity_type.as_ref().map_or("", |kind| &kind.name)))
-            (fact("Run", &info.run_id))
-            (fact("Task queue", html! { a href=(task_queue_link(&namespace, &info.task_queue)) { (info.task_queue) } }))
-            (fact("Scheduled", time(info.schedule_time.as_ref())))
-            (fact("Closed", time(info.close_time.as_ref())))
-            (fact("Attempt", info.attempt))
-            (fact("Next attempt", time(info.next_attempt_schedule_time.as_ref())))
-            (fact("Last failure", info.last_failure.as_ref().map_or("", |failure| &failure.message)))
-            (fact("Last worker", &info.last_worker_identity))
+            (detail("Type", info.activity_type.as_ref().map_or("", |kind| &kind.name)))
+            (detail("Run", &info.run_id))
+            (detail("Task queue", html! { a href=(task_queue_link(&namespace, &info.task_queue)) { (info.task_queue) } }))
+            (detail("Scheduled", time(info.schedule_time.as_ref())))
+            (detail("Closed", time(info.close_time.as_ref())))
+            (detail("Attempt", info.attempt))
+            (detail("Next attempt", time(info.next_attempt_schedule_time.as_ref())))
+            (detail("Last failure", info.last_failure.as_ref().map(payloads::cause).unwrap_or_default()))
+            (detail("Last worker", &info.last_worker_identity))
         }
-        @if let Some(input) = &answer.input { h2 { "Input" } (data(input)) }
-        @if let Some(outcome) = &answer.outcome { h2 { "Outcome" } (data(outcome)) }
+        h2 { "Input" }
+        (payloads::payloads(answer.input.as_ref(), None))
+        @match answer.outcome.and_then(|outcome| outcome.value) {
+            Some(Outcome::Result(result)) => { h2 { "Result" } (payloads::payloads(Some(&result), None)) }
+            Some(Outcome::Failure(failure)) => { h2 { "Failure" } (payloads::failure(&failure)) }
+            None => {}
+        }
     };
     Ok(Page::of(&namespace, Tab::Activities, &id, body).live())
 }
@@ -139,12 +144,12 @@ pub(in crate::web) async fn change(
             reason,
         };
         api.request_cancel_activity_execution(request).await?;
-        "Cancellation requested"
+        "Cancellation requested."
     } else {
         let request =
             TerminateActivityExecutionRequest { namespace: target, activity_id, run_id, identity, request_id, reason };
         api.terminate_activity_execution(request).await?;
-        "Terminated"
+        "The activity is terminated."
     };
     Ok(done(notice, &activity_link(&namespace, &id, &run)))
 }

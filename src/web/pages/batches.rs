@@ -6,18 +6,25 @@ use axum::Extension;
 use maud::{html, Markup};
 use proto::temporal::api::enums::v1::{BatchOperationState as JobState, BatchOperationType};
 use proto::temporal::api::workflowservice::v1::{
-    DescribeBatchOperationRequest, ListBatchOperationsRequest, StopBatchOperationRequest,
+    DescribeBatchOperationRequest, ListBatchOperationsRequest, StartBatchOperationRequest, StopBatchOperationRequest,
 };
 
 use super::error::ErrorPage;
-use super::parts::{action, fact, label, older, taken, text_field, time, PageOf, PAGE_SIZE};
+use super::forms::{action, id_of, reason_field};
+use super::parts::{
+    copyable, detail, heading, label, older, taken, time, workflow_link, workflows_link, PageOf, PAGE_SIZE,
+};
 use crate::web::format::pascal;
-use crate::web::frame::{done, Page, Tab};
 use crate::web::input::Fields;
 use crate::web::link::Link;
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
 use crate::web::pages::quarantine;
 use crate::web::User;
 use statemachine::quarantine::SubjectKind;
+
+/// Number of the workflows of a batch operation that are named.
+const NAMED_MAX: usize = 20;
 
 fn batch_link(namespace: &str, job: &str) -> Link {
     Tab::Batches.link(namespace).then(job)
@@ -32,16 +39,15 @@ pub(in crate::web) async fn list(
     let request = ListBatchOperationsRequest { namespace: namespace.clone(), page_size, next_page_token };
     let answer = api.list_batch_operations(request).await?;
     let body = html! {
-        h1.above { "Batch operations" }
+        h1 { "Batch operations" }
         p.soft { "Select workflows in their list to change many of them." }
         @if answer.operation_info.is_empty() { p.soft { "No batch operations." } } @else {
             div.scroll { table {
-                thead { tr { th { "State" } th { "Job" } th { "Operation" } th { "Started" } th { "Duration" } } }
+                thead { tr { th { "State" } th { "Job" } th { "Started" } th { "Duration" } } }
                 tbody { @for job in &answer.operation_info {
-                    tr {
+                    tr id=(id_of(&[&job.job_id])) {
                         td { (state_label(job.state())) }
                         td.id { a href=(batch_link(&namespace, &job.job_id)) { (job.job_id) } }
-                        td { (operation_name(job.operation_type)) }
                         td.time { (time(job.start_time.as_ref())) }
                         td.time { (taken(job.start_time.as_ref(), job.close_time.as_ref())) }
                     }
@@ -72,32 +78,46 @@ pub(in crate::web) async fn one(
     Path((namespace, job)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
     let request = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job.clone() };
-    let answer = api.describe_batch_operation(request).await?;
+    let (answer, started) =
+        tokio::try_join!(api.describe_batch_operation(request.clone()), api.batch_request(request))?;
     let quarantined = quarantine::note(&api, SubjectKind::Batch, &namespace, &job).await?;
     let (total, ended) =
         (answer.total_operation_count, answer.complete_operation_count + answer.failure_operation_count);
     let body = html! {
-        h1 { (job) " " (state_label(answer.state())) }
+        (heading(html! { (state_label(answer.state())) " " (copyable(&job)) }, html! {
+            @if answer.state() == JobState::Running && api.may("StopBatchOperation", &namespace) {
+                (action("stop", "Stop", &batch_link(&namespace, &job), reason_field()))
+            }
+        }))
         (quarantined)
         @if answer.state() == JobState::Running {
             p { progress max=(total.max(1)) value=(ended) aria-label="Progress" {} " " (ended) " of " (total) }
-            @if api.may("StopBatchOperation", &namespace) {
-                div.tools { (action("stop", "Stop", &batch_link(&namespace, &job), text_field("Reason", "reason", "", "why"))) }
-            }
         }
         dl {
-            (fact("Operation", operation_name(answer.operation_type)))
-            (fact("Reason", &answer.reason))
-            (fact("Query", &answer.query))
-            (fact("By", &answer.identity))
-            (fact("Started", time(answer.start_time.as_ref())))
-            (fact("Ended", time(answer.close_time.as_ref())))
-            (fact("Workflows", total))
-            (fact("Done", answer.complete_operation_count))
-            (fact("Failed", answer.failure_operation_count))
+            (detail("Operation", operation_name(answer.operation_type)))
+            (detail("Reason", &answer.reason))
+            (detail("Applies to", targets(&namespace, &started)))
+            (detail("By", &answer.identity))
+            (detail("Started", time(answer.start_time.as_ref())))
+            (detail("Ended", time(answer.close_time.as_ref())))
+            (detail("Workflows", total))
+            (detail("Done", answer.complete_operation_count))
+            (detail("Failed", answer.failure_operation_count))
         }
     };
     Ok(Page::of(&namespace, Tab::Batches, &job, body).live())
+}
+
+/// Shows the query of a batch operation, or the first of the workflows that it names.
+fn targets(namespace: &str, request: &StartBatchOperationRequest) -> Markup {
+    #[expect(deprecated, reason = "clients still send the older field")]
+    let (query, named) = (&request.visibility_query, &request.executions);
+    html! {
+        @if !query.is_empty() { a href=(workflows_link(namespace).with("query", query)) { code { (query) } } }
+        @for run in named.iter().take(NAMED_MAX) { div { a href=(workflow_link(namespace, &run.workflow_id, &run.run_id)) { (run.workflow_id) } } }
+        @for one in request.target_executions.iter().take(NAMED_MAX) { div { (one.business_id) } }
+        @if named.len().max(request.target_executions.len()) > NAMED_MAX { "and others" }
+    }
 }
 
 pub(in crate::web) async fn stop(
@@ -105,10 +125,10 @@ pub(in crate::web) async fn stop(
     Path((namespace, job)): Path<(String, String)>,
     body: String,
 ) -> Result<Response, ErrorPage> {
-    let reason = Fields::parse(&body).get("reason").to_owned();
-    let reason = if reason.is_empty() { "stopped in the web pages".into() } else { reason };
+    let fields = Fields::parse(&body);
+    let reason = if fields.is_set("reason") { fields.get("reason") } else { "stopped in the web UI" }.to_owned();
     let (job_id, identity) = (job.clone(), api.identity());
-    api.stop_batch_operation(StopBatchOperationRequest { namespace: namespace.clone(), job_id, reason, identity })
-        .await?;
-    Ok(done("Stopped", &batch_link(&namespace, &job)))
+    let request = StopBatchOperationRequest { namespace: namespace.clone(), job_id, reason, identity };
+    fields.unless_done_before(tonic::Code::NotFound, api.stop_batch_operation(request).await)?;
+    Ok(done("The batch operation has ended.", &batch_link(&namespace, &job)))
 }

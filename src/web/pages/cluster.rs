@@ -8,13 +8,15 @@ use proto::everstep::admin::v1::{DrainNodeRequest, NodeStatus, ShardReplica, Sha
 use tonic::Status;
 
 use super::error::ErrorPage;
-use super::parts::{button, label, taken};
+use super::forms::{button, drastic, hidden, request_id};
+use super::parts::{label, taken};
 use crate::cluster::{problems, NodeState};
 use crate::version;
-use crate::web::format::bytes;
-use crate::web::frame::{done, Page};
+use crate::web::format::{bytes, counted};
 use crate::web::input::Fields;
 use crate::web::link::Link;
+use crate::web::notice::done;
+use crate::web::page::Page;
 use crate::web::User;
 
 pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
@@ -23,7 +25,7 @@ pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage
     let problems = problems(&status);
     let body = html! {
         h1 { "Cluster " (status.cluster_id) }
-        @if problems.is_empty() { p { (label("green", "Whole")) " as node " (status.answered_by) " sees it." } }
+        @if problems.is_empty() { p { (label("green", "Healthy")) " as node " (status.answered_by) " sees it." } }
         @for problem in &problems { p.note { (problem) } }
         (super::quarantine::table(&status))
         h2 { "Nodes" }
@@ -54,7 +56,7 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
     let started = Timestamp { seconds: node.started / 1_000_000_000, nanos: 0 };
     let id = node.node_id.to_string();
     html! {
-        tr {
+        tr id={ "node-" (id) } {
             td.count { (id) }
             td { (label(colour, state.name())) }
             td.count { (leads) }
@@ -66,8 +68,10 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
             td.count { @if node.log_sync_micros > 0 { (millis(node.log_sync_micros)) } }
             td.count { @if let Some(micros) = node.round_trips.iter().map(|to| to.micros).max() { (millis(micros)) } }
             td.tools { @if may_change {
-                @if node.kept_drained { (button("Let it lead again", &Link::to(&["cluster"]), &[("undo-drain", &id)])) }
-                @else if state == NodeState::Up { (button("Drain", &Link::to(&["cluster"]), &[("drain", &id)])) }
+                @if node.kept_drained { (button("Let it lead again", false, &Link::to(&["cluster"]), &[("undo-drain", &id)])) }
+                @else if state == NodeState::Up { (drastic(&format!("drain-{id}"), "Drain", &format!("Drain node {id}"), &Link::to(&["cluster"]), html! {
+                        p { "It hands over the " (counted(leads, "shard")) " that it leads, and leads none until you let it." } (hidden("drain", &id))
+                    })) }
             } }
         }
         @for replica in node.replicas.iter().filter(|replica| !replica.stopped.is_empty()) {
@@ -84,14 +88,15 @@ fn millis(micros: u64) -> String {
 fn shard_row(shard: &ShardStatus, may_change: bool) -> Markup {
     let id = shard.shard.to_string();
     html! {
-        tr {
+        tr id={ "shard-" (id) } {
             td { @if shard.shard == 0 { "system" } @else { (id) } }
             td { @if shard.leader == 0 { (label("red", "None")) } @else { "node " (shard.leader) } }
             td.count { (shard.term) }
             td.count { (shard.committed) }
             td { @for replica in &shard.replicas { (replica_label(replica)) " " } }
             td { @if may_change && shard.voters.len() > 1 {
-                form.inline method="post" action="/cluster" {
+                form.inline id={ "prefer-" (id) } method="post" action=(Link::to(&["cluster"])) {
+                    (request_id())
                     input type="hidden" name="shard" value=(id);
                     select name="leader" aria-label={ "Leader of shard " (id) } {
                         option value="0" selected[shard.preferred_leader == 0] { "any leader" }

@@ -5,7 +5,8 @@ use axum::response::{IntoResponse, Response};
 use maud::html;
 use tonic::{Code, Status};
 
-use crate::web::frame::Page;
+use crate::web::link::Link;
+use crate::web::page::Page;
 
 /// Page for an API error.
 pub(in crate::web) struct ErrorPage(Page);
@@ -23,22 +24,41 @@ impl From<Status> for ErrorPage {
 }
 
 pub(in crate::web) fn page(status: &Status) -> ErrorPage {
-    build(http_status(status.code()), &format!("{:?}", status.code()), status.message())
+    build(http_status(status.code()), &explained(status))
+}
+
+/// Returns the message of an error, in plain words where the API has Temporal's.
+pub(super) fn explained(status: &Status) -> String {
+    match (status.code(), status.message()) {
+        (Code::PermissionDenied, "Request unauthorized.") => "You have no role that allows this here.".into(),
+        (Code::DeadlineExceeded, "context deadline exceeded") => "The cluster did not answer in time.".into(),
+        (Code::NotFound, "workflow execution already completed") => "This run has closed meanwhile.".into(),
+        (Code::NotFound, text) if text.starts_with("workflow execution not found") => {
+            "This run does not exist. It may have been deleted, by a user or after the retention of its namespace."
+                .into()
+        }
+        (_, text) => text.into(),
+    }
 }
 
 pub(in crate::web) fn not_found(message: &str) -> ErrorPage {
-    build(StatusCode::NOT_FOUND, "NotFound", message)
+    build(StatusCode::NOT_FOUND, message)
 }
 
 pub(in crate::web) fn forbidden(message: &str) -> ErrorPage {
-    build(StatusCode::FORBIDDEN, "Forbidden", message)
+    build(StatusCode::FORBIDDEN, message)
 }
 
-fn build(status: StatusCode, title: &str, message: &str) -> ErrorPage {
+pub(in crate::web) fn wrong_method() -> ErrorPage {
+    build(StatusCode::METHOD_NOT_ALLOWED, "This address belongs to a form, or to a page without one.")
+}
+
+fn build(status: StatusCode, message: &str) -> ErrorPage {
+    let title = status.canonical_reason().unwrap_or_default();
     let body = html! {
         h1 { (title) }
         p.note role="alert" { (message) }
-        p { "Go back to correct it, or to " a href="/" { "all namespaces" } "." }
+        p { a href=(Link::home()) { "All namespaces" } }
     };
     ErrorPage(Page::new(title, body).with_status(status))
 }

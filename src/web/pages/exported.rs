@@ -8,8 +8,9 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::workflow::event_row;
 use crate::effects::json;
-use crate::web::frame::Page;
 use crate::web::input::Fields;
+use crate::web::link::Link;
+use crate::web::page::Page;
 
 /// Events that are shown.
 const EVENTS_MAX: usize = 10_000;
@@ -17,12 +18,13 @@ const EVENTS_MAX: usize = 10_000;
 pub(in crate::web) async fn form() -> Page {
     let body = html! {
         h1 { "Open an exported history" }
-        form.fields method="post" action="/open" data-plain {
+        form #import.fields method="post" action=(Link::to(&["open"])) data-answer="exported" {
             label { span { "File" } input type="file" accept=".json,application/json" data-into="history"; }
             label { span { "or its content" } textarea #history name="history" rows="6" spellcheck="false" placeholder="{\"events\": [ … ]}" {} }
             p.buttons { button.main { "Show" } }
             p.soft { "Nothing is stored." }
         }
+        section #exported {}
     };
     Page::new("Open a file", body)
 }
@@ -38,8 +40,10 @@ pub(in crate::web) async fn show(body: String) -> Result<Page, ErrorPage> {
     let start = read.first().and_then(|event| event.event_time);
     let body = html! {
         h1 { "Exported history" }
-        @if events.len() > EVENTS_MAX { p.note { "The first " (EVENTS_MAX) " of " (events.len()) " events." } }
-        @for event in &read { (event_row(None, event, start.as_ref(), false)) }
+        section #exported {
+            @if events.len() > EVENTS_MAX { p.note { "The first " (EVENTS_MAX) " of " (events.len()) " events." } }
+            @for event in &read { (event_row(None, event, start.as_ref())) }
+        }
     };
     Ok(Page::new("Exported history", body))
 }

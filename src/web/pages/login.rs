@@ -2,19 +2,20 @@
 
 use maud::html;
 
-use crate::web::frame::Page;
+use crate::web::link::Link;
 use crate::web::login::Destination;
+use crate::web::page::Page;
 
 pub(in crate::web) fn form(mistake: &str, has_provider: bool, next: &Destination) -> Page {
     let body = html! {
         h1 { "Log in" }
         @if !mistake.is_empty() { p.note role="alert" { (mistake) } }
         @if has_provider { p { a href=(next.via("/login/provider")) { "Log in with your account" } ", or with a key:" } }
-        form.search method="post" action="/login" data-plain {
+        form.search method="post" action=(Link::to(&["login"])) {
             input type="password" name="key" required autofocus autocomplete="current-password" aria-label="API key or token"
                 placeholder="API key or token";
             input type="hidden" name="next" value=(next.path());
-            button { "Log in" }
+            button.main { "Log in" }
         }
     };
     Page::new("Log in", body)
@@ -30,6 +31,7 @@ pub(in crate::web) fn welcome(next: &Destination) -> Page {
 }
 
 pub(in crate::web) fn logged_in() -> Page {
-    let body = html! { h1 { "You are logged in" } form method="post" action="/logout" { button { "Log out" } } };
+    let body =
+        html! { h1 { "You are logged in" } form method="post" action=(Link::to(&["logout"])) { button { "Log out" } } };
     Page::new("Log out", body)
 }

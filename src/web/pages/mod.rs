@@ -1,13 +1,17 @@
 //! One file or folder for each page. All text goes through `maud`, which escapes it.
 
 pub(super) mod activities;
+pub(super) mod attention;
 pub(super) mod batches;
 pub(super) mod cluster;
 pub(super) mod error;
 pub(super) mod exported;
+mod forms;
 pub(super) mod login;
 pub(super) mod namespaces;
+pub(super) mod overview;
 mod parts;
+mod payloads;
 mod quarantine;
 pub(super) mod schedules;
 pub(super) mod settings;

@@ -10,11 +10,13 @@ use proto::temporal::api::workflowservice::v1::{
 };
 
 use super::error::ErrorPage;
-use super::parts::{action, older, text_field, workflows_link, PageOf};
+use super::forms::{action, text_field};
+use super::parts::{heading, older, PageOf};
 use crate::web::format::{self, pascal};
-use crate::web::frame::{done, Page};
 use crate::web::input::{self, Fields};
 use crate::web::link::Link;
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
 use crate::web::User;
 
 const PAGE_SIZE: i32 = 100;
@@ -23,19 +25,18 @@ pub(in crate::web) async fn page(Extension(api): User, Query(page): Query<PageOf
     let request = ListNamespacesRequest { page_size: PAGE_SIZE, next_page_token: page.token(), namespace_filter: None };
     let answer = api.list_namespaces(request).await?;
     let body = html! {
-        h1 { "Namespaces" }
-        @if api.may_operate() {
-            div.tools { (action("create", "Create a namespace", &Link::to(&["namespaces"]), html! {
+        (heading(html! { "Namespaces" }, html! { @if api.may_operate() {
+            (action("create", "Create a namespace", &Link::to(&["namespaces"]), html! {
                 (text_field("Name", "name", "", "orders"))
                 (text_field("Retention of closed workflows", "retention", "3d", "3d"))
                 (text_field("Description", "description", "", ""))
-            })) }
-        }
+            }))
+        } }))
         div.scroll { table.list {
             thead { tr { th { "Name" } th { "State" } th { "Retention" } th { "Owner" } th { "Description" } } }
             tbody { @for namespace in &answer.namespaces { (row(namespace)) } }
         } }
-        (older(&Link::to(&[""]), &answer.next_page_token))
+        (older(&Link::home(), &answer.next_page_token))
     };
     Ok(Page::new("Namespaces", body))
 }
@@ -46,7 +47,7 @@ fn row(namespace: &DescribeNamespaceResponse) -> Markup {
     let state = NamespaceState::try_from(info.state).unwrap_or(NamespaceState::Unspecified);
     html! {
         tr {
-            td.id { a href=(workflows_link(&info.name)) { (info.name) } }
+            td.id { a href=(Tab::Overview.link(&info.name)) { (info.name) } }
             td { (pascal(state.as_str_name(), "NAMESPACE_STATE_")) }
             td.time { (format::duration(retention)) }
             td { (info.owner_email) }
@@ -64,6 +65,6 @@ pub(in crate::web) async fn create(Extension(api): User, body: String) -> Result
         workflow_execution_retention_period: input::duration("Retention", fields.require("retention", "Retention")?)?,
         ..Default::default()
     };
-    api.register_namespace(request).await?;
-    Ok(done("Namespace created", &workflows_link(&namespace)))
+    fields.unless_done_before(tonic::Code::AlreadyExists, api.register_namespace(request).await)?;
+    Ok(done("Namespace created.", &Tab::Overview.link(&namespace)))
 }

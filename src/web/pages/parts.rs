@@ -4,15 +4,12 @@ use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{html, Markup, Render};
 use prost_types::Timestamp;
-use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use serde::Deserialize;
 
-use crate::effects::json;
-use crate::web::decode;
 use crate::web::format::{self, pascal};
-use crate::web::frame::Tab;
 use crate::web::link::Link;
+use crate::web::page::Tab;
 
 /// Number of entries on a page of a list.
 pub(super) const PAGE_SIZE: i32 = 50;
@@ -62,10 +59,17 @@ pub(super) fn task_queue_link(namespace: &str, queue: &str) -> Link {
 
 /// Formats a time in UTC. The browser shows it as its user likes.
 pub(super) fn time(timestamp: Option<&Timestamp>) -> Markup {
+    time_after("", timestamp)
+}
+
+/// Formats a time after `at`, `since` or `until`. The browser changes this word when it shows ages.
+pub(super) fn time_after(word: &str, timestamp: Option<&Timestamp>) -> Markup {
     let time = timestamp.and_then(|at| DateTime::<Utc>::from_timestamp(at.seconds, u32::try_from(at.nanos).ok()?));
     html! {
         @if let Some(time) = time {
-            time datetime=(time.to_rfc3339_opts(SecondsFormat::Millis, true)) { (time.format("%Y-%m-%d %H:%M:%S").to_string()) }
+            time datetime=(time.to_rfc3339_opts(SecondsFormat::Millis, true)) data-word=[(!word.is_empty()).then_some(word)] {
+                (format!("{word} {}", time.format("%Y-%m-%d %H:%M:%S UTC")).trim_start())
+            }
         }
     }
 }
@@ -95,14 +99,14 @@ pub(super) fn status_label(status: i32) -> Markup {
         Status::Running => "blue",
         Status::Completed => "green",
         Status::Failed => "red",
-        Status::TimedOut | Status::Terminated => "orange",
-        Status::Canceled | Status::ContinuedAsNew | Status::Paused | Status::Unspecified => "grey",
+        Status::TimedOut | Status::Terminated | Status::Paused => "orange",
+        Status::Canceled | Status::ContinuedAsNew | Status::Unspecified => "grey",
     };
     label(colour, status_name(status))
 }
 
-/// Returns a row of a list of facts, unless its value is empty.
-pub(super) fn fact(name: &str, value: impl Render) -> Markup {
+/// Returns a row of a list of details, unless its value is empty.
+pub(super) fn detail(name: &str, value: impl Render) -> Markup {
     let value = html! { (value) };
     html! {
         @if !value.0.is_empty() {
@@ -112,74 +116,12 @@ pub(super) fn fact(name: &str, value: impl Render) -> Markup {
     }
 }
 
-/// Shows a message of Temporal's API, such as payloads or a failure.
-pub(super) fn data<M: prost::Message + prost::Name>(message: &M) -> Markup {
-    html! { pre tabindex="0" { (decode::lines(&decode::to_json(message))) } }
+/// Returns a text, to which the script adds a button that copies it.
+pub(super) fn copyable(text: &str) -> Markup {
+    html! { span data-copy { (text) } }
 }
 
-/// Returns a button that opens a form.
-pub(super) fn action(id: &str, name: &str, to: &Link, fields: Markup) -> Markup {
-    html! {
-        button type="button" popovertarget=(id) { (name) }
-        div.dialog popover id=(id) {
-            form method="post" action=(to) {
-                h2 { (name) }
-                (fields)
-                p.buttons { button.main { (name) } " " button type="button" popovertarget=(id) popovertargetaction="hide" { "Close" } }
-            }
-        }
-    }
-}
-
-/// Returns a form that consists of a button.
-pub(super) fn button(name: &str, to: &Link, fields: &[(&str, &str)]) -> Markup {
-    html! {
-        form.inline method="post" action=(to) {
-            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
-            button { (name) }
-        }
-    }
-}
-
-pub(super) fn text_field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
-    html! { label { span { (label) } input name=(name) value=(value) placeholder=(hint) autocomplete="off" spellcheck="false"; } }
-}
-
-pub(super) fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
-    html! { label { span { (label) } textarea name=(name) rows="4" placeholder=(hint) spellcheck="false" { (value) } } }
-}
-
-/// Returns a field for a workflow's arguments, filled in with earlier ones. If some are not JSON, such as encrypted ones, they
-/// stay as they are unless the user enters others.
-pub(super) fn arguments_area(earlier: Option<&Payloads>) -> Markup {
-    let payloads = earlier.map(|earlier| earlier.payloads.as_slice()).unwrap_or_default();
-    if payloads.iter().all(is_json) {
-        let lines: Vec<_> = payloads.iter().map(|payload| decode::one_line(&decode::to_json(payload))).collect();
-        return text_area("Input", "input", &lines.join("\n"), "JSON values, one for each argument");
-    }
-    html! {
-        (text_area("Input", "input", "", "as before; the earlier arguments are not JSON"))
-        input type="hidden" name="input_encoded" value=[earlier.map(|earlier| json::to_json(earlier).to_string())];
-    }
-}
-
-fn is_json(payload: &Payload) -> bool {
-    let encoding = payload.metadata.get("encoding").filter(|_| payload.metadata.len() == 1);
-    encoding.is_some_and(|encoding| ["json/plain", "binary/null"].iter().any(|known| encoding == known))
-}
-
-pub(super) fn check_box(label: &str, name: &str, is_checked: bool) -> Markup {
-    html! { label.check { input type="checkbox" name=(name) value="true" checked[is_checked]; " " (label) } }
-}
-
-/// Returns a choice between `(value, name)`.
-pub(super) fn choice(label: &str, name: &str, options: &[(&str, &str)], chosen: &str) -> Markup {
-    html! {
-        label {
-            span { (label) }
-            select name=(name) {
-                @for (value, text) in options { option value=(value) selected[*value == chosen] { (text) } }
-            }
-        }
-    }
+/// Returns the heading of a page, with its buttons.
+pub(super) fn heading(title: Markup, tools: Markup) -> Markup {
+    html! { div #heading { h1 { (title) } div #tools.tools { (tools) } } }
 }

@@ -14,10 +14,12 @@ use proto::temporal::api::operatorservice::v1::{
 use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, UpdateNamespaceRequest};
 
 use super::error::ErrorPage;
-use super::parts::{action, button, choice, fact, text_field};
+use super::forms::{action, choice, drastic, hidden, id_of, text_field};
+use super::parts::detail;
 use crate::web::format::pascal;
-use crate::web::frame::{done, Page, Tab};
 use crate::web::input::{self, Fields};
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
 use crate::web::User;
 
 const KINDS: [(&str, &str); 7] = [
@@ -39,12 +41,12 @@ pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<Str
     let retention = input::duration_text(config.workflow_execution_retention_ttl.as_ref());
     let (link, may_change) = (Tab::Settings.link(&namespace), api.may("UpdateNamespace", &namespace));
     let body = html! {
-        h1.above { (namespace) }
+        h1 { (namespace) }
         dl {
-            (fact("Id", &info.id))
-            (fact("Description", &info.description))
-            (fact("Owner", &info.owner_email))
-            (fact("Closed workflows are kept for", &retention))
+            (detail("Id", &info.id))
+            (detail("Description", &info.description))
+            (detail("Owner", &info.owner_email))
+            (detail("Closed workflows are kept for", &retention))
         }
         @if may_change {
             div.tools {
@@ -52,6 +54,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<Str
                     (text_field("Description", "description", &info.description, ""))
                     (text_field("Owner", "owner", &info.owner_email, "e-mail address"))
                     (text_field("Retention of closed workflows", "retention", &retention, "3d"))
+                    p.soft { "A shorter retention deletes older closed workflows for good." }
                 }))
                 (action("add", "Add a search attribute", &link.clone().then("attributes"), html! {
                     (text_field("Name", "name", "", "Amount")) (choice("Type", "kind", &KINDS, "2"))
@@ -60,12 +63,14 @@ pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<Str
         }
         h2 { "Search attributes" }
         div.scroll { table {
-            thead { tr { th { "Name" } th { "Type" } th {} } }
+            thead { tr { th { "Name" } th { "Type" } td {} } }
             tbody { @for (name, kind) in attributes.custom_attributes {
                 tr {
                     td.id { (name) }
                     td { (pascal(IndexedValueType::try_from(kind).unwrap_or_default().as_str_name(), "INDEXED_VALUE_TYPE_")) }
-                    td { @if may_change { (button("Remove", &link.clone().then("attributes"), &[("remove", &name)])) } }
+                    td { @if may_change { (drastic(&id_of(&[&name]), "Remove", &format!("Remove {name}"), &link.clone().then("attributes"), html! {
+                        p { "Queries can no longer use it, and workflows that set it are refused." } (hidden("remove", &name))
+                    })) } }
                 }
             } }
         } }
@@ -79,15 +84,14 @@ pub(in crate::web) async fn change(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    let update_info = UpdateNamespaceInfo {
-        description: fields.get("description").into(),
-        owner_email: fields.get("owner").into(),
-        ..Default::default()
-    };
-    let config = NamespaceConfig {
-        workflow_execution_retention_ttl: input::duration("Retention", fields.require("retention", "Retention")?)?,
-        ..Default::default()
-    };
+    // The API leaves an empty field as it is.
+    let (mut update_info, mut config) = (UpdateNamespaceInfo::default(), NamespaceConfig::default());
+    let text = |label| move |text: &str| input::required(text, label).map(str::to_owned);
+    fields.update("description", &mut update_info.description, text("Description"))?;
+    fields.update("owner", &mut update_info.owner_email, text("Owner"))?;
+    fields.update("retention", &mut config.workflow_execution_retention_ttl, |text| {
+        input::duration("Retention", input::required(text, "Retention")?)
+    })?;
     let request = UpdateNamespaceRequest {
         namespace: namespace.clone(),
         update_info: Some(update_info),
@@ -95,7 +99,7 @@ pub(in crate::web) async fn change(
         ..Default::default()
     };
     api.update_namespace(request).await?;
-    Ok(done("Saved", &Tab::Settings.link(&namespace)))
+    Ok(done("Saved.", &Tab::Settings.link(&namespace)))
 }
 
 /// Adds or removes a search attribute.
@@ -106,16 +110,16 @@ pub(in crate::web) async fn change_attributes(
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
     let notice = if fields.is_set("remove") {
-        let search_attributes = vec![fields.get("remove").to_owned()];
-        api.remove_search_attributes(RemoveSearchAttributesRequest { search_attributes, namespace: namespace.clone() })
-            .await?;
-        "Search attribute removed"
+        let search_attributes = vec![fields.value("remove")];
+        let request = RemoveSearchAttributesRequest { search_attributes, namespace: namespace.clone() };
+        fields.unless_done_before(tonic::Code::NotFound, api.remove_search_attributes(request).await)?;
+        "Search attribute removed."
     } else {
         let (name, kind) = (fields.require("name", "Name")?.to_owned(), fields.get("kind").parse().unwrap_or_default());
         let search_attributes = BTreeMap::from([(name, kind)]);
         api.add_search_attributes(AddSearchAttributesRequest { search_attributes, namespace: namespace.clone() })
             .await?;
-        "Search attribute added"
+        "Search attribute added."
     };
     Ok(done(notice, &Tab::Settings.link(&namespace)))
 }

@@ -6,18 +6,23 @@ use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::Extension;
 use maud::{html, Markup};
+use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{RateLimitSource, TaskQueueType};
 use proto::temporal::api::taskqueue::v1::{TaskQueue, TaskQueueStats};
 use proto::temporal::api::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest, ListWorkflowExecutionsRequest,
 };
 use serde::Deserialize;
+use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::error::ErrorPage;
-use super::parts::{quoted, task_queue_link, text_field, time, workflows_link};
+use super::forms::id_of;
+use super::parts::{quoted, task_queue_link, time, workflows_link};
+use crate::cluster::now;
+use crate::reads::attention::is_recent_poll;
 use crate::web::api::Api;
 use crate::web::format;
-use crate::web::frame::{Page, Tab};
+use crate::web::page::{Page, Tab};
 use crate::web::User;
 
 /// Open workflows in which queues are looked for.
@@ -56,13 +61,13 @@ pub(in crate::web) async fn list(
         queues.entry(workflow.task_queue).or_default().1 += 1;
     }
     let body = html! {
-        h1.above { "Task queues" }
-        form.search method="get" { (text_field("Name", "name", "", "of any task queue")) button { "Show" } }
+        h1 { "Task queues" }
+        form #search.search method="get" data-keep { input name="name" aria-label="Name" placeholder="name of any task queue"; button { "Show" } }
         p.soft { "Those of known workers and of the newest " (WORKFLOWS) " open workflows:" }
         div.scroll { table.list {
             thead { tr { th { "Task queue" } th { "Known workers" } th { "Open workflows" } } }
             tbody { @for (queue, (workers, workflows)) in &queues {
-                tr {
+                tr id=(id_of(&[queue])) {
                     td.id { a href=(task_queue_link(&namespace, queue)) { (queue) } }
                     td.count { (workers) }
                     td.count { (workflows) }
@@ -106,12 +111,35 @@ async fn describe(
     .await
 }
 
+/// The workers of a task queue.
+pub(super) struct Workers {
+    /// Number of those that still take tasks.
+    pub(super) recent: usize,
+    pub(super) last_poll: Option<Timestamp>,
+}
+
+impl Workers {
+    fn of(described: &DescribeTaskQueueResponse) -> Self {
+        let polls =
+            || described.pollers.iter().filter_map(|poller| poller.last_access_time.as_ref()).map(nanos_of_timestamp);
+        Self {
+            recent: polls().filter(|poll| is_recent_poll(*poll, now())).count(),
+            last_poll: polls().max().map(timestamp),
+        }
+    }
+}
+
+/// Returns `None` if the queue cannot be described.
+pub(super) async fn workers(api: &Api, namespace: &str, queue: &str, kind: TaskQueueType) -> Option<Workers> {
+    describe(api, namespace, queue, kind).await.ok().as_ref().map(Workers::of)
+}
+
 fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
     let stats = described.stats.unwrap_or_default();
     html! {
         h2 { (name) }
-        @if stats.approximate_backlog_count > 0 && described.pollers.is_empty() {
-            p.note { (stats.approximate_backlog_count) " tasks wait, and no worker polls this queue." }
+        @if stats.approximate_backlog_count > 0 && Workers::of(described).recent == 0 {
+            p.note { "No worker has polled this queue in the last minute. Its backlog has " (format::counted(stats.approximate_backlog_count, "task")) "." }
         }
         div.scroll { table {
             thead { tr { th { "Priority" } th { "Waiting" } th { "Oldest" } th { "Added/s" } th { "Taken/s" } } }

@@ -8,7 +8,7 @@ use proto::temporal::api::workflowservice::v1::ListWorkersRequest;
 use super::error::ErrorPage;
 use super::parts::{label, older, task_queue_link, time, PageOf, PAGE_SIZE};
 use crate::web::format::pascal;
-use crate::web::frame::{Page, Tab};
+use crate::web::page::{Page, Tab};
 use crate::web::User;
 
 pub(in crate::web) async fn list(
@@ -24,7 +24,7 @@ pub(in crate::web) async fn list(
     };
     let answer = api.list_workers(request).await?;
     let body = html! {
-        h1.above { "Workers" }
+        h1 { "Workers" }
         p.soft { "Workers of older SDKs do not report. The page of a task queue has everybody who polls it." }
         @if answer.workers.is_empty() { p.soft { "None." } } @else {
             div.scroll { table.list {

@@ -12,7 +12,7 @@ const DEEP_AS_NEXT: &str = "next=%2Fnamespaces%2Fa%2Fworkflows%3Fquery%3Da%2B%25
 
 fn with_authenticator(authenticator: Arc<Authenticator>, audit: Option<Arc<AuditLog>>) -> Login {
     let services = Services { authenticator: Some(authenticator), audit, ..services() };
-    Login { services: Arc::new(services), provider: None, is_encrypted: false }
+    Login { services: Arc::new(services), provider: None, is_encrypted: false, passes_token: false }
 }
 
 async fn body_of(response: Response<Body>) -> String {
@@ -100,6 +100,26 @@ async fn forms_are_judged_alike_with_http_2_and_behind_a_proxy() {
         let response = response.expect("infallible");
         assert_eq!(response.status().as_u16(), if refusal.is_empty() { 303 } else { 403 }, "{case:?}");
         assert!(body_of(response).await.contains(refusal), "{case:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_script_passes_a_proxy_that_changes_the_host() {
+    let (origin, script) = (("origin", "http://proxy"), ("x-requested-with", "everstep"));
+    assert_eq!(ask("POST", "/logout", &[origin], "").await.0, 403);
+    assert_eq!(ask("POST", "/logout", &[origin, script], "").await.0, 303);
+    assert_eq!(ask("POST", "/logout", &[origin, script, ("sec-fetch-site", "cross-site")], "").await.0, 403);
+}
+
+#[tokio::test]
+async fn the_script_gets_the_token_only_if_that_is_configured() {
+    let cookie = format!("everstep-session={}", KEY.text);
+    let headers = [("cookie", cookie.as_str()), ("x-requested-with", "everstep")];
+    for (passes_token, headers, status) in
+        [(true, &headers[..], 200), (false, &headers, 404), (true, &headers[..1], 404), (true, &headers[1..], 401)]
+    {
+        let answer = ask_pages(Login { passes_token, ..login(true) }, "GET", "/codec-token", headers, "").await;
+        assert_eq!(answer.0, status, "{passes_token} {headers:?}");
     }
 }
 

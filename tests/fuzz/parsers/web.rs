@@ -5,7 +5,7 @@ use std::sync::Arc;
 use everstep::effects::json::from_json;
 use everstep::web::headers::{cookie, is_from_another_site, Guard};
 use everstep::web::input::Fields;
-use everstep::web::{decode, format, history_text, link};
+use everstep::web::{decode, format, history_text, link, markdown};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use proto::temporal::api::common::v1::Payload;
@@ -14,6 +14,8 @@ use statemachine::text::hex;
 
 use crate::input::{parts, text, texts, Choices};
 use crate::messages::{Generator, Known};
+
+const MARKDOWN_ELEMENTS: &str = "p a h3 em strong del code pre blockquote ul ol li br hr table thead tbody tr th td";
 
 /// Input: a field of a form, which is also the header `host`; then `origin` and `cookie`. A text survives the way
 /// through a link or a form, and a request from another origin is recognised.
@@ -24,10 +26,10 @@ pub fn input(input: &[u8]) {
     assert_eq!(percent_decode_str(&encoded).decode_utf8().as_ref(), Ok(&entered));
     assert!(!encoded.contains(['/', '.', '?', '#', '&', '+', '"', '<']));
     let fields = Fields::parse(&format!("a={encoded}&b_encoded={encoded}"));
-    assert_eq!(fields.get("a"), entered.trim());
+    assert_eq!(fields.get("a"), entered.replace("\r\n", "\n").trim());
     fields.payloads("b").ok();
     for payload in fields.payloads("a").ok().flatten().unwrap_or_default().payloads {
-        assert!(payload.data.is_empty() || serde_json::from_slice::<serde_json::Value>(&payload.data).is_ok());
+        assert!(payload.data.is_empty() || fields.get("a").contains(&*text(&payload.data)));
     }
     if let Some(bytes) = format::from_hex(&entered) {
         assert_eq!(hex(&bytes), entered.to_lowercase());
@@ -50,18 +52,27 @@ pub fn output(input: &[u8]) {
     for encoding in [b"json/plain", input] {
         let metadata = [("encoding".to_owned(), encoding.to_vec().into())].into();
         let value = decode::to_json(&Payload { metadata, data: input.to_vec().into(), ..Default::default() });
-        check_markup(&decode::lines(&value).into_string());
+        check_markup(&decode::lines(&value, 100).into_string());
         std::hint::black_box(decode::one_line(&value));
+    }
+    for element in markdown::block(&text(input)).0.split('<').skip(1) {
+        let tag = element.split('>').next().unwrap_or_default().trim_matches(['/', ' ']);
+        let is_link =
+            ["a href=\"https://", "a href=\"http://", "a href=\"mailto:"].iter().any(|link| tag.starts_with(link));
+        assert!(
+            is_link || tag.starts_with("ol start=") || MARKDOWN_ELEMENTS.split(' ').any(|known| known == tag),
+            "{tag}"
+        );
     }
     let generated: HistoryEvent = Generator::new(&mut Choices(input), &Known::default()).message();
     for event in from_json(&text(input)).into_iter().chain([generated]) {
-        check_markup(&history_text::event(&event).details().into_string());
+        check_markup(&history_text::event(&event).details(100).into_string());
     }
 }
 
-/// The only element is the one around an encoded payload.
+/// The only elements are those around payloads.
 fn check_markup(markup: &str) {
-    let elements = markup.matches("<span data-payload=\"").count();
+    let [encoded, plain] = ["<span data-payload=\"", "<span data-json>"].map(|start| markup.matches(start).count());
     let counts = ['<', '>', '"'].map(|sign| markup.matches(sign).count());
-    assert_eq!(counts, [2 * elements; 3], "{markup}");
+    assert_eq!(counts, [2 * (encoded + plain), 2 * (encoded + plain), 2 * encoded], "{markup}");
 }

@@ -6,24 +6,25 @@ use axum::Extension;
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use proto::temporal::api::schedule::v1::{
-    IntervalSpec, Schedule, ScheduleAction, SchedulePolicies, ScheduleSpec, ScheduleState,
-};
+use proto::temporal::api::schedule::v1::{IntervalSpec, Schedule, ScheduleSpec};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     CreateScheduleRequest, DescribeScheduleRequest, UpdateScheduleRequest,
 };
-use tonic::Status;
+use statemachine::time::timestamp;
+use tonic::{Code, Status};
 
-use super::schedule_link;
+use super::{cron, schedule_link, times};
 use crate::effects::json;
+use crate::web::api::Api;
 use crate::web::format::{self, hex};
-use crate::web::frame::{done, Page, Tab};
-use crate::web::input::{self, Fields};
+use crate::web::input::{self, required, Fields};
 use crate::web::link::Link;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{arguments_area, check_box, choice, text_area, text_field};
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
+use crate::web::pages::error::{explained, ErrorPage};
+use crate::web::pages::forms::{arguments_area, check_box, choice, hidden, request_id, submit, text_area, text_field};
 use crate::web::User;
 
 const OVERLAPS: [(&str, &str); 6] = [
@@ -38,7 +39,7 @@ const OVERLAPS: [(&str, &str); 6] = [
 pub(in crate::web) async fn new(Path(namespace): Path<String>) -> Page {
     let body = html! {
         h1 { "Create a schedule" }
-        (form(&Schedule::default(), &Tab::Schedules.link(&namespace).page("new"), true, &[]))
+        (form(&namespace, "", &Schedule::default(), &[]))
     };
     Page::of(&namespace, Tab::Schedules, "Create a schedule", body)
 }
@@ -51,12 +52,18 @@ pub(in crate::web) async fn edit(
     let answer = api.describe_schedule(request).await?;
     let body = html! {
         h1 { "Edit " (id) }
-        (form(&answer.schedule.unwrap_or_default(), &schedule_link(&namespace, &id).then("edit"), false, &answer.conflict_token))
+        (form(&namespace, &id, &answer.schedule.unwrap_or_default(), &answer.conflict_token))
     };
     Ok(Page::of(&namespace, Tab::Schedules, &id, body))
 }
 
-fn form(schedule: &Schedule, to: &Link, is_new: bool, token: &[u8]) -> Markup {
+/// `id` is empty for a new schedule.
+fn form(namespace: &str, id: &str, schedule: &Schedule, token: &[u8]) -> Markup {
+    let to: Link = if id.is_empty() {
+        Tab::Schedules.link(namespace).page("new")
+    } else {
+        schedule_link(namespace, id).then("edit")
+    };
     let (spec, policies) = (schedule.spec.clone().unwrap_or_default(), schedule.policies.unwrap_or_default());
     let (state, workflow) = (schedule.state.clone().unwrap_or_default(), workflow_of(schedule));
     let intervals = spec.interval.iter().map(|interval| {
@@ -64,29 +71,28 @@ fn form(schedule: &Schedule, to: &Link, is_new: bool, token: &[u8]) -> Markup {
         let offset = offset.map(|offset| format!(" offset {}", input::duration_text(Some(&offset))));
         format!("{}{}", input::duration_text(interval.interval.as_ref()), offset.unwrap_or_default())
     });
-    let calendars = spec.structured_calendar.iter().map(|calendar| json::to_json(calendar).to_string());
-    let lines = |lines: &mut dyn Iterator<Item = String>| lines.collect::<Vec<_>>().join("\n");
-    let hidden = html! { input type="hidden" name="token" value=(hex(token)); };
+    let head = html! {
+        (request_id()) (hidden("token", &hex(token))) (hidden("schedule", id))
+        @if id.is_empty() { (text_field("Schedule id", "id", "", "daily-report")) }
+    };
+    let buttons = html! { p.buttons { (submit(if id.is_empty() { "Create" } else { "Save" })) } };
     html! {
-        form.fields method="post" action=(to) {
-            (hidden)
-            @if is_new { (text_field("Schedule id", "id", "", "daily-report")) }
-            h2 { "Workflow" }
-            (text_field("Type", "type", &workflow.workflow_type.clone().unwrap_or_default().name, "as the worker names it"))
-            (text_field("Workflow id", "workflow", &workflow.workflow_id, "each start adds its time"))
-            (text_field("Task queue", "queue", &workflow.task_queue.clone().unwrap_or_default().name, "the worker's"))
-            (arguments_area(workflow.input.as_ref()))
-            (text_field("Execution timeout", "timeout", &input::duration_text(workflow.workflow_execution_timeout.as_ref()), "none, or 24h"))
+        form #schedule.fields method="post" action=(to) data-preview=(Tab::Schedules.link(namespace).page("preview")) {
+            (head)
             h2 { "Times" }
-            (text_area("Cron", "cron", &spec.cron_string.join("\n"), "0 9 * * MON-FRI, one in each line"))
-            (text_area("Intervals", "intervals", &lines(&mut { intervals }), "1h, or 24h offset 30m, one in each line"))
-            @if !spec.structured_calendar.is_empty() {
-                (text_area("Calendars", "calendars", &lines(&mut { calendars }), "JSON, one in each line"))
-            }
+            (text_area("Cron", "cron", &cron::lines(&spec).join("\n"), "0 9 * * MON-FRI, one in each line"))
+            (text_area("Intervals", "intervals", &intervals.collect::<Vec<_>>().join("\n"), "1h, or 24h offset 30m, one in each line"))
             (text_field("Time zone", "zone", &spec.timezone_name, "UTC, or Europe/Berlin"))
+            div #preview.waits aria-live="polite" hidden {}
             (text_field("Not before (UTC)", "start", &format::time(spec.start_time.as_ref()), "2026-03-01 09:00"))
             (text_field("Not after (UTC)", "end", &format::time(spec.end_time.as_ref()), "2026-03-01 09:00"))
             (text_field("Jitter", "jitter", &input::duration_text(spec.jitter.as_ref()), "random delay, at most this"))
+            h2 { "Workflow" }
+            (text_field("Type", "type", &workflow.workflow_type.clone().unwrap_or_default().name, "as the worker names it"))
+            (text_field("Workflow id", "workflow", &workflow.workflow_id, "the schedule's id, if empty; each start adds its time"))
+            (text_field("Task queue", "queue", &workflow.task_queue.clone().unwrap_or_default().name, "the worker's"))
+            (arguments_area(workflow.input.as_ref()))
+            (text_field("Execution timeout", "timeout", &input::duration_text(workflow.workflow_execution_timeout.as_ref()), "none, or 24h"))
             h2 { "Policies" }
             (choice("If the last workflow still runs", "overlap", &OVERLAPS, &policies.overlap_policy.max(1).to_string()))
             (text_field("Catch up after a downtime", "catchup", &input::duration_text(policies.catchup_window.as_ref()), "365d; starts missed for longer are skipped"))
@@ -94,15 +100,14 @@ fn form(schedule: &Schedule, to: &Link, is_new: bool, token: &[u8]) -> Markup {
             (check_box("Paused", "paused", state.paused))
             (text_field("Notes", "notes", &state.notes, ""))
             (text_field("Starts left", "remaining", &if state.limited_actions { state.remaining_actions.to_string() } else { String::new() }, "no limit"))
-            p.buttons { button.main { @if is_new { "Create" } @else { "Save" } } }
+            (buttons)
         }
-        details {
+        details #as-json {
             summary { "All options, as JSON" }
-            form.fields method="post" action=(to) {
-                (hidden)
-                @if is_new { (text_field("Schedule id", "id", "", "daily-report")) }
-                textarea name="json" rows="24" aria-label="Schedule" spellcheck="false" { (format!("{:#}", json::to_json(schedule))) }
-                p.buttons { button.main { @if is_new { "Create" } @else { "Save" } } }
+            form #json.fields method="post" action=(to) {
+                (head) (hidden("as_json", "true"))
+                (text_area("Schedule", "json", &format!("{:#}", json::to_json(schedule)), ""))
+                (buttons)
             }
         }
     }
@@ -115,63 +120,90 @@ fn workflow_of(schedule: &Schedule) -> NewWorkflowExecutionInfo {
     }
 }
 
-/// Applies the form to a schedule. Options that have no field stay as they are.
-fn changed(schedule: &Schedule, fields: &Fields) -> Result<Schedule, Status> {
-    if fields.is_set("json") {
-        return json::from_json(fields.get("json")).map_err(|error| Status::invalid_argument(format!("JSON: {error}")));
+/// Applies the fields that the user has edited to a schedule.
+fn changed(mut schedule: Schedule, fields: &Fields) -> Result<Schedule, Status> {
+    if fields.is_set("as_json") {
+        let read =
+            |text: &str| json::from_json(text).map_err(|error| Status::invalid_argument(format!("JSON: {error}")));
+        fields.update("json", &mut schedule, read)?;
+        return Ok(schedule);
     }
-    let workflow = NewWorkflowExecutionInfo {
-        workflow_id: fields.require("workflow", "Workflow id")?.into(),
-        workflow_type: Some(WorkflowType { name: fields.require("type", "Type")?.into() }),
-        task_queue: Some(TaskQueue { name: fields.require("queue", "Task queue")?.into(), ..Default::default() }),
-        input: fields.payloads("input")?,
-        workflow_execution_timeout: input::duration("Execution timeout", fields.get("timeout"))?,
-        ..workflow_of(schedule)
+    change_times(schedule.spec.get_or_insert_default(), fields)?;
+    let mut workflow = workflow_of(&schedule);
+    fields.update("type", &mut workflow.workflow_type, |name| Ok(Some(WorkflowType { name: name.into() })))?;
+    fields.update("workflow", &mut workflow.workflow_id, |id| Ok(id.into()))?;
+    fields.update("queue", &mut workflow.task_queue, |name| {
+        Ok(Some(TaskQueue { name: name.into(), ..Default::default() }))
+    })?;
+    fields.update_payloads("input", &mut workflow.input)?;
+    fields.update("timeout", &mut workflow.workflow_execution_timeout, |text| {
+        input::duration("Execution timeout", text)
+    })?;
+    required(workflow.workflow_type.as_ref().map_or("", |kind| &kind.name), "Type")?;
+    required(workflow.task_queue.as_ref().map_or("", |queue| &queue.name), "Task queue")?;
+    if workflow.workflow_id.is_empty() {
+        workflow.workflow_id = if fields.is_set("id") { fields.get("id").into() } else { fields.value("schedule") };
+    }
+    schedule.action.get_or_insert_default().action = Some(Action::StartWorkflow(workflow));
+
+    let is_checked = |text: &str| Ok(!text.is_empty());
+    let policies = schedule.policies.get_or_insert_default();
+    fields.update("overlap", &mut policies.overlap_policy, |policy| Ok(policy.parse().unwrap_or_default()))?;
+    fields.update("catchup", &mut policies.catchup_window, |text| input::duration("Catch up", text))?;
+    fields.update("pause_on_failure", &mut policies.pause_on_failure, is_checked)?;
+    let state = schedule.state.get_or_insert_default();
+    fields.update("notes", &mut state.notes, |notes| Ok(notes.into()))?;
+    fields.update("paused", &mut state.paused, is_checked)?;
+    if let Some(text) = fields.edited("remaining") {
+        let not_a_number = |_| Status::invalid_argument(format!("Starts left: {text:?} is not a number"));
+        state.limited_actions = !text.is_empty();
+        state.remaining_actions = if text.is_empty() { 0 } else { text.parse::<u32>().map_err(not_a_number)?.into() };
+    }
+    Ok(schedule)
+}
+
+fn change_times(spec: &mut ScheduleSpec, fields: &Fields) -> Result<(), Status> {
+    let interval = |line: &str| {
+        let (every, offset) = line.split_once("offset").unwrap_or((line, ""));
+        Ok(IntervalSpec {
+            interval: input::duration("Intervals", every)?,
+            phase: input::duration("Intervals", offset)?,
+        })
     };
-    let policies = SchedulePolicies {
-        overlap_policy: fields.get("overlap").parse().unwrap_or_default(),
-        catchup_window: input::duration("Catch up", fields.get("catchup"))?,
-        pause_on_failure: fields.is_set("pause_on_failure"),
-        ..schedule.policies.unwrap_or_default()
+    if let Some(text) = fields.edited("cron") {
+        cron::replace(spec, text);
+    }
+    if let Some(zone) = fields.edited("zone") {
+        (spec.timezone_name, spec.timezone_data) = (zone.into(), Default::default());
+    }
+    fields.update("intervals", &mut spec.interval, |text| {
+        text.lines().filter(|line| !line.trim().is_empty()).map(interval).collect()
+    })?;
+    fields.update("start", &mut spec.start_time, |text| input::time("Not before", text))?;
+    fields.update("end", &mut spec.end_time, |text| input::time("Not after", text))?;
+    fields.update("jitter", &mut spec.jitter, |text| input::duration("Jitter", text))
+}
+
+/// Says when the schedule in a form would start workflows.
+pub(in crate::web) async fn preview(Extension(api): User, Path(namespace): Path<String>, body: String) -> Page {
+    let fields = Fields::parse(&body);
+    let previewed = async {
+        let mut spec = match fields.value("schedule") {
+            id if id.is_empty() => ScheduleSpec::default(),
+            id => stored(&api, &namespace, &id).await?.spec.unwrap_or_default(),
+        };
+        change_times(&mut spec, &fields)?;
+        api.preview(&namespace, spec).await
     };
-    let remaining = match fields.get("remaining") {
-        "" => None,
-        text => {
-            Some(text.parse().map_err(|_| Status::invalid_argument(format!("Starts left: {text:?} is not a number")))?)
-        }
-    };
-    let state = ScheduleState {
-        notes: fields.get("notes").into(),
-        paused: fields.is_set("paused"),
-        limited_actions: remaining.is_some(),
-        remaining_actions: remaining.unwrap_or_default(),
-    };
-    Ok(Schedule {
-        spec: Some(spec(schedule.spec.clone().unwrap_or_default(), fields)?),
-        action: Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }),
-        policies: Some(policies),
-        state: Some(state),
+    Page::fragment(match previewed.await {
+        Ok((spec, next)) => times(&spec, &next.into_iter().map(timestamp).collect::<Vec<_>>()),
+        Err(status) => html! { p.red { (explained(&status)) } },
     })
 }
 
-fn spec(before: ScheduleSpec, fields: &Fields) -> Result<ScheduleSpec, Status> {
-    let lines = |name| fields.get(name).lines().map(str::trim).filter(|line| !line.is_empty());
-    let calendars = lines("calendars").map(json::from_json).collect::<Result<Vec<_>, _>>();
-    let interval = |line: &str| {
-        let (every, offset) = line.split_once("offset").unwrap_or((line, ""));
-        let (interval, phase) = (input::duration("Intervals", every)?, input::duration("Intervals", offset)?);
-        Ok::<_, Status>(IntervalSpec { interval, phase })
-    };
-    Ok(ScheduleSpec {
-        cron_string: lines("cron").map(str::to_owned).collect(),
-        interval: lines("intervals").map(interval).collect::<Result<_, _>>()?,
-        structured_calendar: calendars.map_err(|error| Status::invalid_argument(format!("Calendars: {error}")))?,
-        timezone_name: fields.get("zone").into(),
-        start_time: input::time("Not before", fields.get("start"))?,
-        end_time: input::time("Not after", fields.get("end"))?,
-        jitter: input::duration("Jitter", fields.get("jitter"))?,
-        ..before
-    })
+async fn stored(api: &Api, namespace: &str, id: &str) -> Result<Schedule, Status> {
+    let request = DescribeScheduleRequest { namespace: namespace.into(), schedule_id: id.into() };
+    Ok(api.describe_schedule(request).await?.schedule.unwrap_or_default())
 }
 
 pub(in crate::web) async fn create(
@@ -184,13 +216,13 @@ pub(in crate::web) async fn create(
     let request = CreateScheduleRequest {
         namespace: namespace.clone(),
         schedule_id: schedule_id.clone(),
-        schedule: Some(changed(&Schedule::default(), &fields)?),
+        schedule: Some(changed(Schedule::default(), &fields)?),
         identity: api.identity(),
         request_id: fields.request_id(),
         ..Default::default()
     };
     api.create_schedule(request).await?;
-    Ok(done("Schedule created", &schedule_link(&namespace, &schedule_id)))
+    Ok(done("Schedule created.", &schedule_link(&namespace, &schedule_id)))
 }
 
 pub(in crate::web) async fn change(
@@ -199,18 +231,21 @@ pub(in crate::web) async fn change(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
-    let before = api.describe_schedule(request).await?.schedule.unwrap_or_default();
     let request = UpdateScheduleRequest {
         namespace: namespace.clone(),
         schedule_id: id.clone(),
-        schedule: Some(changed(&before, &fields)?),
+        schedule: Some(changed(stored(&api, &namespace, &id).await?, &fields)?),
         // Somebody else's change in the meantime is not overwritten.
         conflict_token: format::from_hex(fields.get("token")).unwrap_or_default().into(),
         identity: api.identity(),
         request_id: fields.request_id(),
         ..Default::default()
     };
-    api.update_schedule(request).await?;
-    Ok(done("Schedule saved", &schedule_link(&namespace, &id)))
+    api.update_schedule(request).await.map_err(|status| match (status.code(), status.message()) {
+        (Code::FailedPrecondition, "mismatched conflict token") => Status::aborted(
+            "Nothing was saved: somebody has changed, paused or resumed this schedule since this form was opened. Open it again.",
+        ),
+        _ => status,
+    })?;
+    Ok(done("Schedule saved.", &schedule_link(&namespace, &id)))
 }

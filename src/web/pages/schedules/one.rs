@@ -4,21 +4,25 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::Extension;
 use maud::{html, Markup};
+use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{
-    BackfillRequest, ScheduleActionResult, ScheduleInfo, SchedulePatch, TriggerImmediatelyRequest,
+    BackfillRequest, ScheduleActionResult, ScheduleInfo, SchedulePatch, ScheduleState, TriggerImmediatelyRequest,
 };
 use proto::temporal::api::workflowservice::v1::{DeleteScheduleRequest, DescribeScheduleRequest, PatchScheduleRequest};
-use tonic::Status;
-
-use super::{schedule_link, state_label};
-use crate::web::api::Api;
-use crate::web::frame::{done, Page, Tab};
-use crate::web::input::{self, Fields};
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{action, button, data, fact, text_field, time, workflow_link};
-use crate::web::pages::quarantine;
-use crate::web::User;
 use statemachine::quarantine::SubjectKind;
+use tonic::{Code, Status};
+
+use super::pause_many::notes_after_pause;
+use super::{schedule_link, state_label, times};
+use crate::web::api::Api;
+use crate::web::input::{self, Fields};
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
+use crate::web::pages::error::ErrorPage;
+use crate::web::pages::forms::{action, drastic, hidden, id_of, menu, reason_field, text_field};
+use crate::web::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
+use crate::web::pages::{payloads, quarantine};
+use crate::web::User;
 
 pub(in crate::web) async fn page(
     Extension(api): User,
@@ -27,52 +31,69 @@ pub(in crate::web) async fn page(
     let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
     let answer = api.describe_schedule(request).await?;
     let (schedule, info) = (answer.schedule.unwrap_or_default(), answer.info.unwrap_or_default());
-    let state = schedule.state.unwrap_or_default();
+    let state = schedule.state.clone().unwrap_or_default();
+    let workflow = schedule
+        .action
+        .as_ref()
+        .and_then(|action| action.action.as_ref())
+        .map(|Action::StartWorkflow(workflow)| workflow);
     let quarantined = quarantine::note(&api, SubjectKind::Schedule, &namespace, &id).await?;
+    let next = if state.paused { &[] } else { info.future_action_times.as_slice() };
     let body = html! {
-        h1 { (id) " " (state_label(state.paused)) }
+        (heading(html! { (state_label(state.paused)) " " (copyable(&id)) }, actions(&api, &namespace, &id, &state)))
         (quarantined)
-        (actions(&api, &namespace, &id, state.paused))
-        dl {
-            (fact("Notes", &state.notes))
-            (fact("Created", time(info.create_time.as_ref())))
-            (fact("Changed", time(info.update_time.as_ref())))
-            (counts(&info))
-            @if state.limited_actions { (fact("Starts left", state.remaining_actions)) }
+        section #times-of-schedule.waits aria-label="Times" {
+            @if state.paused { p { b { "Paused" } @if !state.notes.is_empty() { ": " (state.notes) } } }
+            (times(&schedule.spec.clone().unwrap_or_default(), next))
         }
-        h2 { "Next starts" }
-        @if info.future_action_times.is_empty() { p.soft { "None." } }
-        ol.times { @for at in &info.future_action_times { li { (time(Some(at))) } } }
         (latest(&namespace, &info.recent_actions))
-        h2 { "Times" }
-        @if let Some(spec) = &schedule.spec { (data(spec)) }
-        h2 { "Workflow" }
-        @if let Some(action) = &schedule.action { (data(action)) }
-        h2 { "Policies" }
-        @if let Some(policies) = &schedule.policies { (data(policies)) }
+        div #details.columns {
+            section {
+                h2 { "Details" }
+                dl {
+                    @if let Some(workflow) = workflow {
+                        @let queue = workflow.task_queue.as_ref().map_or("", |queue| &queue.name);
+                        (detail("Workflow type", workflow.workflow_type.as_ref().map_or("", |kind| &kind.name)))
+                        (detail("Workflow id", &workflow.workflow_id))
+                        (detail("Task queue", html! { a href=(task_queue_link(&namespace, queue)) { (queue) } }))
+                    }
+                    (detail("Notes", &state.notes))
+                    (detail("Created", time(info.create_time.as_ref())))
+                    (detail("Changed", time(info.update_time.as_ref())))
+                    (counts(&info))
+                    @if state.limited_actions { (detail("Starts left", state.remaining_actions)) }
+                }
+            }
+            section { h2 { "Input" } (payloads::payloads(workflow.and_then(|workflow| workflow.input.as_ref()), None)) }
+        }
+        details #options { summary { "All options" } (payloads::message(&schedule)) }
     };
     Ok(Page::of(&namespace, Tab::Schedules, &id, body).live())
 }
 
-fn actions(api: &Api, namespace: &str, id: &str, is_paused: bool) -> Markup {
+fn actions(api: &Api, namespace: &str, id: &str, state: &ScheduleState) -> Markup {
     let link = schedule_link(namespace, id);
     html! {
         @if api.may("PatchSchedule", namespace) {
-            div.tools {
-                a.button href=(link.clone().then("edit")) { "Edit" }
-                @if is_paused { (button("Continue", &link, &[("change", "unpause")])) }
-                @else {
-                    (action("pause", "Pause", &link, html! { input type="hidden" name="change" value="pause"; (text_field("Reason", "reason", "", "why")) }))
-                }
-                (button("Start now", &link, &[("change", "trigger")]))
-                (action("backfill", "Backfill", &link, html! {
-                    p { "Starts workflows for times in the past." }
-                    input type="hidden" name="change" value="backfill";
+            a #edit.button.main href=(link.clone().then("edit")) { "Edit" }
+            @if state.paused {
+                (action("unpause", "Resume", &link, html! {
+                    p { "It was paused with these notes: " b { (state.notes) } }
+                    (hidden("change", "unpause")) (hidden("notes", notes_after_pause(&state.notes))) (reason_field())
+                }))
+            } @else {
+                (action("pause", "Pause", &link, html! { (hidden("change", "pause")) (text_field("Reason", "reason", "", "replaces the notes")) }))
+            }
+            (menu(html! {
+                (action("trigger", "Trigger", &link, html! { p { "Starts its workflow once, now. The overlap policy applies." } (hidden("change", "trigger")) }))
+                (drastic("backfill", "Backfill", "Start a workflow for every time in this range", &link, html! {
+                    p { "The overlap policy applies. A pause ends the backfill." }
+                    (hidden("change", "backfill"))
                     (text_field("From (UTC)", "from", "", "2026-03-01 09:00"))
                     (text_field("To (UTC)", "to", "", "2026-03-01 18:00"))
                 }))
-                (action("delete", "Delete", &link, html! { p { "Its workflows stay." } input type="hidden" name="change" value="delete"; }))
-            }
+                (drastic("delete", "Delete", "Delete this schedule", &link, html! { p { "Its workflows stay." } (hidden("change", "delete")) }))
+            }))
         }
     }
 }
@@ -85,17 +106,18 @@ fn counts(info: &ScheduleInfo) -> Markup {
         ("Dropped because too many waited", info.buffer_dropped),
         ("Waiting", info.buffer_size),
     ];
-    html! { @for (name, count) in counts { @if count > 0 { (fact(name, count)) } } }
+    html! { @for (name, count) in counts { @if count > 0 { (detail(name, count)) } } }
 }
 
 fn latest(namespace: &str, actions: &[ScheduleActionResult]) -> Markup {
     html! {
         @if !actions.is_empty() {
-            h2 { "Latest starts" }
-            div.scroll { table {
-                thead { tr { th { "Due" } th { "Started" } th { "Workflow" } } }
+            h2 { "Recent runs" }
+            div #recent.scroll { table.stacked {
+                thead { tr { th { "Status" } th { "Due" } th { "Started" } th { "Workflow" } } }
                 tbody { @for action in actions.iter().rev() {
-                    tr {
+                    tr id=(id_of(&[&format!("{:?}", action.start_workflow_result)])) {
+                        td { (status_label(action.start_workflow_status)) }
                         td.time { (time(action.schedule_time.as_ref())) }
                         td.time { (time(action.actual_time.as_ref())) }
                         td.id { @if let Some(run) = &action.start_workflow_result {
@@ -114,30 +136,37 @@ pub(in crate::web) async fn act(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    let reason = || match fields.get("reason") {
-        "" => format!("in the web pages, by {}", api.identity()),
-        reason => reason.to_owned(),
-    };
+    let reason_or =
+        |otherwise: String| if fields.is_set("reason") { fields.get("reason").to_owned() } else { otherwise };
     let (patch, notice) = match fields.get("change") {
-        "pause" => (SchedulePatch { pause: reason(), ..Default::default() }, "Paused"),
-        "unpause" => (SchedulePatch { unpause: reason(), ..Default::default() }, "It continues"),
+        "pause" => {
+            let pause = reason_or(format!("Paused by {}", api.identity()));
+            (SchedulePatch { pause, ..Default::default() }, "The schedule is paused.")
+        }
+        "unpause" => {
+            let unpause = reason_or(fields.values("notes").next().unwrap_or_else(|| notes_after_pause("").into()));
+            (SchedulePatch { unpause, ..Default::default() }, "The schedule is resumed.")
+        }
         "trigger" => {
             let trigger_immediately = Some(TriggerImmediatelyRequest::default());
-            (SchedulePatch { trigger_immediately, ..Default::default() }, "Started")
+            (SchedulePatch { trigger_immediately, ..Default::default() }, "The schedule is triggered.")
         }
         "backfill" => {
             let missing = |name| move || Status::invalid_argument(format!("{name}: missing"));
             let start_time = input::time("From", fields.get("from"))?.ok_or_else(missing("From"))?;
             let end_time = input::time("To", fields.get("to"))?.ok_or_else(missing("To"))?;
+            if (start_time.seconds, start_time.nanos) > (end_time.seconds, end_time.nanos) {
+                return Err(Status::invalid_argument("From: it lies after To").into());
+            }
             let request =
                 BackfillRequest { start_time: Some(start_time), end_time: Some(end_time), ..Default::default() };
-            (SchedulePatch { backfill_request: vec![request], ..Default::default() }, "Backfill started")
+            (SchedulePatch { backfill_request: vec![request], ..Default::default() }, "The backfill has started.")
         }
         "delete" => {
             let request =
                 DeleteScheduleRequest { namespace: namespace.clone(), schedule_id: id, identity: api.identity() };
-            api.delete_schedule(request).await?;
-            return Ok(done("Deleted", &Tab::Schedules.link(&namespace)));
+            fields.unless_done_before(Code::NotFound, api.delete_schedule(request).await)?;
+            return Ok(done("The schedule is deleted.", &Tab::Schedules.link(&namespace)));
         }
         other => return Err(Status::invalid_argument(format!("There is no change {other:?}.")).into()),
     };

@@ -1,56 +1,151 @@
-//! Pending activities of a run, each with what can be done about it.
+//! Pending activities of a run, and their changes.
 
+use axum::extract::Path;
+use axum::response::Response;
+use axum::Extension;
 use maud::{html, Markup};
-use proto::temporal::api::enums::v1::PendingActivityState;
+use proto::temporal::api::enums::v1::PendingActivityState as State;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
-use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use proto::temporal::api::workflowservice::v1 as service;
+use statemachine::time::nanos_of_timestamp;
+use tonic::Status;
 
-use super::Run;
+use super::{Described, Run};
 use crate::web::api::Api;
 use crate::web::format::pascal;
-use crate::web::pages::parts::{button, data, time};
+use crate::web::input::Fields;
+use crate::web::notice::done;
+use crate::web::pages::error::ErrorPage;
+use crate::web::pages::forms::{button, id_of};
+use crate::web::pages::parts::{label, time_after};
+use crate::web::pages::payloads;
+use crate::web::User;
 
-pub(super) fn pending(api: &Api, run: &Run, described: &DescribeWorkflowExecutionResponse) -> Markup {
-    let may_change = api.may("PauseActivity", &run.namespace);
+/// Number of activities that are listed, those with the most attempts first.
+const LISTED_MAX: usize = 20;
+
+/// Returns the pending activities that are most likely to hold the run up first.
+pub(super) fn by_trouble(described: &Described) -> Vec<&PendingActivityInfo> {
+    let mut all: Vec<_> = described.rest.pending_activities.iter().filter(|_| described.is_open()).collect();
+    all.sort_by_key(|activity| (!activity.paused, activity.last_failure.is_none()));
+    all
+}
+
+pub(super) fn pending(api: &Api, run: &Run, described: &Described) -> Markup {
+    let (all, may_change) = (by_trouble(described), api.may("PauseActivity", &run.namespace));
     html! {
-        @if !described.pending_activities.is_empty() {
-            h2 { "Pending activities" }
-            div.scroll { table {
-                thead { tr { th { "Activity" } th { "Type" } th { "State" } th { "Attempt" } th { "Next attempt" } th { "Last failure" } th { "Worker" } th {} } }
-                tbody { @for activity in &described.pending_activities { (row(run, activity, may_change)) } }
-            } }
+        @if !all.is_empty() {
+            section #pending-activities {
+                h2 { "Pending activities " span.soft { (all.len()) } }
+                @for activity in all.iter().take(LISTED_MAX) { (row(run, activity, may_change)) }
+                @if all.len() > LISTED_MAX { p.soft { "And " (all.len() - LISTED_MAX) " more." } }
+            }
         }
     }
 }
 
 fn row(run: &Run, activity: &PendingActivityInfo, may_change: bool) -> Markup {
-    let state = if activity.paused {
-        "Paused".into()
-    } else {
-        pascal(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")
+    let state = match (activity.paused, activity.last_failure.is_some()) {
+        (true, _) => label("orange", "Paused"),
+        (false, true) => label("red", "Retrying"),
+        (false, false) => label("blue", pascal(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")),
     };
-    let fields = |change: &'static str| [("activity", activity.activity_id.clone()), ("change", change.to_owned())];
-    let link = run.link().then("activity");
-    let change = |name: &str, change: &'static str| {
-        let fields = fields(change);
-        button(name, &link, &fields.each_ref().map(|(name, value)| (*name, value.as_str())))
+    let (link, id, attempt) = (run.link().then("activity"), &activity.activity_id, attempt_of(activity));
+    let change = |name: &str, change: &str| {
+        button(
+            name,
+            false,
+            &link.clone().with("id", id),
+            &[("change", change), ("activity", id), ("attempt", &attempt)],
+        )
     };
     html! {
-        tr data-key=(activity.activity_id) {
-            td.id { (activity.activity_id) }
-            td { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) }
-            td { (state) }
-            td.count { (activity.attempt) @if activity.maximum_attempts > 0 { " of " (activity.maximum_attempts) } }
-            td.time { (time(activity.next_attempt_schedule_time.as_ref())) }
-            td {
-                @if let Some(failure) = &activity.last_failure { details { summary.red { (failure.message) } (data(failure)) } }
-                @if let Some(heartbeat) = &activity.heartbeat_details { details { summary { "Last heartbeat, " (time(activity.last_heartbeat_time.as_ref())) } (data(heartbeat)) } }
+        div.activity id=(id_of(&["activity", id])) {
+            p {
+                (state) " " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) }
+                span.soft {
+                    " id " (id) ", attempt " (activity.attempt)
+                    @if activity.maximum_attempts > 0 { " of " (activity.maximum_attempts) }
+                    @if !activity.last_worker_identity.is_empty() { ", last on " (activity.last_worker_identity) }
+                }
             }
-            td { (activity.last_worker_identity) }
-            td.tools { @if may_change {
-                @if activity.paused { (change("Continue", "unpause")) } @else { (change("Pause", "pause")) }
-                @if activity.state() == PendingActivityState::Scheduled || activity.paused { (change("Retry now", "retry")) }
+            @if may_change { div.tools {
+                @if activity.paused { (change("Resume", "unpause")) } @else { (change("Pause", "pause")) }
+                @if activity.last_failure.is_some() && !activity.paused { (change("Retry now", "retry")) }
             } }
+            @if let Some(failure) = &activity.last_failure { details { summary { "Last failure" } (payloads::failure(failure)) } }
+            @if let Some(heartbeat) = &activity.heartbeat_details {
+                details { summary { "Last heartbeat " (time_after("at", activity.last_heartbeat_time.as_ref())) } (payloads::payloads(Some(heartbeat), None)) }
+            }
         }
     }
+}
+
+/// Identifies the attempt that an activity waits for or runs.
+fn attempt_of(activity: &PendingActivityInfo) -> String {
+    format!("{}-{}", activity.attempt, activity.scheduled_time.as_ref().map_or(0, nanos_of_timestamp))
+}
+
+pub(in crate::web) async fn change(
+    Extension(api): User,
+    Path(run): Path<Run>,
+    body: String,
+) -> Result<Response, ErrorPage> {
+    let fields = Fields::parse(&body);
+    let id = fields.value("activity");
+    let (namespace, execution, identity) = (run.namespace.clone(), Some(run.execution()), api.identity());
+    let notice = match fields.get("change") {
+        "pause" => {
+            let (activity, request_id) = (Some(service::pause_activity_request::Activity::Id(id)), fields.request_id());
+            api.pause_activity(service::PauseActivityRequest {
+                namespace,
+                execution,
+                identity,
+                activity,
+                request_id,
+                ..Default::default()
+            })
+            .await?;
+            "The activity is paused."
+        }
+        "unpause" => {
+            let activity = Some(service::unpause_activity_request::Activity::Id(id));
+            api.unpause_activity(service::UnpauseActivityRequest {
+                namespace,
+                execution,
+                identity,
+                activity,
+                ..Default::default()
+            })
+            .await?;
+            "The activity is resumed."
+        }
+        "retry" => retry(&api, &run, &fields).await?,
+        other => return Err(Status::not_found(format!("There is no change {other:?}.")).into()),
+    };
+    Ok(done(notice, &run.link()))
+}
+
+/// Ends the wait before the next attempt. The call for this has no request id, and would cut off an attempt that runs.
+async fn retry(api: &Api, run: &Run, fields: &Fields) -> Result<&'static str, Status> {
+    let (id, described) = (fields.value("activity"), run.describe(api).await?);
+    let Some(activity) = described.rest.pending_activities.iter().find(|activity| activity.activity_id == id) else {
+        return Ok("The activity has ended meanwhile.");
+    };
+    if activity.state() == State::Started {
+        return Ok("An attempt of the activity is running now.");
+    }
+    if fields.is_repeated() && fields.value("attempt") != attempt_of(activity) {
+        return Ok("The activity has been tried again meanwhile.");
+    }
+    let request = service::ResetActivityRequest {
+        namespace: run.namespace.clone(),
+        execution: Some(run.execution()),
+        identity: api.identity(),
+        activity: Some(service::reset_activity_request::Activity::Id(id)),
+        keep_paused: true,
+        ..Default::default()
+    };
+    api.reset_activity(request).await?;
+    Ok("The activity is tried again now, as its first attempt.")
 }

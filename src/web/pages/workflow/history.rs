@@ -9,14 +9,18 @@ use prost_types::Timestamp;
 use proto::temporal::api::history::v1::HistoryEvent;
 use serde::Deserialize;
 
-use super::timeline::link_to_state;
-use super::{Run, View};
+use super::history_filter::{self, KINDS};
+use super::state::link_to_state;
+use super::{reset, Run, View};
 use crate::effects::json;
-use crate::web::frame::{visible, Page};
 use crate::web::link::Link;
+use crate::web::page::Page;
 use crate::web::pages::error::ErrorPage;
+use crate::web::pages::parts::time;
 use crate::web::{format, history_text, User};
 
+/// Maximum size of a payload or text in a list of events. The page of an event has all of it.
+const LISTED_BYTES_MAX: usize = 1500;
 /// Events in one piece.
 const PIECE: i64 = 200;
 /// Events that a compact history leaves out.
@@ -27,11 +31,17 @@ const FORMS: [(&str, &str); 3] = [("compact", "Compact"), ("full", "Full"), ("js
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(in crate::web) struct Parameters {
-    from: i64,
+    from: u32,
     form: String,
+    kind: String,
+    text: String,
 }
 
 impl Parameters {
+    fn from(&self) -> i64 {
+        self.from.max(1).into()
+    }
+
     fn form(&self) -> &str {
         FORMS.iter().find(|(form, _)| *form == self.form).map_or("compact", |(form, _)| form)
     }
@@ -53,28 +63,68 @@ pub(in crate::web) async fn page(
     Query(parameters): Query<Parameters>,
 ) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
-    let info = described.workflow_execution_info.clone().unwrap_or_default();
-    let (from, form) = (parameters.from.max(1), parameters.form());
-    let events = api.events(&run.namespace, &run.execution(), from..=from + PIECE - 1).await?;
-    let with = |from: i64| run.link().then("history").with("form", form).with("from", &from.to_string());
-    let last = (info.history_length - 1).max(0) / PIECE * PIECE + 1;
-    let body = html! {
-        nav.filters aria-label="Form" {
-            @for (key, name) in FORMS {
-                a href=(run.link().then("history").with("form", key).with("from", &from.to_string())) aria-current=[(key == form).then_some("true")] { (name) }
+    let (count, start) = (described.info.history_length, described.info.start_time.as_ref());
+    let (from, form, list) = (parameters.from(), parameters.form(), run.link().then("history"));
+    let filtered = list.clone().with("kind", &parameters.kind).with("text", &parameters.text);
+    let with = |form: &str, from: i64| filtered.clone().with("form", form).with("from", &from.to_string());
+    let head = html! {
+        form #filter.search method="get" action=(list) role="search" data-keep {
+            input #query-events type="search" name="text" value=(parameters.text) aria-label="Text in events" placeholder="a name, an id or a part of a payload";
+            select name="kind" aria-label="Kind of events" data-submits {
+                @for (key, name, _) in KINDS { option value=(key) selected[key == parameters.kind] { (name) } }
             }
+            input type="hidden" name="form" value=(form);
+            button { "Filter" }
+        }
+        nav #forms.filters aria-label="Form" {
+            @for (key, name) in FORMS { a href=(with(key, from)) aria-current=[(key == form).then_some("true")] { (name) } }
             a href=(run.link().then("export")) download { "Download" }
         }
-        div #events data-keep data-events=(info.history_length) data-piece=(PIECE) data-from=(from)
-            data-src=(run.link().then("events").with("form", form)) {
-            (piece(&run, &events, info.start_time.as_ref(), form))
+    };
+    if filtered != list {
+        let filter = (parameters.kind.as_str(), parameters.text.as_str());
+        let (found, next) = history_filter::search(&api, &run, filter, (from, count), PIECE as usize).await?;
+        let body = html! {
+            (head)
+            p.soft role="status" { "Matches: " (found.len()) @if next.is_some() { " and more" } " of " (format::counted(count, "event")) ". " a href=(list) { "Show all" } }
+            (piece(&run, &found, start, if form == "json" { form } else { "full" }))
+            @if let Some(next) = next { p.more { a href=(with(form, next)) rel="next" { "Later matches" } } }
+        };
+        return Ok(run.page(&api, &described, View::History, body));
+    }
+    let events = run.events(&api, from..=from + PIECE - 1).await?;
+    let body = html! {
+        (head)
+        div #events data-keep data-events=(count) data-piece=(PIECE) data-from=(from) data-src=(run.link().then("events").with("form", form)) {
+            (piece(&run, &events, start, form))
         }
-        nav.pages aria-label="Pages" {
-            @if from > 1 { a href=(with(1)) { "First" } a href=(with((from - PIECE).max(1))) rel="prev" { "Earlier" } }
-            @if from + PIECE <= info.history_length { a href=(with(from + PIECE)) rel="next" { "Later" } a href=(with(last)) { "Last" } }
+        nav #pages.pages aria-label="Pages" data-keep {
+            @if from > 1 { a href=(with(form, 1)) { "First" } a href=(with(form, (from - PIECE).max(1))) rel="prev" { "Earlier" } }
+            @if from + PIECE <= count { a href=(with(form, from + PIECE)) rel="next" { "Later" } a href=(with(form, (count - 1) / PIECE * PIECE + 1)) { "Last" } }
         }
     };
     Ok(run.page(&api, &described, View::History, body).live())
+}
+
+/// Shows one event with all of its payloads.
+pub(in crate::web) async fn event_page(
+    Extension(api): User,
+    Path((namespace, id, run, event)): Path<(String, String, String, u32)>,
+) -> Result<Page, ErrorPage> {
+    let (run, id) = (Run { namespace, id, run }, i64::from(event));
+    let (described, events) = tokio::try_join!(run.describe(&api), run.events(&api, id..=id))?;
+    let event = events.first().ok_or_else(|| tonic::Status::not_found(format!("This run has no event {id}.")))?;
+    let text = history_text::event(event);
+    let body = html! {
+        h2 { "Event " (id) ": " (text.name) " " span.soft { (time(event.event_time.as_ref())) } }
+        p.buttons {
+            a.button href=(link_to(&run, id)) { "Show it in the history" }
+            a.button href=(link_to_state(&run, id)) { "What was open then" }
+            @if api.may("ResetWorkflowExecution", &run.namespace) { a.button href=(reset::link(&run, id)) data-dialog { "Reset to before this event" } }
+        }
+        pre.whole tabindex="0" { (text.details(usize::MAX)) }
+    };
+    Ok(run.page(&api, &described, View::History, body))
 }
 
 /// Returns one piece of the history, without a frame.
@@ -82,15 +132,11 @@ pub(in crate::web) async fn events(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(parameters): Query<Parameters>,
-) -> Result<axum::response::Html<String>, ErrorPage> {
-    let from = parameters.from.max(1);
-    let execution = run.execution();
-    let (first, events) = tokio::join!(
-        api.events(&run.namespace, &execution, 1..=1),
-        api.events(&run.namespace, &execution, from..=from + PIECE - 1)
-    );
-    let start = first?.first().and_then(|event| event.event_time);
-    Ok(axum::response::Html(visible(&piece(&run, &events?, start.as_ref(), parameters.form()).into_string())))
+) -> Result<Page, ErrorPage> {
+    let from = parameters.from();
+    let (first, events) = tokio::try_join!(run.events(&api, 1..=1), run.events(&api, from..=from + PIECE - 1))?;
+    let start = first.first().and_then(|event| event.event_time);
+    Ok(Page::fragment(piece(&run, &events, start.as_ref(), parameters.form())))
 }
 
 fn piece(run: &Run, events: &[HistoryEvent], start: Option<&Timestamp>, form: &str) -> Markup {
@@ -98,31 +144,24 @@ fn piece(run: &Run, events: &[HistoryEvent], start: Option<&Timestamp>, form: &s
         let events = events.iter().map(|event| format!("{:#}", json::to_json(event)));
         return html! { pre tabindex="0" { (events.collect::<Vec<_>>().join(",\n")) } };
     }
-    html! {
-        @for event in events { (row(Some(run), event, start, form == "compact")) }
-    }
+    let is_shown =
+        |event: &&HistoryEvent| form != "compact" || !ROUTINE.contains(&history_text::name(event.event_type).as_str());
+    html! { @for event in events.iter().filter(is_shown) { (row(Some(run), event, start)) } }
 }
 
-/// Returns a row that opens to show all attributes. A compact history has only what the workflow did.
-pub(in crate::web::pages) fn row(
-    run: Option<&Run>,
-    event: &HistoryEvent,
-    start: Option<&Timestamp>,
-    is_compact: bool,
-) -> Markup {
+/// Returns a row that opens to show all attributes. Without a run it is that of an exported history.
+pub(in crate::web::pages) fn row(run: Option<&Run>, event: &HistoryEvent, start: Option<&Timestamp>) -> Markup {
     let text = history_text::event(event);
     html! {
-        @if !is_compact || !ROUTINE.contains(&text.name.as_str()) {
-            details.event id={ "event-" (text.id) } {
-                summary {
-                    span.soft { (text.id) }
-                    span.(colour(&text.name)) { (text.name) }
-                    span.soft.time title=(format::time(event.event_time.as_ref())) { "+" (format::between(start, event.event_time.as_ref())) }
-                    span.what { (text.summary) }
-                }
-                pre tabindex="0" { (text.details()) }
-                @if let Some(run) = run { p.soft { a href=(link_to_state(run, event.event_id)) { "What was open then" } } }
+        details.event id={ "event-" (text.id) } {
+            summary {
+                span.soft { (text.id) }
+                span.(colour(&text.name)) { (text.name) }
+                span.soft.time title={ (format::time(event.event_time.as_ref())) " UTC" } { "+" (format::between(start, event.event_time.as_ref())) }
+                span.what { (text.summary) }
             }
+            pre tabindex="0" { (text.details(run.map_or(usize::MAX, |_| LISTED_BYTES_MAX))) }
+            @if let Some(run) = run { p { a href=(run.link_to_event(event.event_id)) { "Open this event" } } }
         }
     }
 }
@@ -147,7 +186,7 @@ fn colour(name: &str) -> &'static str {
 
 /// Returns the history as a file, like `temporal workflow show --output json`.
 pub(in crate::web) async fn export(Extension(api): User, Path(run): Path<Run>) -> Result<Response, ErrorPage> {
-    let events = api.events(&run.namespace, &run.execution(), 1..=i64::MAX - 1).await?;
+    let events = run.events(&api, 1..=i64::MAX).await?;
     let name: String =
         run.id.chars().map(|c| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' }).collect();
     let headers = [

@@ -1,60 +1,105 @@
-//! `…/queries`: asks a worker about the workflow: its call stack, and the queries that it defines.
+//! `…/queries`: asks a worker about the workflow: its call stack, and the queries that it defines. `…/metadata` has their names.
 
 use axum::extract::Path;
 use axum::Extension;
 use maud::{html, Markup};
+use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use proto::temporal::api::workflowservice::v1::QueryWorkflowRequest;
-use serde_json::Value;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::{Run, View};
+use super::{waiting, Described, Run, View};
 use crate::web::api::Api;
-use crate::web::frame::Page;
 use crate::web::input::Fields;
+use crate::web::page::Page;
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{text_area, text_field};
-use crate::web::{decode, User};
+use crate::web::pages::forms::{arguments_area, submit, text_field};
+use crate::web::pages::parts::status_name;
+use crate::web::pages::payloads::payloads;
+use crate::web::{decode, markdown, User};
 
-/// Query that every SDK answers with the call stack.
+/// Queries that the SDKs answer: with the call stack, and with the workflow's handlers and current details.
 const STACK: &str = "__stack_trace";
+const METADATA: &str = "__temporal_workflow_metadata";
 
 pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
-    Ok(run.page(&api, &described, View::Queries, form(&run, STACK, "", None)))
+    Ok(run.page(&api, &described, View::Queries, form(&run, html! {})))
 }
 
 pub(in crate::web) async fn ask(Extension(api): User, Path(run): Path<Run>, body: String) -> Result<Page, ErrorPage> {
     let fields = Fields::parse(&body);
-    let name = fields.require("name", "Query")?;
+    let (name, arguments) = match fields.is_set("stack") {
+        true => (STACK, None),
+        false => (fields.require("name", "Query")?, fields.payloads("input")?),
+    };
     let described = run.describe(&api).await?;
-    let answer = query(&api, &run, name, &fields).await;
-    Ok(run.page(&api, &described, View::Queries, form(&run, name, fields.get("input"), Some(&answer))))
+    let result = query(&api, &run, &described, name, arguments).await?;
+    let answer = html! {
+        h2 { "Answer to " (name) }
+        @match result.payloads.first().map(decode::value).as_ref().and_then(|stack| stack.as_str()) {
+            Some(stack) if name == STACK => pre tabindex="0" { (stack) },
+            _ => (payloads(Some(&result), None)),
+        }
+    };
+    Ok(run.page(&api, &described, View::Queries, form(&run, answer)))
 }
 
-async fn query(api: &Api, run: &Run, name: &str, fields: &Fields) -> Result<Value, Status> {
-    let query = WorkflowQuery { query_type: name.into(), query_args: fields.payloads("input")?, ..Default::default() };
+/// Returns the current details, and the whole answer, in which the script finds the names of signals, updates and queries.
+pub(in crate::web) async fn metadata(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
+    let answer = query(&api, &run, &run.describe(&api).await?, METADATA, None).await?;
+    let payload = answer.payloads.into_iter().next().unwrap_or_default();
+    let metadata = decode::value(&payload);
+    let details = ["currentDetails", "current_details"].into_iter().find_map(|name| metadata[name].as_str());
+    Ok(Page::fragment(html! {
+        @if let Some(details) = details.filter(|details| !details.is_empty()) {
+            h2 { "Current details" }
+            div.markdown { (markdown::block(details)) }
+        }
+        div.answer hidden { (decode::show(&payload, usize::MAX)) }
+    }))
+}
+
+async fn query(
+    api: &Api,
+    run: &Run,
+    described: &Described,
+    name: &str,
+    query_args: Option<Payloads>,
+) -> Result<Payloads, Status> {
+    if let Some(no_worker) = waiting::no_worker(api, run, described).await {
+        return Err(Status::failed_precondition(format!("{no_worker} Only a worker can answer a query.")));
+    }
     let request = QueryWorkflowRequest {
         namespace: run.namespace.clone(),
         execution: Some(run.execution()),
-        query: Some(query),
+        query: Some(WorkflowQuery { query_type: name.into(), query_args, ..Default::default() }),
         ..Default::default()
     };
-    Ok(api.query_workflow(request).await?.query_result.map_or(Value::Null, |result| decode::to_json(&result)))
+    let answer = api.query_workflow(request).await.map_err(|status| match status.code() {
+        Code::DeadlineExceeded => Status::failed_precondition(format!(
+            "No worker of the task queue {} answered in time.",
+            described.info.task_queue
+        )),
+        _ => status,
+    })?;
+    match answer.query_rejected {
+        Some(rejected) => Err(Status::failed_precondition(format!(
+            "A workflow with the status {} answers no queries.",
+            status_name(rejected.status)
+        ))),
+        None => Ok(answer.query_result.unwrap_or_default()),
+    }
 }
 
-fn form(run: &Run, name: &str, arguments: &str, answer: Option<&Result<Value, Status>>) -> Markup {
+fn form(run: &Run, answer: Markup) -> Markup {
     html! {
-        form.fields method="post" action=(run.link().then("queries")) data-plain {
-            (text_field("Query", "name", name, "as the workflow defines it"))
-            (text_area("Arguments", "input", arguments, "JSON values, one for each argument"))
-            p.buttons { button.main { "Ask a worker" } }
-            p.soft { code { (STACK) } " returns the call stack." }
+        form #ask.fields method="post" action=(run.link().then("queries")) data-answer="answer" {
+            (text_field("Query", "name", "", "as the workflow defines it"))
+            div.choices data-names="query" data-names-from=(run.link().then("metadata")) {}
+            (arguments_area(None))
+            p.buttons { (submit("Run query")) button name="stack" value="true" { "Show the call stack" } }
         }
-        @match answer {
-            None => {}
-            Some(Ok(answer)) => { h2 { "Answer" } pre tabindex="0" { (decode::lines(answer)) } }
-            Some(Err(status)) => p.note role="alert" { (status.message()) },
-        }
+        section #answer { (answer) }
     }
 }

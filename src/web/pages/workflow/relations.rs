@@ -7,7 +7,8 @@ use proto::temporal::api::workflowservice::v1::ListWorkflowExecutionsRequest;
 use super::Run;
 use crate::web::api::Api;
 use crate::web::decode;
-use crate::web::frame::Tab;
+use crate::web::page::Tab;
+use crate::web::pages::forms::id_of;
 use crate::web::pages::parts::{quoted, status_label, time, workflow_link, workflows_link};
 
 const SHOWN: i32 = 10;
@@ -17,11 +18,11 @@ pub(super) async fn show(api: &Api, run: &Run, info: &WorkflowExecutionInfo) -> 
     let children = format!("ParentWorkflowId = {} AND ParentRunId = {}", quoted(&run.id), quoted(&run.run));
     let runs = format!("WorkflowId = {}", quoted(&run.id));
     let (children, runs) = tokio::join!(
-        list(api, run, "Children", &children, |_| true),
+        list(api, run, "Child workflows", &children, |_| true),
         list(api, run, "Other runs", &runs, |other| other != run.run)
     );
     let attributes = info.search_attributes.as_ref().map(|attributes| &attributes.indexed_fields);
-    let schedule = attributes.and_then(|fields| fields.get(SCHEDULED_BY)).map(decode::to_json);
+    let schedule = attributes.and_then(|fields| fields.get(SCHEDULED_BY)).map(decode::value);
     html! {
         @if let Some(schedule) = schedule.as_ref().and_then(|id| id.as_str()) {
             p { "Started by the schedule " a href=(Tab::Schedules.link(&run.namespace).then(schedule)) { (schedule) } "." }
@@ -45,9 +46,9 @@ async fn list(api: &Api, run: &Run, heading: &str, query: &str, is_shown: impl F
         @if !others.is_empty() {
             h2 { (heading) }
             div.scroll { table { tbody { @for (info, execution) in &others {
-                tr {
+                tr id=(id_of(&[heading, &execution.run_id])) {
                     td { (status_label(info.status)) }
-                    td.id { a href=(workflow_link(&run.namespace, &execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } }
+                    td.id { a href=(workflow_link(&run.namespace, &execution.workflow_id, &execution.run_id)) { @if execution.workflow_id == run.id { (execution.run_id) } @else { (execution.workflow_id) } } }
                     td { (info.r#type.as_ref().map_or("", |kind| &kind.name)) }
                     td.time { (time(info.start_time.as_ref())) }
                 }

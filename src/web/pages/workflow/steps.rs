@@ -3,10 +3,51 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
+use proto::temporal::api::common::v1::{Payload, WorkflowExecution};
+use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::{HistoryEvent, MarkerRecordedEventAttributes};
 use proto::temporal::api::update::v1::outcome;
+use serde_json::Value;
+
+use crate::web::decode;
+
+/// Names of the markers of local activities: in the SDKs that are built on Temporal's Rust core, and in Go and Java.
+const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Activity,
+    LocalActivity,
+    Timer,
+    Child,
+    Signal,
+    Update,
+    SignalTo,
+    CancelOf,
+    Marker,
+    FailedTask,
+    Reset,
+}
+
+impl Kind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Activity => "Activity",
+            Self::LocalActivity => "Local activity",
+            Self::Timer => "Timer",
+            Self::Child => "Child workflow",
+            Self::Signal => "Signal",
+            Self::Update => "Update",
+            Self::SignalTo => "Signal to",
+            Self::CancelOf => "Cancellation of",
+            Self::Marker => "Marker",
+            Self::FailedTask => "Workflow task",
+            Self::Reset => "Reset",
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -14,73 +55,123 @@ pub(super) enum Outcome {
     Open,
     Done,
     Failed,
-    /// Canceled, timed out or terminated.
+    /// Canceled or terminated, or a child that timed out.
     Stopped,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Step {
-    pub(super) kind: &'static str,
+#[derive(Debug, Clone)]
+pub(super) struct Step<'e> {
+    pub(super) kind: Kind,
     pub(super) name: String,
-    /// The first event.
-    pub(super) event_id: i64,
-    pub(super) begun: Option<Timestamp>,
+    pub(super) first: &'e HistoryEvent,
+    /// From this time on it ran; before, it waited or made earlier attempts.
+    pub(super) started: Option<Timestamp>,
     pub(super) ended: Option<Timestamp>,
     pub(super) outcome: Outcome,
-    /// Message of its failure.
-    pub(super) failure: String,
+    /// 0 if it has no attempts.
+    pub(super) attempt: i32,
+    /// Its failure, or else that of its previous attempt.
+    pub(super) failure: Option<&'e Failure>,
+    /// Namespace and run of a child.
+    pub(super) child: Option<(&'e str, &'e WorkflowExecution)>,
+}
+
+impl Step<'_> {
+    pub(super) fn summary(&self) -> Option<&Payload> {
+        self.first.user_metadata.as_ref()?.summary.as_ref()
+    }
 }
 
 /// Returns the steps in the order of their first events.
-pub(super) fn steps(events: &[HistoryEvent]) -> Vec<Step> {
+pub(super) fn steps<'e>(events: impl IntoIterator<Item = &'e HistoryEvent>) -> Vec<Step<'e>> {
     let mut steps = BTreeMap::new();
     for event in events {
         let Some(attributes) = &event.attributes else { continue };
-        if let Some((kind, name)) = beginning(attributes) {
+        if let Some((kind, name, attempt)) = beginning(attributes) {
+            let started = event.event_time.filter(|_| kind == Kind::Update);
             let step = Step {
                 kind,
                 name,
-                event_id: event.event_id,
-                begun: event.event_time,
+                first: event,
+                started,
                 ended: None,
                 outcome: Outcome::Open,
-                failure: String::new(),
+                attempt,
+                failure: None,
+                child: None,
             };
             steps.insert(event.event_id, step);
         }
+        match attributes {
+            Attributes::ActivityTaskStartedEventAttributes(started) => {
+                if let Some(step) = steps.get_mut(&started.scheduled_event_id) {
+                    (step.started, step.attempt, step.failure) =
+                        (event.event_time, started.attempt, started.last_failure.as_ref());
+                }
+            }
+            Attributes::ChildWorkflowExecutionStartedEventAttributes(started) => {
+                if let Some(step) = steps.get_mut(&started.initiated_event_id) {
+                    step.started = event.event_time;
+                    step.child = started.workflow_execution.as_ref().map(|child| (started.namespace.as_str(), child));
+                }
+            }
+            _ => {}
+        }
         if let Some((first, outcome, failure)) = end(event.event_id, attributes) {
             if let Some(step) = steps.get_mut(&first) {
-                step.ended = event.event_time;
-                step.outcome = outcome;
-                step.failure = failure.map(|failure| failure.message.clone()).unwrap_or_default();
+                (step.ended, step.outcome, step.failure) = (event.event_time, outcome, failure.or(step.failure));
             }
         }
     }
     steps.into_values().collect()
 }
 
-/// Returns the kind and the name of the step that an event begins.
-fn beginning(attributes: &Attributes) -> Option<(&'static str, String)> {
+/// Returns the kind, the name and the attempt of the step that an event begins.
+fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
     use Attributes as A;
-    Some(match attributes {
+    let id = |execution: &Option<WorkflowExecution>| execution.clone().unwrap_or_default().workflow_id;
+    let (kind, name) = match attributes {
         A::ActivityTaskScheduledEventAttributes(event) => {
-            ("Activity", event.activity_type.as_ref().map(|kind| kind.name.clone()).unwrap_or_default())
+            (Kind::Activity, event.activity_type.clone().unwrap_or_default().name)
         }
-        A::TimerStartedEventAttributes(event) => ("Timer", event.timer_id.clone()),
-        A::StartChildWorkflowExecutionInitiatedEventAttributes(event) => ("Child", event.workflow_id.clone()),
-        A::WorkflowExecutionSignaledEventAttributes(event) => ("Signal", event.signal_name.clone()),
+        A::TimerStartedEventAttributes(event) => (Kind::Timer, event.timer_id.clone()),
+        A::StartChildWorkflowExecutionInitiatedEventAttributes(event) => (Kind::Child, event.workflow_id.clone()),
+        A::WorkflowExecutionSignaledEventAttributes(event) => (Kind::Signal, event.signal_name.clone()),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(event) => {
             let input = event.accepted_request.as_ref().and_then(|request| request.input.as_ref());
-            ("Update", input.map(|input| input.name.clone()).unwrap_or_default())
+            (Kind::Update, input.map_or(&event.protocol_instance_id, |input| &input.name).clone())
         }
         A::SignalExternalWorkflowExecutionInitiatedEventAttributes(event) => {
-            let target = event.workflow_execution.clone().unwrap_or_default().workflow_id;
-            ("Signal to", format!("{target}: {}", event.signal_name))
+            (Kind::SignalTo, format!("{}: {}", id(&event.workflow_execution), event.signal_name))
         }
-        A::MarkerRecordedEventAttributes(event) => ("Marker", event.marker_name.clone()),
-        A::WorkflowTaskFailedEventAttributes(_) => ("Workflow task", String::new()),
+        A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(event) => {
+            (Kind::CancelOf, id(&event.workflow_execution))
+        }
+        A::MarkerRecordedEventAttributes(event) if LOCAL_ACTIVITY.contains(&&*event.marker_name) => {
+            return Some(local_activity(event))
+        }
+        A::MarkerRecordedEventAttributes(event) => (Kind::Marker, event.marker_name.clone()),
+        A::WorkflowTaskFailedEventAttributes(event) if event.cause() == WorkflowTaskFailedCause::ResetWorkflow => {
+            (Kind::Reset, String::new())
+        }
+        A::WorkflowTaskFailedEventAttributes(_) => (Kind::FailedTask, String::new()),
         _ => return None,
-    })
+    };
+    Some((kind, name, 0))
+}
+
+/// Reads the type and the attempt of a local activity, which each SDK records in its own way.
+fn local_activity(marker: &MarkerRecordedEventAttributes) -> (Kind, String, i32) {
+    let detail =
+        |name: &str| marker.details.get(name).and_then(|all| all.payloads.first()).map_or(Value::Null, decode::value);
+    let (data, java_type, java_meta) = (detail("data"), detail("type"), detail("meta"));
+    let name = [&data["activity_type"], &data["ActivityType"], &java_type].into_iter().find_map(Value::as_str);
+    let attempt = [&data["attempt"], &data["Attempt"], &java_meta["atpt"]].into_iter().find_map(Value::as_i64);
+    (
+        Kind::LocalActivity,
+        name.unwrap_or_default().into(),
+        attempt.and_then(|attempt| attempt.try_into().ok()).unwrap_or(0),
+    )
 }
 
 /// Returns the first event of the step that an event ends, with the outcome. `own`: id of the event, which may be a whole step.
@@ -90,7 +181,7 @@ fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failu
     Some(match attributes {
         A::ActivityTaskCompletedEventAttributes(event) => (event.scheduled_event_id, Done, None),
         A::ActivityTaskFailedEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
-        A::ActivityTaskTimedOutEventAttributes(event) => (event.scheduled_event_id, Stopped, event.failure.as_ref()),
+        A::ActivityTaskTimedOutEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
         A::ActivityTaskCanceledEventAttributes(event) => (event.scheduled_event_id, Stopped, None),
         A::TimerFiredEventAttributes(event) => (event.started_event_id, Done, None),
         A::TimerCanceledEventAttributes(event) => (event.started_event_id, Stopped, None),
@@ -110,7 +201,15 @@ fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failu
         }
         A::ExternalWorkflowExecutionSignaledEventAttributes(event) => (event.initiated_event_id, Done, None),
         A::SignalExternalWorkflowExecutionFailedEventAttributes(event) => (event.initiated_event_id, Failed, None),
+        A::ExternalWorkflowExecutionCancelRequestedEventAttributes(event) => (event.initiated_event_id, Done, None),
+        A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(event) => {
+            (event.initiated_event_id, Failed, None)
+        }
+        A::MarkerRecordedEventAttributes(event) if event.failure.is_some() => (own, Failed, event.failure.as_ref()),
         A::WorkflowExecutionSignaledEventAttributes(_) | A::MarkerRecordedEventAttributes(_) => (own, Done, None),
+        A::WorkflowTaskFailedEventAttributes(event) if event.cause() == WorkflowTaskFailedCause::ResetWorkflow => {
+            (own, Done, None)
+        }
         A::WorkflowTaskFailedEventAttributes(event) => (own, Failed, event.failure.as_ref()),
         _ => return None,
     })
@@ -136,12 +235,17 @@ mod tests {
         let failure = Some(Failure { message: "no money".into(), ..Default::default() });
         let failed = ActivityTaskFailedEventAttributes { scheduled_event_id: 5, failure, ..Default::default() };
         let timer = TimerStartedEventAttributes { timer_id: "7".into(), ..Default::default() };
-        let found = steps(&[
+        let events = [
             event(5, Attributes::ActivityTaskScheduledEventAttributes(scheduled)),
             event(6, Attributes::TimerStartedEventAttributes(timer)),
             event(7, Attributes::ActivityTaskFailedEventAttributes(failed)),
-        ]);
-        let shown: Vec<_> = found.iter().map(|step| (step.kind, &*step.name, step.outcome, &*step.failure)).collect();
-        assert_eq!(shown, [("Activity", "charge", Outcome::Failed, "no money"), ("Timer", "7", Outcome::Open, "")]);
+        ];
+        let found = steps(&events);
+        let shown: Vec<_> =
+            found.iter().map(|step| (step.kind, &*step.name, step.outcome, step.failure.is_some())).collect();
+        assert_eq!(
+            shown,
+            [(Kind::Activity, "charge", Outcome::Failed, true), (Kind::Timer, "7", Outcome::Open, false)]
+        );
     }
 }

@@ -1,153 +1,218 @@
-//! `…/timeline`: when each step of a run began and ended. `…/state`: the steps that were open at an event.
+//! The timeline of a run: when each step waited, ran and ended. The first page has the latest steps, `…/timeline` all of them.
 
 use axum::extract::{Path, Query};
 use axum::Extension;
 use maud::{html, Markup};
 use prost_types::Timestamp;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
 use serde::Deserialize;
+use statemachine::time::{duration, nanos_of_timestamp, timestamp, DAY, HOUR, MILLISECOND, MINUTE, SECOND};
 
-use super::steps::{steps, Outcome, Step};
-use super::{history, Run, View};
-use crate::web::format;
-use crate::web::frame::Page;
+use super::steps::{steps, Kind, Outcome, Step};
+use super::{history, reset, Described, Run, View};
+use crate::cluster::now;
+use crate::web::api::Api;
+use crate::web::page::Page;
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::time;
-use crate::web::User;
+use crate::web::pages::parts::{taken, time, workflow_link};
+use crate::web::pages::payloads;
+use crate::web::{format, User};
 
-/// Events that one timeline shows.
-const WINDOW: i64 = 4000;
-/// Width of the drawing, in its own units.
-const WIDTH: f64 = 1000.0;
-/// Shorter bars could not be seen.
-const BAR_MIN: f64 = 4.0;
+/// Number of events on one page of the whole timeline.
+const WINDOW: i64 = 2000;
+/// Number of steps on the first page of a run: the latest ones, and earlier ones that are open.
+const LATEST_STEPS: usize = 30;
+const EARLIER_OPEN_STEPS: usize = 10;
+/// Shorter bars could not be seen. In percent of the axis.
+const BAR_MIN: f64 = 0.6;
+const TICKS_MAX: i64 = 4;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(in crate::web) struct From {
-    from: i64,
+    from: u32,
 }
 
-pub(in crate::web) async fn timeline(
+pub(in crate::web) async fn page(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(From { from }): Query<From>,
 ) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
-    let info = described.workflow_execution_info.clone().unwrap_or_default();
-    let last = info.history_length;
-    let from = if from > 0 { from } else { 1 };
-    let events = api.events(&run.namespace, &run.execution(), from..=from + WINDOW - 1).await?;
-    let steps = steps(&events);
-    let begun = if from == 1 { info.start_time } else { events.first().and_then(|event| event.event_time) };
-    let now = Timestamp::from(std::time::SystemTime::now());
-    let ended = if from + WINDOW > last {
-        info.close_time.unwrap_or(now)
-    } else {
-        events.last().and_then(|event| event.event_time).unwrap_or(now)
-    };
-    let scale = Scale::between(begun.unwrap_or(now), ended);
+    let (from, last) = (i64::from(from.max(1)), described.info.history_length);
+    let events = run.events(&api, from..=from + WINDOW - 1).await?;
+    let begun = events.first().and_then(|event| event.event_time);
+    let cut = events.last().and_then(|event| event.event_time).filter(|_| last >= from + WINDOW);
+    let with = |from: i64| run.link().then("timeline").with("from", &from.to_string());
     let body = html! {
-        @if steps.is_empty() { p.soft { "No activities, timers, children, updates or signals." } }
-        @else {
-            p.soft { (time(begun.as_ref())) " to " (time(Some(&ended))) ", " (format::between(begun.as_ref(), Some(&ended))) }
-            div.timeline { @for step in &steps { (row(&run, step, &scale)) } }
-        }
-        @if last >= from + WINDOW {
-            p.more { a href=(run.link().then("timeline").with("from", &(from + WINDOW).to_string())) { "Later" } }
+        (Timeline::new(&api, &run, &described, begun, cut).draw(steps(&events)))
+        nav.pages aria-label="Pages" {
+            @if from > 1 { a href=(with((from - WINDOW).max(1))) rel="prev" { "Earlier" } }
+            @if cut.is_some() { a href=(with(from + WINDOW)) rel="next" { "Later" } a href=(with(last - WINDOW + 1)) { "Last" } }
         }
     };
     Ok(run.page(&api, &described, View::Timeline, body).live())
 }
 
-/// Converts times to positions.
-struct Scale {
-    begin: f64,
-    length: f64,
-}
-
-impl Scale {
-    fn between(begin: Timestamp, end: Timestamp) -> Self {
-        Self { begin: seconds(begin), length: (seconds(end) - seconds(begin)).max(0.001) }
-    }
-
-    fn position(&self, at: Timestamp) -> f64 {
-        ((seconds(at) - self.begin) / self.length).clamp(0.0, 1.0) * WIDTH
-    }
-}
-
-fn seconds(at: Timestamp) -> f64 {
-    at.seconds as f64 + f64::from(at.nanos) / 1e9
-}
-
-fn colour(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Open => "blue",
-        Outcome::Done => "green",
-        Outcome::Failed => "red",
-        Outcome::Stopped => "orange",
-    }
-}
-
-fn row(run: &Run, step: &Step, scale: &Scale) -> Markup {
-    let from = step.begun.map_or(0.0, |at| scale.position(at)).min(WIDTH - BAR_MIN);
-    let to = step.ended.map_or(WIDTH, |at| scale.position(at));
-    let width = (to - from).max(BAR_MIN);
+/// Draws the steps of the `latest` events, and the open ones that `first_events` began.
+pub(super) fn latest(
+    api: &Api,
+    run: &Run,
+    described: &Described,
+    first_events: &[HistoryEvent],
+    latest: &[HistoryEvent],
+) -> Markup {
+    let from = latest.first().map_or(1, |event| event.event_id);
+    let mut all = steps(first_events.iter().filter(|event| event.event_id < from).chain(latest));
+    let (count, newest) = (all.len(), all.split_off(all.len().saturating_sub(LATEST_STEPS)));
+    let open = all.into_iter().filter(|step| step.outcome == Outcome::Open).take(EARLIER_OPEN_STEPS);
+    let shown: Vec<_> = open.chain(newest).collect();
+    let is_whole = from == 1 && shown.len() == count;
+    let begun = shown.first().filter(|_| !is_whole).map_or(described.info.start_time, |step| step.first.event_time);
     html! {
-        a.step href=(history::link_to(run, step.event_id)) title=(step.failure) {
-            span.what { span.soft { (step.kind) } " " (step.name) }
-            svg viewBox="0 0 1000 10" preserveAspectRatio="none" aria-hidden="true" {
-                rect.(colour(step.outcome)) x=(format!("{from:.1}")) width=(format!("{width:.1}")) y="1" height="8" {}
-            }
-            span.time { @if step.ended.is_some() { (format::between(step.begun.as_ref(), step.ended.as_ref())) } @else { "open" } }
+        section #steps {
+            h2 { "Timeline" }
+            @if !is_whole { p.soft { "The latest steps, and open ones. " a href=(run.link().then("timeline")) { "Show all" } } }
+            @if is_whole || !shown.is_empty() { (Timeline::new(api, run, described, begun, None).draw(shown)) }
         }
     }
 }
 
-#[derive(Deserialize)]
-pub(in crate::web) struct At {
-    event: i64,
+struct Timeline<'r> {
+    run: &'r Run,
+    described: &'r Described,
+    /// Beginning and length of the axis, in nanoseconds.
+    begin: i64,
+    length: i64,
+    /// True if later events exist.
+    is_cut: bool,
+    may_reset: bool,
 }
 
-/// Shows what was open right after an event.
-pub(in crate::web) async fn state(
-    Extension(api): User,
-    Path(run): Path<Run>,
-    Query(At { event }): Query<At>,
-) -> Result<Page, ErrorPage> {
-    let described = run.describe(&api).await?;
-    let events = api.events(&run.namespace, &run.execution(), 1..=event).await?;
-    let at = events.last().and_then(|event| event.event_time);
-    let all = steps(&events);
-    let (open, ended): (Vec<_>, Vec<_>) = all.iter().partition(|step| step.outcome == Outcome::Open);
-    let body = html! {
-        h2 { "After event " (event) ", " (time(at.as_ref())) }
-        p.buttons {
-            @if event > 1 { a.button href=(link_to_state(&run, event - 1)) { "Event before" } " " }
-            a.button href=(link_to_state(&run, event + 1)) { "Event after" }
-            " " a.button href=(history::link_to(&run, event)) { "Show it in the history" }
-        }
-        h3 { "Open" }
-        @if open.is_empty() { p.soft { "Nothing." } }
-        (list(&run, &open))
-        @if !ended.is_empty() {
-            details { summary { (ended.len()) " ended before" } (list(&run, &ended)) }
-        }
-    };
-    Ok(run.page(&api, &described, View::History, body))
-}
-
-pub(super) fn link_to_state(run: &Run, event: i64) -> crate::web::link::Link {
-    run.link().then("state").with("event", &event.to_string())
-}
-
-fn list(run: &Run, steps: &[&Step]) -> Markup {
-    html! {
-        ul { @for step in steps {
-            li {
-                a href=(history::link_to(run, step.event_id)) { (step.kind) " " (step.name) }
-                " since " (time(step.begun.as_ref()))
-                @if !step.failure.is_empty() { ": " span.red { (step.failure) } }
-            }
-        } }
+impl<'r> Timeline<'r> {
+    /// `cut`: the time of the last event, if later ones exist.
+    fn new(
+        api: &Api,
+        run: &'r Run,
+        described: &'r Described,
+        begun: Option<Timestamp>,
+        cut: Option<Timestamp>,
+    ) -> Self {
+        let begin = begun.as_ref().map_or(0, nanos_of_timestamp);
+        // The axis of an open run grows in steps of an eighth to a sixteenth, so that the page stays the same meanwhile.
+        let open = (now() - begin).max(SECOND);
+        let step = 1 << (open.ilog2() - 3);
+        let length =
+            cut.or(described.info.close_time).map_or((open / step + 1) * step, |end| nanos_of_timestamp(&end) - begin);
+        let may_reset = api.may("ResetWorkflowExecution", &run.namespace);
+        Self { run, described, begin, length: length.max(MILLISECOND), is_cut: cut.is_some(), may_reset }
     }
+
+    /// Returns the position of a time in percent; without one, the end.
+    fn position(&self, time: Option<Timestamp>) -> f64 {
+        let share =
+            time.map_or(1.0, |time| nanos_of_timestamp(&time).saturating_sub(self.begin) as f64 / self.length as f64);
+        share.clamp(0.0, 1.0) * 100.0
+    }
+
+    fn draw(&self, steps: Vec<Step<'r>>) -> Markup {
+        if steps.is_empty() {
+            return html! { p.soft { "No activities, timers, children, updates or signals yet." } };
+        }
+        let tick = tick(self.length);
+        html! {
+            div #timeline.timeline {
+                div.step.axis {
+                    span.soft { "from " (time(Some(&timestamp(self.begin)))) }
+                    svg aria-hidden="true" { @for at in (0..=TICKS_MAX).map(|count| count * tick).filter(|at| *at <= self.length / 10 * 9) {
+                        @let x = format!("{:.1}%", at as f64 / self.length as f64 * 100.0);
+                        line x1=(x) x2=(x) y1="0" y2="100%" {}
+                        text x=(x) dx="4" y="75%" { @if at == 0 { "0" } @else { (format::duration(Some(&duration(at))).replace(".0 ", " ")) } }
+                    } }
+                }
+                @for step in steps { (self.row(&self.with_pending(step))) }
+                p.legend.soft {
+                    svg aria-hidden="true" { rect.blue.waiting width="100%" height="100%" {} } " waiting, or earlier attempts "
+                    svg aria-hidden="true" { rect.blue width="100%" height="100%" {} } " running"
+                }
+            }
+        }
+    }
+
+    /// Adds what only the description knows: the attempts of an open activity have no events.
+    fn with_pending(&self, mut step: Step<'r>) -> Step<'r> {
+        let Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) = &step.first.attributes else {
+            return step;
+        };
+        let mut pending =
+            self.described.rest.pending_activities.iter().filter(|_| step.outcome == Outcome::Open && !self.is_cut);
+        if let Some(activity) = pending.find(|activity| activity.activity_id == scheduled.activity_id) {
+            (step.started, step.attempt, step.failure) =
+                (activity.last_started_time, activity.attempt, activity.last_failure.as_ref());
+        }
+        step
+    }
+
+    fn row(&self, step: &Step<'_>) -> Markup {
+        let colour = match step.outcome {
+            Outcome::Open if step.failure.is_some() => "red",
+            Outcome::Open if !self.described.is_open() => "grey",
+            Outcome::Open => "blue",
+            Outcome::Done => "green",
+            Outcome::Failed => "red",
+            Outcome::Stopped => "orange",
+        };
+        let (id, begun) = (step.first.event_id, step.first.event_time);
+        let is_moment =
+            matches!(step.kind, Kind::Signal | Kind::LocalActivity | Kind::Marker | Kind::FailedTask | Kind::Reset);
+        let started = if is_moment { begun } else { step.started };
+        let link = match step.child {
+            Some((namespace, child)) => workflow_link(namespace, &child.workflow_id, &child.run_id),
+            None => history::link_to(self.run, id),
+        };
+        html! {
+            div.step id={ "step-" (id) } {
+                span.what { span.soft { (step.kind.name()) } " " a href=(link) { @if step.name.is_empty() { "event " (id) } @else { (step.name) } } }
+                svg aria-hidden="true" {
+                    @if started != begun { (self.bar(colour, true, begun, started.or(step.ended))) }
+                    @if started.is_some() { (self.bar(colour, false, started, step.ended)) }
+                }
+                span.time {
+                    @if step.outcome == Outcome::Failed { span.red { "failed " } } @else if step.outcome == Outcome::Stopped { span.orange { "stopped " } }
+                    @if step.ended.is_some() { @if !is_moment { (taken(begun.as_ref(), step.ended.as_ref())) } }
+                    @else if self.is_cut { "ends later" } @else if self.described.is_open() { "open" } @else { "never ended" }
+                }
+                @if self.may_reset && step.kind != Kind::Reset {
+                    a.reset href=(reset::link(self.run, id)) data-dialog aria-label="Reset to before this step" title="Reset to before this step" { "Reset" }
+                }
+                @if step.summary().is_some() || step.attempt > 1 || step.failure.is_some() {
+                    span.remark {
+                        (payloads::summary(step.summary()))
+                        @if step.attempt > 1 { " " span.soft { "attempt " (step.attempt) @if step.outcome == Outcome::Done && step.failure.is_some() { ", after" } } }
+                        @if let Some(failure) = step.failure { " " (payloads::cause(failure)) }
+                    }
+                }
+            }
+        }
+    }
+
+    fn bar(&self, colour: &str, is_waiting: bool, from: Option<Timestamp>, to: Option<Timestamp>) -> Markup {
+        let x = self.position(from).min(100.0 - BAR_MIN);
+        let width = (self.position(to) - x).max(BAR_MIN);
+        html! { rect.(colour).waiting[is_waiting] x=(format!("{x:.1}%")) width=(format!("{width:.1}%")) height="100%" {} }
+    }
+}
+
+/// Returns a round distance between the marks of an axis.
+fn tick(length: i64) -> i64 {
+    let units: [(i64, &[i64]); 5] = [
+        (MILLISECOND, &[1, 2, 5, 10, 20, 50, 100, 200, 500]),
+        (SECOND, &[1, 2, 5, 10, 20, 30]),
+        (MINUTE, &[1, 2, 5, 10, 20, 30]),
+        (HOUR, &[1, 2, 6, 12]),
+        (DAY, &[1, 2, 5, 10, 20, 50, 100, 200, 500]),
+    ];
+    let mut distances = units.into_iter().flat_map(|(unit, counts)| counts.iter().map(move |count| unit * count));
+    distances.find(|distance| length / distance <= TICKS_MAX).unwrap_or(length / TICKS_MAX)
 }

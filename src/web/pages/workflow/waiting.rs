@@ -1,4 +1,4 @@
-//! Says in sentences what a run waits for now, and why it does not get on.
+//! Says in sentences what a run waits for now and why it does not get on, or how it has ended.
 
 use maud::{html, Markup};
 use prost_types::Timestamp;
@@ -7,153 +7,193 @@ use proto::temporal::api::enums::v1::{
 };
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingWorkflowTaskInfo};
-use proto::temporal::api::workflowservice::v1::{DescribeTaskQueueRequest, DescribeWorkflowExecutionResponse};
+use statemachine::time::{nanos_of_timestamp, timestamp};
 
-use super::steps::{steps, Outcome};
-use super::Run;
+use super::{activities, Described, Run};
+use crate::cluster::now;
+use crate::reads::pending::Pending;
 use crate::web::api::Api;
-use crate::web::pages::parts::{status_name, task_queue_link, time, workflow_link};
+use crate::web::format::counted;
+use crate::web::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
+use crate::web::pages::payloads::cause;
+use crate::web::pages::task_queues::{workers, Workers};
 
 /// Things of one kind that are named; the rest is counted.
-const NAMED: usize = 5;
+const NAMED: usize = 3;
 
-/// Returns what the run waits for, or how it has ended. `latest`: the end of its history.
-pub(super) async fn sentences(
+/// A sentence, and whether it tells of trouble.
+type Sentence = (Markup, bool);
+
+/// `last`: the last event of the history.
+pub(super) async fn state(
     api: &Api,
     run: &Run,
-    described: &DescribeWorkflowExecutionResponse,
-    latest: &[HistoryEvent],
-) -> Vec<Markup> {
-    let info = described.workflow_execution_info.clone().unwrap_or_default();
-    let extended = described.workflow_extended_info.clone().unwrap_or_default();
-    if !matches!(info.status(), Status::Running | Status::Paused) {
-        return vec![ended(info.status, latest)];
+    described: &Described,
+    pending: &Pending,
+    last: Option<&HistoryEvent>,
+) -> Markup {
+    let mut sentences = match described.is_open() {
+        true => waits_for(api, run, described, pending).await,
+        false => vec![(ended(run, described, last), described.info.status() == Status::Failed)],
+    };
+    let extended = described.rest.workflow_extended_info.as_ref();
+    if let Some(new) = extended.map(|info| &info.reset_run_id).filter(|new| !new.is_empty()) {
+        sentences.push((
+            html! { "It was reset: " a href=(run.link_to_run(new)) { "the new run" } " goes on from an earlier step." },
+            false,
+        ));
     }
+    let is_trouble = sentences.iter().any(|(_, is_trouble)| *is_trouble);
+    html! { section #state.waits.trouble[is_trouble] aria-label="State" { @for (sentence, _) in &sentences { p { (sentence) } } } }
+}
+
+async fn waits_for(api: &Api, run: &Run, described: &Described, pending: &Pending) -> Vec<Sentence> {
+    let extended = described.rest.workflow_extended_info.clone().unwrap_or_default();
     let mut sentences = Vec::new();
     if let Some(pause) = &extended.pause_info {
-        sentences.push(html! { b { "Paused" } " by " (pause.identity) " since " (time(pause.paused_time.as_ref())) ": " (pause.reason) });
+        let since = time_after("since", pause.paused_time.as_ref());
+        sentences.push((html! { b { "Paused" } " by " (pause.identity) " " (since) @if pause.reason.is_empty() { "." } @else { ": " (pause.reason) } }, false));
     }
-    let now = Timestamp::from(std::time::SystemTime::now());
-    if let Some(begin) = info.execution_time.filter(|begin| begin.seconds > now.seconds) {
-        sentences.push(html! { "Starts at " (time(Some(&begin))) "." });
+    if let Some(begin) = described.info.execution_time.filter(|begin| nanos_of_timestamp(begin) > now()) {
+        sentences.push((html! { "Starts " (time_after("at", Some(&begin))) "." }, false));
     }
-    if let Some(task) = &described.pending_workflow_task {
-        let queue = described.execution_config.clone().unwrap_or_default().task_queue.unwrap_or_default().name;
-        sentences.push(workflow_task(api, run, task, &queue, latest).await);
+    if let Some(task) = described.rest.pending_workflow_task.as_ref().filter(|_| extended.pause_info.is_none()) {
+        sentences.extend(workflow_task(api, run, described, task, pending).await);
     }
-    for activity in described.pending_activities.iter().take(NAMED) {
+    let (activities, children) = (activities::by_trouble(described), &described.rest.pending_children);
+    for activity in activities.iter().take(NAMED) {
         sentences.push(pending_activity(api, run, activity).await);
     }
-    for child in described.pending_children.iter().take(NAMED) {
-        sentences.push(html! {
-            "Waits for the child workflow " a href=(workflow_link(&run.namespace, &child.workflow_id, &child.run_id)) { (child.workflow_id) } "."
-        });
+    for child in children.iter().take(NAMED) {
+        let link =
+            html! { a href=(workflow_link(&run.namespace, &child.workflow_id, &child.run_id)) { (child.workflow_id) } };
+        sentences.push((html! { "Its child workflow " (link) " is open." }, false));
     }
-    let more = described.pending_activities.len().saturating_sub(NAMED)
-        + described.pending_children.len().saturating_sub(NAMED);
-    if more > 0 {
-        sentences.push(html! { "Waits for " (more) " more activities and children." });
+    for timer in pending.timers.iter().take(NAMED) {
+        let due = time_after("until", Some(&timestamp(timer.due)));
+        sentences.push((html! { "Sleeps " (due) " (timer " (timer.timer_id) ")." }, false));
     }
-    sentences.extend(timers(latest).into_iter().take(NAMED));
+    for (count, kinds) in
+        [(activities.len(), "activities"), (children.len(), "child workflows"), (pending.timers.len(), "timers")]
+    {
+        if count > NAMED {
+            sentences.push((html! { "It has " (count) " open " (kinds) " in all." }, false));
+        }
+    }
     if sentences.is_empty() {
-        sentences.push(html! { "Waits for a signal or an update: nothing is scheduled." });
+        sentences.push((html! { "Waits for a signal or an update: nothing is scheduled." }, false));
     }
     if extended.cancel_requested {
-        sentences.push(html! { "Its cancellation was requested." });
+        sentences.push((html! { "Its cancellation was requested." }, false));
     }
     sentences
 }
 
-fn ended(status: i32, latest: &[HistoryEvent]) -> Markup {
-    let reason = match latest.last().and_then(|event| event.attributes.as_ref()) {
-        Some(Attributes::WorkflowExecutionFailedEventAttributes(event)) => {
-            event.failure.clone().unwrap_or_default().message
+fn ended(run: &Run, described: &Described, last: Option<&HistoryEvent>) -> Markup {
+    use Attributes as A;
+    let (reason, next) = match last.and_then(|event| event.attributes.as_ref()) {
+        Some(A::WorkflowExecutionFailedEventAttributes(event)) => {
+            (event.failure.as_ref().map(cause), &*event.new_execution_run_id)
         }
-        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(event)) => event.reason.clone(),
-        _ => String::new(),
+        Some(A::WorkflowExecutionTerminatedEventAttributes(event)) => {
+            (Some(html! { (event.reason) @if !event.identity.is_empty() { " (by " (event.identity) ")" } }), "")
+        }
+        Some(A::WorkflowExecutionContinuedAsNewEventAttributes(event)) => (None, &*event.new_execution_run_id),
+        Some(A::WorkflowExecutionCompletedEventAttributes(event)) => (None, &*event.new_execution_run_id),
+        Some(A::WorkflowExecutionTimedOutEventAttributes(event)) => (None, &*event.new_execution_run_id),
+        _ => (None, ""),
     };
-    html! { b { (status_name(status)) } @if !reason.is_empty() { ": " (reason) } "." }
+    html! {
+        b { (status_name(described.info.status)) } " " (time_after("at", described.info.close_time.as_ref()))
+        @if let Some(reason) = reason.filter(|reason| !reason.0.is_empty()) { ": " (reason) } @else { "." }
+        @if !next.is_empty() { " " a href=(run.link_to_run(next)) { "Next run" } }
+    }
 }
 
 async fn workflow_task(
     api: &Api,
     run: &Run,
+    described: &Described,
     task: &PendingWorkflowTaskInfo,
-    queue: &str,
-    latest: &[HistoryEvent],
-) -> Markup {
-    let failure = latest.iter().rev().find_map(|event| match &event.attributes {
-        Some(Attributes::WorkflowTaskFailedEventAttributes(event)) => {
-            event.failure.as_ref().map(|failure| failure.message.clone())
+    pending: &Pending,
+) -> Vec<Sentence> {
+    let mut sentences = Vec::new();
+    if let Some(failure) = &pending.task_failure {
+        sentences.push((
+            html! { "Its workflow task " b.red { "keeps failing" } " (attempt " (task.attempt) "): " (cause(failure)) },
+            true,
+        ));
+        sentences.push((html! { "It goes on as soon as a worker with corrected code takes it." }, false));
+    }
+    let next = match task.state() {
+        PendingWorkflowTaskState::Started => (
+            html! { "A worker has been processing its workflow task " (time_after("since", task.started_time.as_ref())) "." },
+            false,
+        ),
+        _ => {
+            let queue = (described.info.task_queue.as_str(), TaskQueueType::Workflow);
+            for_worker(api, run, html! { "Its workflow task" }, task.scheduled_time.as_ref(), queue).await
         }
-        _ => None,
-    });
-    if task.attempt > 1 {
-        return html! {
-            "Its workflow task " b.red { "fails again and again" } " (attempt " (task.attempt) ")"
-            @if let Some(failure) = failure { ": " span.red { (failure) } }
-            ". A fixed worker continues from here."
-        };
+    };
+    if sentences.is_empty() || next.1 {
+        sentences.push(next);
     }
-    if task.state() == PendingWorkflowTaskState::Started {
-        return html! { "A worker processes its workflow task since " (time(task.started_time.as_ref())) "." };
-    }
-    html! { "Its workflow task waits for a worker since " (time(task.scheduled_time.as_ref())) (pollers(api, run, queue, TaskQueueType::Workflow).await) }
+    sentences
 }
 
-async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) -> Markup {
-    let kind = activity.activity_type.clone().unwrap_or_default().name;
-    let failure = activity.last_failure.as_ref().map(|failure| &failure.message);
-    let queue = activity.activity_options.clone().unwrap_or_default().task_queue.unwrap_or_default().name;
-    html! {
-        @if activity.paused {
-            "The activity " b { (kind) } " is paused."
-        } @else if activity.state() == PendingActivityState::Started {
-            "The activity " b { (kind) } " runs since " (time(activity.last_started_time.as_ref())) " on " (activity.last_worker_identity) "."
-        } @else if let Some(next) = activity.next_attempt_schedule_time {
-            "The activity " b { (kind) } " is tried again at " (time(Some(&next))) " (attempt " (activity.attempt) ")."
-        } @else {
-            "The activity " b { (kind) } " waits for a worker since " (time(activity.scheduled_time.as_ref()))
-            (pollers(api, run, &queue, TaskQueueType::Activity).await)
-        }
-        @if let Some(failure) = failure { " Last failure: " span.red { (failure) } }
-    }
+async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) -> Sentence {
+    let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } };
+    let (sentence, is_trouble) = if activity.paused {
+        (html! { (it) " is paused." }, false)
+    } else if activity.state() == PendingActivityState::CancelRequested {
+        (html! { (it) " is asked to stop, which it learns with its next heartbeat." }, false)
+    } else if activity.state() == PendingActivityState::Started {
+        let since = time_after("since", activity.last_started_time.as_ref());
+        (html! { (it) " has been running on " (activity.last_worker_identity) " " (since) "." }, false)
+    } else if let Some(next) = &activity.next_attempt_schedule_time {
+        (html! { (it) " is tried again " (time_after("at", Some(next))) " (attempt " (activity.attempt) ")." }, false)
+    } else {
+        let queue = activity.activity_options.clone().unwrap_or_default().task_queue.unwrap_or_default().name;
+        for_worker(api, run, it, activity.scheduled_time.as_ref(), (&queue, TaskQueueType::Activity)).await
+    };
+    let failure = activity.last_failure.as_ref();
+    (
+        html! { (sentence) @if let Some(failure) = failure { " Last failure: " (cause(failure)) } },
+        is_trouble || failure.is_some(),
+    )
 }
 
-/// Ends a sentence with the workers of a task queue.
-async fn pollers(api: &Api, run: &Run, queue: &str, kind: TaskQueueType) -> Markup {
-    let request = DescribeTaskQueueRequest {
-        namespace: run.namespace.clone(),
-        task_queue: Some(TaskQueue { name: queue.to_owned(), ..Default::default() }),
-        task_queue_type: kind.into(),
-        ..Default::default()
-    };
-    let count = match queue.is_empty() {
-        true => None,
-        false => api.describe_task_queue(request).await.ok().map(|answer| answer.pollers.len()),
-    };
+/// Says that a task waits in a queue, and who polls that.
+async fn for_worker(
+    api: &Api,
+    run: &Run,
+    task: Markup,
+    since: Option<&Timestamp>,
+    (queue, kind): (&str, TaskQueueType),
+) -> Sentence {
     let link = html! { a href=(task_queue_link(&run.namespace, queue)) { (queue) } };
-    match count {
-        Some(0) => html! { ": " b.red { "no worker polls the task queue " (link) } "." },
-        Some(count) => {
-            html! { ". The task queue " (link) " has " (count) @if count == 1 { " worker." } @else { " workers." } }
+    let found = workers(api, &run.namespace, queue, kind).await;
+    let sentence = html! {
+        (task) " has been waiting for a worker " (time_after("since", since))
+        @match &found {
+            Some(Workers { recent: 0, last_poll: None }) => { ": " b.red { "no worker polls the task queue " (link) } "." }
+            Some(Workers { recent: 0, last_poll }) => {
+                ": " b.red { "no worker has polled the task queue " (link) } " " (time_after("since", last_poll.as_ref()))
+                ". Its workers are gone, or have no free slot."
+            }
+            Some(Workers { recent, last_poll }) => {
+                ". The task queue " (link) " has " (counted(recent, "worker")) ", last seen " (time_after("at", last_poll.as_ref())) "."
+            }
+            None => ".",
         }
-        None => html! { "." },
-    }
+    };
+    (sentence, found.is_some_and(|found| found.recent == 0))
 }
 
-/// Returns the timers that the latest events have started and not ended.
-fn timers(latest: &[HistoryEvent]) -> Vec<Markup> {
-    let open = steps(latest).into_iter().filter(|step| step.kind == "Timer" && step.outcome == Outcome::Open);
-    let due = |event_id: i64| {
-        let event = latest.iter().find(|event| event.event_id == event_id)?;
-        let Some(Attributes::TimerStartedEventAttributes(timer)) = &event.attributes else { return None };
-        let (begun, length) = (event.event_time?, timer.start_to_fire_timeout?);
-        let nanos = i64::from(begun.nanos) + i64::from(length.nanos);
-        let second = 1_000_000_000;
-        Some(Timestamp { seconds: begun.seconds + length.seconds + nanos / second, nanos: (nanos % second) as i32 })
-    };
-    open.map(|step| html! { "Sleeps until " (time(due(step.event_id).as_ref())) " (timer " (step.name) ")." }).collect()
+/// Returns a sentence if no worker polls for the run's workflow tasks.
+pub(super) async fn no_worker(api: &Api, run: &Run, described: &Described) -> Option<String> {
+    let queue = &described.info.task_queue;
+    let found = workers(api, &run.namespace, queue, TaskQueueType::Workflow).await?;
+    (found.recent == 0).then(|| format!("No worker polls the task queue {queue}."))
 }

@@ -1,113 +1,146 @@
-//! Changes of selected workflows, or of all that match the search, by a batch operation.
+//! Changes selected workflows, all that match a search, or those with the same problem, by a batch operation.
 
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::Extension;
-use maud::{html, Markup};
+use proto::temporal::api::batch::v1::batch_operation_reset_activities::Activity;
 use proto::temporal::api::batch::v1::{
-    BatchOperationCancellation, BatchOperationDeletion, BatchOperationReset, BatchOperationSignal,
-    BatchOperationTermination,
+    BatchOperationCancellation, BatchOperationDeletion, BatchOperationReset, BatchOperationResetActivities,
+    BatchOperationSignal, BatchOperationTermination,
 };
 use proto::temporal::api::common::v1::{reset_options, ResetOptions, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
-use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
-use tonic::Status;
+use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, StartBatchOperationRequest};
+use tonic::{Code, Status};
 
-use super::search::Search;
-use crate::web::frame::{done, Tab};
+use super::confirm;
+use crate::web::api::Api;
 use crate::web::input::Fields;
+use crate::web::notice::done;
+use crate::web::page::Tab;
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{choice, text_area, text_field};
 use crate::web::User;
 
-const OPERATIONS: [(&str, &str); 6] = [
-    ("signal", "Signal"),
-    ("cancel", "Request cancellation"),
-    ("terminate", "Terminate"),
-    ("reset-first", "Reset to the first workflow task"),
-    ("reset-last", "Reset to the last workflow task"),
-    ("delete", "Delete"),
-];
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Signal,
+    Cancel,
+    Terminate,
+    Reset,
+    Delete,
+    /// Retries the activities of one type.
+    Retry,
+}
 
-/// Returns the dialog, for the form that has the rows.
-pub(super) fn dialog(search: &Search) -> Markup {
-    let query = search.full_query();
-    html! {
-        p.tools { button type="button" popovertarget="change" { "Change many…" } }
-        div.dialog popover #change {
-            h2 { "Change many workflows" }
-            label.check { input type="radio" name="scope" value="selected" checked; " The selected ones" }
-            label.check {
-                input type="radio" name="scope" value="all"; " All that match "
-                @if query.is_empty() { "(the whole namespace)" } @else { code { (query) } }
+impl Change {
+    fn named(name: &str) -> Result<Self, Status> {
+        let all = [Self::Signal, Self::Cancel, Self::Terminate, Self::Reset, Self::Delete, Self::Retry];
+        let found = all.into_iter().find(|change| change.verb().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| Status::invalid_argument(format!("There is no change {name:?}.")))
+    }
+
+    pub(super) fn verb(self) -> String {
+        format!("{self:?}")
+    }
+
+    pub(super) fn needs_open(self) -> bool {
+        !matches!(self, Self::Reset | Self::Delete)
+    }
+
+    pub(super) fn needs_reason(self) -> bool {
+        matches!(self, Self::Terminate | Self::Delete)
+    }
+
+    fn operation(self, fields: &Fields, identity: String) -> Result<Operation, Status> {
+        Ok(match self {
+            Self::Signal => Operation::SignalOperation(BatchOperationSignal {
+                signal: fields.require("signal", "Signal")?.into(),
+                input: fields.payloads("input")?,
+                identity,
+                ..Default::default()
+            }),
+            Self::Cancel => Operation::CancellationOperation(BatchOperationCancellation { identity }),
+            Self::Terminate => {
+                Operation::TerminationOperation(BatchOperationTermination { identity, ..Default::default() })
             }
-            input type="hidden" name="query" value=(query);
-            (choice("Operation", "operation", &OPERATIONS, "signal"))
-            (text_field("Signal", "signal", "", "name, for signals only"))
-            (text_area("Input of the signal", "input", "", "{\"approved\": true}"))
-            (text_field("Reason", "reason", "", "why"))
-            p.buttons { button.main { "Change them" } " " button type="button" popovertarget="change" popovertargetaction="hide" { "Close" } }
-        }
+            Self::Reset => {
+                let target = match fields.get("target") {
+                    "first" => reset_options::Target::FirstWorkflowTask(()),
+                    _ => reset_options::Target::LastWorkflowTask(()),
+                };
+                let options = Some(ResetOptions { target: Some(target), ..Default::default() });
+                Operation::ResetOperation(BatchOperationReset { identity, options, ..Default::default() })
+            }
+            Self::Delete => Operation::DeletionOperation(BatchOperationDeletion { identity }),
+            Self::Retry => Operation::ResetActivitiesOperation(BatchOperationResetActivities {
+                identity,
+                activity: Some(Activity::Type(fields.value("activity"))),
+                reset_attempts: true,
+                keep_paused: true,
+                ..Default::default()
+            }),
+        })
     }
 }
 
+/// Returns the value that stands for a run in a form.
+pub(super) fn row(run: &WorkflowExecution) -> String {
+    format!("{}/{}", run.run_id, run.workflow_id)
+}
+
+pub(super) fn executions(fields: &Fields) -> Vec<WorkflowExecution> {
+    let execution = |row: String| {
+        let (run_id, workflow_id) = row.split_once('/')?;
+        Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() })
+    };
+    fields.values("run").filter_map(execution).collect()
+}
+
+/// Asks first, and starts the batch operation when the answer comes.
 pub(in crate::web) async fn change(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    let (mut query, mut executions) = (String::new(), Vec::new());
-    if fields.get("scope") == "all" {
-        // Temporal refuses an empty query.
-        query = Some(fields.get("query"))
-            .filter(|query| !query.is_empty())
-            .unwrap_or("StartTime > '1970-01-01T00:00:00Z'")
-            .into();
-    } else {
-        executions = fields.all("run").filter_map(execution).collect();
-        if executions.is_empty() {
-            return Err(Status::invalid_argument("No workflow is selected.").into());
+    let change = Change::named(fields.get("operation"))?;
+    if !fields.is_set("confirmed") {
+        return Ok(confirm::ask(&api, &namespace, change, &fields).await?.into_response());
+    }
+    let job_id = format!("{}-{}", change.verb().to_lowercase(), fields.request_id());
+    let link = Tab::Batches.link(&namespace).then(&job_id);
+    let earlier = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job_id.clone() };
+    match api.describe_batch_operation(earlier).await {
+        Ok(_) => {}
+        Err(status) if status.code() == Code::NotFound => start(&api, &namespace, job_id, change, &fields).await?,
+        Err(status) => return Err(status.into()),
+    }
+    Ok(done("The batch operation has started.", &link))
+}
+
+async fn start(api: &Api, namespace: &str, job_id: String, change: Change, fields: &Fields) -> Result<(), Status> {
+    let reason = match fields.get("reason") {
+        "" if !change.needs_reason() => "changed in the web UI",
+        _ => fields.require("reason", "Reason")?,
+    };
+    let (operation, visibility_query) = (change.operation(fields, api.identity())?, fields.value("query"));
+    if !visibility_query.is_empty() {
+        let (count, agreed) = (confirm::count(api, namespace, change, &visibility_query).await?, fields.get("count"));
+        if count > agreed.parse().unwrap_or_default() {
+            let why =
+                format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
+            return Err(Status::aborted(why));
         }
     }
-    let reason = Some(fields.get("reason")).filter(|reason| !reason.is_empty()).unwrap_or("changed in the web pages");
-    let job = fields.request_id();
     #[expect(deprecated, reason = "workflows are named in this field")]
     let request = StartBatchOperationRequest {
-        namespace: namespace.clone(),
-        visibility_query: query,
-        executions,
-        job_id: job.clone(),
+        namespace: namespace.into(),
+        visibility_query,
+        executions: executions(fields),
+        job_id,
         reason: reason.into(),
-        operation: Some(operation(&fields, api.identity())?),
+        operation: Some(operation),
         ..Default::default()
     };
-    api.start_batch_operation(request).await?;
-    Ok(done("The batch operation has started", &Tab::Batches.link(&namespace).then(&job)))
-}
-
-fn execution(row: &str) -> Option<WorkflowExecution> {
-    let (run_id, workflow_id) = row.split_once('/')?;
-    Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() })
-}
-
-fn operation(fields: &Fields, identity: String) -> Result<Operation, Status> {
-    let reset = |target| {
-        let options = Some(ResetOptions { target: Some(target), ..Default::default() });
-        Operation::ResetOperation(BatchOperationReset { identity: identity.clone(), options, ..Default::default() })
-    };
-    Ok(match fields.get("operation") {
-        "signal" => Operation::SignalOperation(BatchOperationSignal {
-            signal: fields.require("signal", "Signal")?.into(),
-            input: fields.payloads("input")?,
-            identity,
-            ..Default::default()
-        }),
-        "cancel" => Operation::CancellationOperation(BatchOperationCancellation { identity }),
-        "terminate" => Operation::TerminationOperation(BatchOperationTermination { identity, ..Default::default() }),
-        "reset-first" => reset(reset_options::Target::FirstWorkflowTask(())),
-        "reset-last" => reset(reset_options::Target::LastWorkflowTask(())),
-        "delete" => Operation::DeletionOperation(BatchOperationDeletion { identity }),
-        other => return Err(Status::invalid_argument(format!("Operation: {other:?} is unknown"))),
-    })
+    fields.unless_done_before(Code::AlreadyExists, api.start_batch_operation(request).await)
 }

@@ -39,12 +39,13 @@ pub(super) fn name(key: &str) -> &str {
     ALL.iter().find(|(found, _)| *found == key).map_or(key, |(_, name)| name)
 }
 
-pub(super) fn cell(namespace: &str, key: &str, info: &WorkflowExecutionInfo) -> Markup {
+/// `remark` stands below the id.
+pub(super) fn cell(namespace: &str, key: &str, info: &WorkflowExecutionInfo, remark: &Markup) -> Markup {
     let execution = info.execution.clone().unwrap_or_default();
     match key {
         "status" => html! { td { (status_label(info.status)) } },
         "id" => html! {
-            td.id { a href=(workflow_link(namespace, &execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } }
+            td.id { a href=(workflow_link(namespace, &execution.workflow_id, &execution.run_id)) { (execution.workflow_id) } (remark) }
         },
         "type" => html! { td { (type_of(info)) } },
         "queue" => html! { td { a href=(task_queue_link(namespace, &info.task_queue)) { (info.task_queue) } } },
@@ -70,7 +71,7 @@ fn type_of(info: &WorkflowExecutionInfo) -> &str {
 
 fn attribute_of(info: &WorkflowExecutionInfo, name: &str) -> Value {
     let fields = info.search_attributes.as_ref().map(|attributes| &attributes.indexed_fields);
-    fields.and_then(|fields| fields.get(name)).map_or(Value::Null, decode::to_json)
+    fields.and_then(|fields| fields.get(name)).map_or(Value::Null, decode::value)
 }
 
 fn value_text(value: &Value) -> String {
@@ -132,7 +133,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proto::temporal::api::common::v1::SearchAttributes;
-    use serde_json::json;
 
     use super::*;
     use crate::web::input::payload;
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn numbers_are_sorted_as_numbers() {
         let workflow = |amount: i64| {
-            let indexed_fields = BTreeMap::from([("Amount".to_owned(), payload(&json!(amount)))]);
+            let indexed_fields = BTreeMap::from([("Amount".to_owned(), payload(&amount.to_string()))]);
             WorkflowExecutionInfo { search_attributes: Some(SearchAttributes { indexed_fields }), ..Default::default() }
         };
         let mut workflows = [workflow(9), workflow(100), workflow(20)];

@@ -2,10 +2,12 @@
 
 mod change_many;
 mod columns;
-mod counts;
+mod confirm;
 mod search;
 mod start;
 mod views;
+
+use std::collections::HashMap;
 
 use axum::extract::{Path, Query};
 use axum::Extension;
@@ -18,10 +20,14 @@ pub(in crate::web) use self::change_many::change;
 use self::search::{Search, PERIODS};
 pub(in crate::web) use self::start::{form as start_form, start};
 pub(in crate::web) use self::views::save as save_view;
+use super::attention;
 use super::error::ErrorPage;
-use super::parts::{older, page_token, workflows_link, PAGE_SIZE};
+use super::forms::encoded;
+use super::parts::{heading, older, page_token, workflows_link, PAGE_SIZE};
+use crate::reads::attention::Attention;
 use crate::web::api::Api;
-use crate::web::frame::{Page, Tab};
+use crate::web::inspect::SHORT_WAIT;
+use crate::web::page::{Page, Tab};
 use crate::web::{decode, User};
 
 /// Statuses in the order of the buttons.
@@ -47,15 +53,17 @@ pub(in crate::web) async fn page(
     Query(search): Query<Search>,
 ) -> Result<Page, ErrorPage> {
     let condition = search.condition();
-    let (found, counts, views) = tokio::join!(
+    let (found, counts, views, stuck) = tokio::join!(
         find(&api, &namespace, &search),
-        counts::by_status(&api, &namespace, &condition),
-        views::load(&api, &namespace)
+        api.counts(&namespace, &condition),
+        views::load(&api, &namespace),
+        api.attention(&namespace, SHORT_WAIT)
     );
+    let (counts, stuck) = (counts.and_then(Result::ok), stuck.and_then(Result::ok));
     let body = match found {
         Ok(found) => html! {
-            (status_buttons(&namespace, &search, counts.as_deref()))
-            (table(&api, &namespace, &search, &found))
+            (status_buttons(&namespace, Some(&search), counts.as_deref(), stuck.as_deref()))
+            (table(&api, &namespace, &search, &found, stuck.as_deref()))
         },
         // Keep the form, so that the user can correct the query.
         Err(status) if status.code() == Code::InvalidArgument => html! {
@@ -65,7 +73,11 @@ pub(in crate::web) async fn page(
         Err(status) => return Err(status.into()),
     };
     let body = html! {
-        h1.above { "Workflows" }
+        (heading(html! { "Workflows" }, html! {
+            @if api.may("StartWorkflowExecution", &namespace) {
+                a.button.main href=(workflows_link(&namespace).page("start")) { "Start a workflow" }
+            }
+        }))
         (form(&api, &namespace, &search).await)
         (views::list(&api, &namespace, &search, &views.unwrap_or_default()))
         (body)
@@ -110,18 +122,18 @@ async fn form(api: &Api, namespace: &str, search: &Search) -> Markup {
     let kinds: Vec<String> = all.map(|(name, kind)| format!("{name}:{kind}")).collect();
     let chosen = columns::chosen(&search.columns);
     html! {
-        form.search method="get" action=(workflows_link(namespace)) role="search" data-keep {
+        form #search.search method="get" action=(workflows_link(namespace)) role="search" data-keep {
             input #query name="query" type="search" value=(search.query) aria-label="Search" autocomplete="off" spellcheck="false"
                 placeholder="part of an id or type, or: WorkflowType = 'Order' AND Amount > 100" data-attributes=(kinds.join(" "));
             @for (name, value) in [("status", &search.status), ("sort", &search.sort)] {
                 @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
             }
-            select name="within" aria-label="Started within" {
+            select name="within" aria-label="Started within" data-submits {
                 @for (value, name) in PERIODS { option value=(value) selected[value == search.within] { (name) } }
             }
             button { "Search" }
             button type="button" popovertarget="columns" { "Columns" }
-            div.dialog popover #columns {
+            div.dialog popover #columns role="dialog" aria-label="Columns" {
                 h2 { "Columns" }
                 input type="hidden" name="columns" value=(search.columns) data-join="column";
                 @for (key, name) in columns::ALL.into_iter().chain(attributes.custom_attributes.keys().map(|name| (&**name, &**name))) {
@@ -129,63 +141,74 @@ async fn form(api: &Api, namespace: &str, search: &Search) -> Markup {
                 }
                 p.buttons { button.main { "Show" } }
             }
-            @if api.may("StartWorkflowExecution", namespace) {
-                a.button href=(workflows_link(namespace).page("start")) { "Start a workflow" }
-            }
         }
     }
 }
 
-/// Returns a button for each status, with the exact number of matches.
-fn status_buttons(namespace: &str, search: &Search, counts: Option<&CountWorkflowExecutionsResponse>) -> Markup {
+/// Returns a button for each status, with the exact number of matches. `current`: the search of this page, if it is a list.
+pub(super) fn status_buttons(
+    namespace: &str,
+    current: Option<&Search>,
+    counts: Option<&CountWorkflowExecutionsResponse>,
+    stuck: Option<&Attention>,
+) -> Markup {
+    let search = current.cloned().unwrap_or_default();
     let count_of = |status: &str| {
         let groups = counts.map(|counts| counts.groups.as_slice()).unwrap_or_default();
         let group = groups.iter().find(|group| {
-            group.group_values.first().is_some_and(|value| decode::to_json(value).as_str() == Some(status))
+            group.group_values.first().is_some_and(|value| decode::value(value).as_str() == Some(status))
         });
         group.map_or(0, |group| group.count)
     };
     let with = |status: &str| Search { status: status.into(), page: String::new(), ..search.clone() }.link(namespace);
     html! {
-        nav.filters aria-label="Status" {
-            a href=(with("")) aria-current=[search.status.is_empty().then_some("true")] {
+        nav #statuses.filters aria-label="Status" {
+            a #status-all href=(with("")) aria-current=[(current.is_some() && search.status.is_empty()).then_some("true")] {
                 "All" @if let Some(counts) = counts { " " b { (counts.count) } }
             }
             @for status in STATUSES {
                 @let count = count_of(status);
                 @if count > 0 || status == search.status {
-                    a href=(with(status)) aria-current=[(status == search.status).then_some("true")] { (status) " " b { (count) } }
+                    a id={ "status-" (status) } href=(with(status)) aria-current=[(status == search.status).then_some("true")] { (status) " " b { (count) } }
                 }
+            }
+            @if let Some(stuck) = stuck.filter(|stuck| !stuck.groups.is_empty()) {
+                a #status-stuck href=(Tab::Attention.link(namespace)) { "Needs attention " (attention::count(stuck)) }
             }
         }
     }
 }
 
-fn table(api: &Api, namespace: &str, search: &Search, found: &Found) -> Markup {
+fn table(api: &Api, namespace: &str, search: &Search, found: &Found, stuck: Option<&Attention>) -> Markup {
     let chosen = columns::chosen(&search.columns);
     let may_change = api.may("StartBatchOperation", namespace);
+    let groups = stuck.into_iter().flat_map(|stuck| &stuck.groups);
+    let reasons: HashMap<_, _> =
+        groups.flat_map(|(reason, group)| group.runs.iter().map(move |run| (&run.run_id, (reason, run)))).collect();
     html! {
         @if let Some(note) = &found.note { p.soft { (note) } }
         @if found.workflows.is_empty() {
             p.soft { "No workflows." }
         } @else {
-            form method="post" action=(workflows_link(namespace).page("change")) {
-                @if may_change { (change_many::dialog(search)) }
-                div.scroll { table.list {
+            form #list method="post" action=(workflows_link(namespace).page("change")) data-selection {
+                @if may_change { (confirm::buttons(search)) }
+                div.scroll { table.list.stacked {
                     thead { tr {
                         @if may_change { th.pick { input type="checkbox" data-all="run" aria-label="Select all rows"; } }
-                        @for key in &chosen { th { (heading(namespace, search, key)) } }
+                        @for key in &chosen { th { (column_head(namespace, search, key)) } }
                     } }
                     tbody { @for info in &found.workflows {
                         @let execution = info.execution.clone().unwrap_or_default();
-                        tr data-key=(execution.run_id) {
+                        @let reason = reasons.get(&execution.run_id).filter(|_| info.close_time.is_none());
+                        @let remark = html! { @if let Some((reason, run)) = reason { p.reason { (attention::reason_of(namespace, reason, Some(run))) } } };
+                        tr id={ "run-" (execution.run_id) } {
                             @if may_change {
                                 td.pick {
-                                    input type="checkbox" name="run" value={ (execution.run_id) "/" (execution.workflow_id) }
+                                    input type="checkbox" name="run" value=(encoded(&change_many::row(&execution)))
                                         aria-label={ "Select " (execution.workflow_id) };
                                 }
                             }
-                            @for key in &chosen { (columns::cell(namespace, key, info)) }
+                            @for key in &chosen { (columns::cell(namespace, key, info, &remark)) }
                         }
                     } }
                 } }
@@ -196,7 +219,7 @@ fn table(api: &Api, namespace: &str, search: &Search, found: &Found) -> Markup {
 }
 
 /// Returns the head of a column, which sorts by it: ascending, then descending, then by start again.
-fn heading(namespace: &str, search: &Search, key: &str) -> Markup {
+fn column_head(namespace: &str, search: &Search, key: &str) -> Markup {
     let (sort, mark) = match search.sort.strip_prefix('-') {
         Some(now) if now == key => (String::new(), " ↓"),
         None if search.sort == key => (format!("-{key}"), " ↑"),

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, DurationRound, SecondsFormat, TimeDelta, Utc};
 use serde::Deserialize;
 
+use crate::web::input;
 use crate::web::link::Link;
 use crate::web::pages::parts::{quoted, workflows_link};
 
@@ -64,16 +65,29 @@ fn since(age: Duration) -> Option<String> {
     Some(time.duration_trunc(TimeDelta::minutes(1)).ok()?.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
-/// Turns what a user has entered into a query. Text without any syntax is looked for in ids and types.
+/// Turns what a user has entered into a query. Each word of a text without any syntax is looked for in ids and types.
 fn condition(text: &str) -> String {
     let text = text.trim();
     let lower = text.to_lowercase();
     let is_quoted = text.len() > 1 && text.starts_with('"') && text.ends_with('"');
     if text.is_empty() || !is_quoted && QUERY_SIGNS.iter().any(|sign| lower.contains(sign)) {
-        return text.to_owned();
+        return with_standard_times(text);
     }
-    let wanted = quoted(if is_quoted { &text[1..text.len() - 1] } else { text });
-    format!("WorkflowId CONTAINS {wanted} OR WorkflowType CONTAINS {wanted} OR RunId = {wanted}")
+    let contains = |word: &str| format!("WorkflowId CONTAINS {0} OR WorkflowType CONTAINS {0}", quoted(word));
+    let wanted = if is_quoted { &text[1..text.len() - 1] } else { text };
+    match is_quoted || !text.contains(char::is_whitespace) {
+        true => format!("{} OR RunId = {}", contains(wanted), quoted(wanted)),
+        false => text.split_whitespace().map(|word| format!("({})", contains(word))).collect::<Vec<_>>().join(" AND "),
+    }
+}
+
+/// Replaces the times in a query that were copied from a page.
+fn with_standard_times(query: &str) -> String {
+    let replaced = |query: String, quote: &str| {
+        let parts = query.split(quote).map(|part| input::shown_time(part).unwrap_or_else(|| part.to_owned()));
+        parts.collect::<Vec<_>>().join(quote)
+    };
+    ["'", "\""].into_iter().fold(query.to_owned(), replaced)
 }
 
 #[cfg(test)]
@@ -86,6 +100,8 @@ mod tests {
         assert_eq!(condition("Amount > 5"), "Amount > 5");
         let expected = "WorkflowId CONTAINS 'it\\'s' OR WorkflowType CONTAINS 'it\\'s' OR RunId = 'it\\'s'";
         assert_eq!(condition("it's"), expected);
+        assert!(condition("order 4711").contains("WorkflowType CONTAINS 'order') AND (WorkflowId CONTAINS '4711'"));
+        assert_eq!(condition("StartTime > '2026-03-01 09:30:00 UTC+1'"), "StartTime > '2026-03-01T09:30:00+01:00'");
         assert!(condition("\"a=b\"").starts_with("WorkflowId CONTAINS 'a=b' OR"));
     }
 

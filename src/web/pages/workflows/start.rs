@@ -1,4 +1,4 @@
-//! `/namespaces/{namespace}/workflows/start`: form that starts a workflow, also again with the input of an earlier one.
+//! `/namespaces/{namespace}/workflows/start`: form that starts a workflow, also again with everything that an earlier run was started with.
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -7,17 +7,19 @@ use maud::html;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::WorkflowExecutionStartedEventAttributes;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use serde::Deserialize;
 use tonic::Status;
 
+use crate::reads::search_attributes::is_reserved;
 use crate::web::api::Api;
-use crate::web::frame::{done, Page, Tab};
-use crate::web::input::{self, Fields};
+use crate::web::input::{self, required, Fields};
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{arguments_area, check_box, text_field, workflow_link, workflows_link};
+use crate::web::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
+use crate::web::pages::parts::{workflow_link, workflows_link};
 use crate::web::User;
 
 #[derive(Deserialize, Default)]
@@ -32,33 +34,70 @@ pub(in crate::web) async fn form(
     Path(namespace): Path<String>,
     Query(again): Query<Again>,
 ) -> Result<Page, ErrorPage> {
-    let earlier = if again.run.is_empty() { None } else { Some(earlier(&api, &namespace, &again).await?) };
-    let earlier = earlier.unwrap_or_default();
+    let earlier = earlier(&api, &namespace, &again).await?;
+    let kept = [
+        ("memo", earlier.memo.as_ref().is_some_and(|memo| !memo.fields.is_empty())),
+        ("search attributes", earlier.search_attributes.as_ref().is_some_and(|all| !all.indexed_fields.is_empty())),
+        ("retry policy", earlier.retry_policy.is_some()),
+        ("run timeout", earlier.workflow_run_timeout.is_some_and(|timeout| timeout.seconds > 0)),
+        ("task timeout", earlier.workflow_task_timeout.is_some()),
+        ("summary and details", earlier.user_metadata.is_some()),
+        ("priority", earlier.priority.is_some()),
+        ("headers", earlier.header.as_ref().is_some_and(|header| !header.fields.is_empty())),
+    ];
+    let kept: Vec<_> = kept.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+    let timeout = earlier.workflow_execution_timeout.filter(|timeout| *timeout != Default::default());
     let body = html! {
         h1 { "Start a workflow" }
-        form.fields method="post" action=(workflows_link(&namespace).page("start")) {
-            (text_field("Workflow id", "id", &again.workflow, "a new one, if empty"))
+        form #start.fields method="post" action=(workflows_link(&namespace).page("start")) {
+            (request_id()) (hidden("workflow", &again.workflow)) (hidden("run", &again.run))
+            (text_field("Workflow id", "id", &earlier.workflow_id, "a new one, if empty"))
             (text_field("Type", "type", &earlier.workflow_type.unwrap_or_default().name, "as the worker names it"))
             (text_field("Task queue", "queue", &earlier.task_queue.unwrap_or_default().name, "the worker's"))
             (arguments_area(earlier.input.as_ref()))
             (text_field("Start delay", "delay", "", "none, or 10m"))
-            (text_field("Execution timeout", "timeout", "", "none, or 24h"))
+            (text_field("Execution timeout", "timeout", &input::duration_text(timeout.as_ref()), "none, or 24h"))
             (text_field("Cron schedule", "cron", &earlier.cron_schedule, "none, or 0 12 * * MON"))
+            @if !again.run.is_empty() {
+                p.soft { "Also as in the earlier run: " (kept.join(", ")) ". The new one has no parent, schedule or callbacks." }
+            }
             (check_box("Terminate a running workflow with this id", "replace", false))
-            p.buttons { button.main { "Start" } }
+            p.buttons { (submit("Start")) }
         }
     };
     Ok(Page::of(&namespace, Tab::Workflows, "Start a workflow", body))
 }
 
-/// Returns the first event of a run.
-async fn earlier(api: &Api, namespace: &str, run: &Again) -> Result<WorkflowExecutionStartedEventAttributes, Status> {
-    let run = WorkflowExecution { workflow_id: run.workflow.clone(), run_id: run.run.clone() };
-    let history = api.events(namespace, &run, 1..=1).await?;
-    match history.into_iter().next().and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(*started),
-        _ => Err(Status::not_found("The first event of this run is missing.")),
+/// Returns the request that starts a workflow as an earlier run was started; without one, an empty request.
+async fn earlier(api: &Api, namespace: &str, again: &Again) -> Result<StartWorkflowExecutionRequest, Status> {
+    if again.run.is_empty() {
+        return Ok(StartWorkflowExecutionRequest::default());
     }
+    let run = WorkflowExecution { workflow_id: again.workflow.clone(), run_id: again.run.clone() };
+    let first = api.events(namespace, &run, 1..=1).await?.pop().unwrap_or_default();
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(mut started)) = first.attributes else {
+        return Err(Status::not_found("The first event of this run is missing."));
+    };
+    // The server has set the reserved ones for that run.
+    started.search_attributes.iter_mut().for_each(|all| all.indexed_fields.retain(|name, _| !is_reserved(name)));
+    Ok(StartWorkflowExecutionRequest {
+        workflow_id: run.workflow_id,
+        workflow_type: started.workflow_type,
+        task_queue: started.task_queue,
+        input: started.input,
+        workflow_execution_timeout: started.workflow_execution_timeout,
+        workflow_run_timeout: started.workflow_run_timeout,
+        workflow_task_timeout: started.workflow_task_timeout,
+        retry_policy: started.retry_policy,
+        cron_schedule: started.cron_schedule,
+        memo: started.memo,
+        search_attributes: started.search_attributes,
+        header: started.header,
+        user_metadata: first.user_metadata,
+        versioning_override: started.versioning_override,
+        priority: started.priority,
+        ..Default::default()
+    })
 }
 
 pub(in crate::web) async fn start(
@@ -67,27 +106,36 @@ pub(in crate::web) async fn start(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
+    let again = Again { workflow: fields.value("workflow"), run: fields.value("run") };
+    let mut request = earlier(&api, &namespace, &again).await?;
+    fields.update("id", &mut request.workflow_id, |id| Ok(id.into()))?;
+    fields.update("type", &mut request.workflow_type, |name| Ok(Some(WorkflowType { name: name.into() })))?;
+    fields.update("queue", &mut request.task_queue, |name| {
+        Ok(Some(TaskQueue { name: name.into(), ..Default::default() }))
+    })?;
+    fields.update_payloads("input", &mut request.input)?;
+    fields.update("timeout", &mut request.workflow_execution_timeout, |text| {
+        input::duration("Execution timeout", text)
+    })?;
+    fields.update("cron", &mut request.cron_schedule, |cron| Ok(cron.into()))?;
+    required(request.workflow_type.as_ref().map_or("", |kind| &kind.name), "Type")?;
+    required(request.task_queue.as_ref().map_or("", |queue| &queue.name), "Task queue")?;
     let request_id = fields.request_id();
-    let workflow_id = if fields.is_set("id") { fields.get("id") } else { &request_id };
+    let workflow_id = if request.workflow_id.is_empty() { request_id.clone() } else { request.workflow_id.clone() };
     let conflict = match fields.is_set("replace") {
         true => WorkflowIdConflictPolicy::TerminateExisting,
         false => WorkflowIdConflictPolicy::Fail,
     };
     let request = StartWorkflowExecutionRequest {
         namespace: namespace.clone(),
-        workflow_id: workflow_id.to_owned(),
-        workflow_type: Some(WorkflowType { name: fields.require("type", "Type")?.into() }),
-        task_queue: Some(TaskQueue { name: fields.require("queue", "Task queue")?.into(), ..Default::default() }),
-        input: fields.payloads("input")?,
+        workflow_id: workflow_id.clone(),
         workflow_start_delay: input::duration("Start delay", fields.get("delay"))?,
-        workflow_execution_timeout: input::duration("Execution timeout", fields.get("timeout"))?,
-        cron_schedule: fields.get("cron").into(),
         workflow_id_reuse_policy: WorkflowIdReusePolicy::AllowDuplicate.into(),
         workflow_id_conflict_policy: conflict.into(),
         identity: api.identity(),
-        request_id: request_id.clone(),
-        ..Default::default()
+        request_id,
+        ..request
     };
     let started = api.start_workflow_execution(request).await?;
-    Ok(done("The workflow has started", &workflow_link(&namespace, workflow_id, &started.run_id)))
+    Ok(done("The workflow has started.", &workflow_link(&namespace, &workflow_id, &started.run_id)))
 }

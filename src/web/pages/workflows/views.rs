@@ -12,10 +12,11 @@ use tonic::Status;
 
 use super::search::Search;
 use crate::web::api::Api;
-use crate::web::frame::done;
 use crate::web::input::Fields;
+use crate::web::notice::done;
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{text_field, workflows_link};
+use crate::web::pages::forms::{dialog, drastic, hidden, opener, submit, text_field};
+use crate::web::pages::parts::workflows_link;
 use crate::web::User;
 
 const PREFIX: &str = "view:";
@@ -40,25 +41,18 @@ pub(super) fn list(api: &Api, namespace: &str, search: &Search, views: &Views) -
     let may_save = api.may("UpdateNamespace", namespace);
     html! {
         @if !views.is_empty() || may_save && !current.is_empty() {
-            nav.views aria-label="Saved views" {
+            nav #saved-views.views aria-label="Saved views" {
                 @for (name, query) in views {
                     a href={ (list) "?" (query) } aria-current=[(query == current).then_some("true")] { (name) }
                     @if may_save && query == current {
-                        form.inline method="post" action=(list.clone().page("views")) {
-                            input type="hidden" name="name" value=(name);
-                            button title="Remove this view" aria-label={ "Remove the view " (name) } { "×" }
-                        }
+                        (drastic("remove-view", "Remove this view", "Remove the view for everybody", &list.clone().page("views"), hidden("remove", name)))
                     }
                 }
                 @if may_save && !current.is_empty() && !views.values().any(|query| query == current) {
-                    button type="button" popovertarget="save-view" { "Save this view" }
-                    div.dialog popover #save-view {
-                        form method="post" action=(list.clone().page("views")) {
-                            (text_field("Name", "name", "", "Failed orders"))
-                            input type="hidden" name="query" value=(current);
-                            p.buttons { button.main { "Save for everybody" } }
-                        }
-                    }
+                    (opener("save-view", "Save this view", false))
+                    (dialog("save-view", "Save this view", &list.clone().page("views"), html! {
+                        (text_field("Name", "name", "", "Failed orders")) (hidden("query", current))
+                    }, submit("Save for everybody")))
                 }
             }
         }
@@ -72,7 +66,8 @@ pub(in crate::web) async fn save(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    let (name, query) = (fields.require("name", "Name")?, fields.get("query"));
+    let (removed, query) = (fields.value("remove"), &fields.value("query"));
+    let name = if removed.is_empty() { fields.require("name", "Name")? } else { &removed };
     if name.chars().count() > NAME_MAX {
         return Err(Status::invalid_argument(format!("Name: at most {NAME_MAX} characters")).into());
     }
@@ -86,6 +81,6 @@ pub(in crate::web) async fn save(
     api.update_namespace(UpdateNamespaceRequest { namespace: namespace.clone(), update_info, ..Default::default() })
         .await?;
     let (notice, query) =
-        if query.is_empty() { ("View removed", String::new()) } else { ("View saved", format!("?{query}")) };
+        if query.is_empty() { ("View removed.", String::new()) } else { ("View saved.", format!("?{query}")) };
     Ok(done(notice, &workflows_link(&namespace).with_query(&query)))
 }

@@ -1,0 +1,108 @@
+//! Reads for the web UI that Temporal's API has no call for. Each takes the request of the most similar call, and needs its role.
+
+use std::time::Duration;
+
+use futures::{stream, StreamExt};
+use proto::temporal::api::schedule::v1::ScheduleSpec;
+use proto::temporal::api::workflowservice::v1 as service;
+use statemachine::{QueueKey, Reject};
+use tokio::time::Instant;
+
+use super::batch;
+use super::visibility::search_shards;
+use crate::api::call::Call;
+use crate::api::errors::ApiError;
+use crate::api::frontend::{Frontend, CALL_TIMEOUT};
+use crate::api::{validate, BacklogHistory};
+use crate::cluster::now;
+use crate::reads::attention::{self, Attention, Reason};
+use crate::reads::pending::{self, Pending};
+use crate::reads::schedules;
+use crate::reads::trend::Trend;
+use crate::storage::blocking;
+
+/// Time for reading the runs of a namespace. What is not read by then is left out, and the result says so.
+const SEARCH_TIME: Duration = Duration::from_secs(4);
+/// Number of task queues that are described at the same time.
+const QUEUES_TOGETHER: usize = 8;
+
+pub async fn pending(
+    frontend: &Frontend,
+    call: Call<service::DescribeWorkflowExecutionRequest>,
+) -> Result<Pending, ApiError> {
+    let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    let execution = validate::execution(call.message.execution.as_ref())?;
+    let rows = frontend.read(&namespace.id, &execution.workflow_id, call.until(CALL_TIMEOUT)).await?;
+    Ok(blocking::in_place(|| pending::pending(&rows, &namespace.id, &execution.workflow_id, &execution.run_id))?)
+}
+
+pub async fn attention(
+    frontend: &Frontend,
+    call: Call<service::ListWorkflowExecutionsRequest>,
+) -> Result<Attention, ApiError> {
+    let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    let mut found = search_shards(frontend, &namespace, call.until(CALL_TIMEOUT), |shards, namespace, in_time| {
+        let mut found = Attention::default();
+        for rows in shards {
+            attention::search(*rows, namespace, now(), &share(shards.len(), in_time), &mut found)?;
+        }
+        Ok(found)
+    })
+    .await?;
+    let reasons: Vec<Reason> = found.groups.keys().cloned().collect();
+    let served = stream::iter(reasons).map(|reason| async {
+        let Reason::NoWorker { queue, task_type } = reason.clone() else { return None };
+        let queue = QueueKey { namespace_id: namespace.id.clone(), task_type, name: queue };
+        let pollers = frontend.matching.describe(&queue).await.pollers;
+        pollers.iter().any(|poller| attention::is_recent_poll(poller.last_access, now())).then_some(reason)
+    });
+    for reason in served.buffer_unordered(QUEUES_TOGETHER).collect::<Vec<_>>().await.into_iter().flatten() {
+        found.groups.remove(&reason);
+    }
+    Ok(found)
+}
+
+pub async fn trend(
+    frontend: &Frontend,
+    backlogs: &BacklogHistory,
+    call: Call<service::CountWorkflowExecutionsRequest>,
+) -> Result<Trend, ApiError> {
+    let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    let mut trend = search_shards(frontend, &namespace, call.until(CALL_TIMEOUT), |shards, namespace, in_time| {
+        let mut trend = Trend::until(now());
+        for (rows, closed) in shards.iter().flat_map(|rows| [(rows, false), (rows, true)]) {
+            trend.count(*rows, namespace, closed, &share(2 * shards.len(), in_time))?;
+        }
+        Ok(trend)
+    })
+    .await?;
+    backlogs.fill(&namespace.id, &mut trend);
+    Ok(trend)
+}
+
+/// Returns the test for whether one of `parts` equal parts of a search may continue.
+fn share(parts: usize, in_time: &dyn Fn() -> bool) -> impl Fn() -> bool + '_ {
+    let end = Instant::now() + SEARCH_TIME.div_f64(parts as f64);
+    move || Instant::now() < end && in_time()
+}
+
+/// Returns the request that started a batch operation.
+pub async fn batch_request(
+    frontend: &Frontend,
+    call: Call<service::DescribeBatchOperationRequest>,
+) -> Result<service::StartBatchOperationRequest, ApiError> {
+    Ok(batch::read(frontend, call).await?.1)
+}
+
+/// Returns the canonical form and the next times of the schedule in a request, without creating it.
+pub async fn preview(
+    frontend: &Frontend,
+    call: Call<service::CreateScheduleRequest>,
+) -> Result<(ScheduleSpec, Vec<i64>), ApiError> {
+    frontend.namespace(&call, &call.message.namespace).await?;
+    let deadline = call.until(CALL_TIMEOUT);
+    let spec = call.message.schedule.and_then(|schedule| schedule.spec).unwrap_or_default();
+    let previewed: Result<_, Reject> =
+        frontend.searches.run(deadline, move |_| schedules::preview(&spec, now())).await?;
+    Ok(previewed?)
+}

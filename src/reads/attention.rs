@@ -1,0 +1,198 @@
+//! Finds the open workflows of a namespace that make no progress, and groups them by their reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use statemachine::quarantine::SubjectKind;
+use statemachine::reject::Decided;
+use statemachine::tables::{self, List, RunKey};
+use statemachine::text::truncate;
+use statemachine::time::SECOND;
+use statemachine::{state, Fault, Kv, Reject, TaskType};
+
+use super::pending::{root_cause, task_failure};
+use super::query::Query;
+use super::records::Records;
+
+/// An activity keeps retrying from this attempt on.
+const RETRYING_ATTEMPT: i32 = 3;
+/// A task that has waited this long may have no worker.
+const WAIT_MIN: i64 = 5 * SECOND;
+/// A worker that has not polled for this long is gone or has no free slot. A poll lasts a minute.
+const POLL_AGE_MAX: i64 = 70 * SECOND;
+const GROUPS_MAX: usize = 500;
+/// Number of runs that a group names, and that all groups name together. Further ones are only counted.
+const GROUP_RUNS_MAX: usize = 1000;
+const RUNS_MAX: usize = 10_000;
+const MESSAGE_BYTES_MAX: usize = 300;
+/// Number of quarantines that are read in each shard.
+const QUARANTINES_MAX: usize = 10_000;
+
+/// What the runs of a group have in common, the most serious first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Reason {
+    Quarantined,
+    TaskFails {
+        workflow_type: String,
+        pattern: String,
+    },
+    ActivityRetries {
+        activity_type: String,
+        pattern: String,
+    },
+    /// Tasks wait in this queue. The caller asks matching whether it has workers.
+    NoWorker {
+        queue: String,
+        task_type: TaskType,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct StuckRun {
+    pub workflow_id: String,
+    pub run_id: String,
+    pub workflow_type: String,
+    /// The innermost cause of the failure, if there is one.
+    pub message: String,
+    /// 0 if nothing is tried.
+    pub attempt: i32,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Group {
+    pub count: usize,
+    pub runs: Vec<StuckRun>,
+}
+
+/// Each run is in one group.
+#[derive(Debug, Clone, Default)]
+pub struct Attention {
+    pub groups: BTreeMap<Reason, Group>,
+    /// True if there are more runs or reasons than could be looked at.
+    pub is_partial: bool,
+    named: usize,
+}
+
+impl Attention {
+    pub fn count(&self) -> usize {
+        self.groups.values().map(|group| group.count).sum()
+    }
+
+    pub fn add(&mut self, reason: Reason, run: StuckRun) {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&reason) {
+            self.is_partial = true;
+            return;
+        }
+        let group = self.groups.entry(reason).or_default();
+        group.count += 1;
+        if group.runs.is_empty() || group.runs.len() < GROUP_RUNS_MAX && self.named < RUNS_MAX {
+            group.runs.push(run);
+            self.named += 1;
+        }
+    }
+}
+
+/// Returns true if a poll at this time shows that its worker still takes tasks.
+pub fn is_recent_poll(time: i64, now: i64) -> bool {
+    now.saturating_sub(time) <= POLL_AGE_MAX
+}
+
+/// Looks at the running workflows of a shard, the newest first, for as long as `in_time` allows.
+pub fn search(
+    rows: &dyn Kv,
+    namespace: &state::Namespace,
+    now: i64,
+    in_time: &dyn Fn() -> bool,
+    found: &mut Attention,
+) -> Decided<()> {
+    let subjects = tables::quarantines(rows, None, QUARANTINES_MAX)?.into_iter().filter(|row| !row.releasing);
+    let quarantined: BTreeSet<String> = subjects
+        .filter_map(|row| row.subject)
+        .filter(|subject| subject.kind() == SubjectKind::Workflow && subject.namespace_id == namespace.id)
+        .map(|subject| subject.id)
+        .collect();
+    let running = Query::for_list("ExecutionStatus = 'Running'", &namespace.search_attributes, List::Workflows);
+    let running = running.map_err(Reject::from)?;
+    let mut fault = None;
+    let mut records = Records::new(rows, List::Workflows.id(&namespace.id), &running)?;
+    let is_whole = records.visit_all(in_time, &mut |place, info| {
+        if info.execution.as_ref().is_some_and(|execution| quarantined.contains(&execution.workflow_id)) {
+            found.add(Reason::Quarantined, stuck(info, "", 0));
+            return true;
+        }
+        match problem(rows, RunKey::of_place(&place), now) {
+            Ok(Some((reason, message, attempt))) => found.add(reason, stuck(info, &message, attempt)),
+            Ok(None) => {}
+            Err(error) => fault = Some(error),
+        }
+        fault.is_none()
+    })?;
+    found.is_partial |= !is_whole;
+    fault.map_or(Ok(()), |fault| Err(fault.into()))
+}
+
+fn stuck(info: WorkflowExecutionInfo, message: &str, attempt: i32) -> StuckRun {
+    let (execution, workflow_type) = (info.execution.unwrap_or_default(), info.r#type.unwrap_or_default().name);
+    let message = truncate(message, MESSAGE_BYTES_MAX).to_owned();
+    StuckRun { workflow_id: execution.workflow_id, run_id: execution.run_id, workflow_type, message, attempt }
+}
+
+/// Returns the most serious problem of a run, with the message of its failure and the attempt.
+fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, String, i32)>, Fault> {
+    let Some(run) = tables::run(rows, key)? else { return Ok(None) };
+    if let Some(failure) = task_failure(rows, key, &run)? {
+        let (message, attempt) = (root_cause(&failure), run.task.as_ref().map_or(0, |task| task.attempt));
+        let reason = Reason::TaskFails { workflow_type: run.workflow_type.clone(), pattern: pattern(message) };
+        return Ok(Some((reason, message.into(), attempt)));
+    }
+    let mut activities = if run.pending_activities > 0 { tables::activities(rows, key)? } else { Vec::new() };
+    activities.retain(|activity| activity.pause.is_none());
+    if let Some(activity) = activities.iter().find(|activity| activity.attempt >= RETRYING_ATTEMPT) {
+        let message = activity.last_failure.as_ref().map(root_cause).unwrap_or_default();
+        let activity_type = activity.activity_type.clone();
+        let reason = Reason::ActivityRetries { activity_type, pattern: pattern(message) };
+        return Ok(Some((reason, message.into(), activity.attempt)));
+    }
+    let task = run.task.as_ref().filter(|task| task.queued);
+    let task = task.map(|task| (task.scheduled_time, &run.task_queue, TaskType::Workflow));
+    let queued = activities.iter().filter(|activity| activity.queued).map(|activity| {
+        (activity.attempt_scheduled_time.max(activity.scheduled_time), &activity.task_queue, TaskType::Activity)
+    });
+    let longest = queued.chain(task).min().filter(|(since, ..)| now - since >= WAIT_MIN);
+    Ok(longest.map(|(_, queue, task_type)| (Reason::NoWorker { queue: queue.clone(), task_type }, String::new(), 0)))
+}
+
+/// Leaves out the ids and amounts in a message: words with a digit, except three digits alone, which are often a status code.
+fn pattern(message: &str) -> String {
+    let words = truncate(message, MESSAGE_BYTES_MAX).split_whitespace().map(|word| {
+        let core = word.trim_matches(|sign: char| !sign.is_alphanumeric());
+        let is_status = core.len() == 3 && core.parse().is_ok_and(|code: u16| (400..600).contains(&code));
+        match word.contains(|sign: char| sign.is_ascii_digit()) && !is_status {
+            true => "…",
+            false => word,
+        }
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_that_differ_in_ids_have_one_pattern() {
+        assert_eq!(pattern("order 4711: card declined"), pattern("order a-12: card declined"));
+        assert_ne!(pattern("the bank answered 503."), pattern("the bank answered 404."));
+    }
+
+    #[test]
+    fn groups_are_bounded_and_say_so() {
+        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
+        (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
+        assert_eq!((found.count(), found.named, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
+        for queue in 0..GROUPS_MAX {
+            found.add(Reason::NoWorker { queue: queue.to_string(), task_type: TaskType::Activity }, run.clone());
+        }
+        assert_eq!((found.groups.len(), found.is_partial), (GROUPS_MAX, true));
+    }
+}

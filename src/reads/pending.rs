@@ -1,0 +1,81 @@
+//! What a run waits for, beyond DescribeWorkflowExecution: its timers, and why its workflow task fails.
+
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::reject::Decided;
+use statemachine::tables::{self, RunKey};
+use statemachine::text::pascal_case;
+use statemachine::{state, Fault, Kv};
+
+use super::describe::resolve;
+
+/// Number of open steps whose first events are returned.
+const FIRST_EVENTS_MAX: usize = 20;
+/// Number of batches at the end of a history in which the failure of a workflow task is looked for.
+const BATCHES_MAX: usize = 200;
+
+#[derive(Debug, Clone, Default)]
+pub struct Pending {
+    /// The earliest first.
+    pub timers: Vec<state::Timer>,
+    /// The events that began the oldest open activities, children and timers.
+    pub first_events: Vec<HistoryEvent>,
+    /// Present while the workflow task keeps failing.
+    pub task_failure: Option<Failure>,
+}
+
+pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Pending> {
+    let (key, run) = resolve(kv, namespace_id, workflow_id, run_id)?;
+    if run.close_time != 0 {
+        return Ok(Pending::default());
+    }
+    let mut timers = tables::timers(kv, key)?;
+    timers.sort_by_key(|timer| timer.due);
+    let mut ids: Vec<i64> = timers.iter().map(|timer| timer.started_event_id).collect();
+    ids.extend(tables::activities(kv, key)?.iter().map(|activity| activity.scheduled_event_id));
+    ids.extend(tables::children(kv, key)?.iter().map(|child| child.initiated_event_id));
+    ids.sort_unstable();
+    let first_events = ids.into_iter().take(FIRST_EVENTS_MAX).map(|id| tables::event(kv, key, id));
+    let first_events = first_events.collect::<Result<_, _>>()?;
+    Ok(Pending { timers, first_events, task_failure: task_failure(kv, key, &run)? })
+}
+
+/// Returns why the workflow task of a run keeps failing, if it does.
+pub(super) fn task_failure(kv: &dyn Kv, key: RunKey, run: &state::Run) -> Result<Option<Failure>, Fault> {
+    // New events give a failing task its first attempt again.
+    if !run.task.as_ref().is_some_and(|task| task.attempt > 1 || run.problem_tasks > 1) {
+        return Ok(None);
+    }
+    let saying = |message: String| Failure { message, ..Failure::default() };
+    let mut last = run.next_event_id - 1;
+    for _ in 0..BATCHES_MAX {
+        let Some(batch) = tables::batch_at_or_before(kv, key, last)? else { break };
+        for event in batch.events()?.into_iter().rev() {
+            match event.attributes {
+                Some(Attributes::WorkflowTaskFailedEventAttributes(failed)) => {
+                    let cause = pascal_case(failed.cause().as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_");
+                    return Ok(Some(failed.failure.unwrap_or_else(|| saying(cause))));
+                }
+                Some(Attributes::WorkflowTaskTimedOutEventAttributes(task)) if task.started_event_id > 0 => {
+                    return Ok(Some(saying("The worker did not answer within the workflow task timeout".into())));
+                }
+                _ => {}
+            }
+        }
+        last = batch.first_event_id - 1;
+    }
+    Ok(Some(saying(run.last_task_failure_cause.clone())))
+}
+
+/// Returns a failure and its causes, the innermost first.
+pub fn causes(failure: &Failure) -> Vec<&Failure> {
+    let mut chain: Vec<_> = std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).collect();
+    chain.reverse();
+    chain
+}
+
+/// Returns the innermost message of a failure.
+pub fn root_cause(failure: &Failure) -> &str {
+    causes(failure).into_iter().map(|cause| cause.message.as_str()).find(|text| !text.is_empty()).unwrap_or_default()
+}

@@ -1,0 +1,47 @@
+// Shows results and refusals until they are dismissed. Each belongs to one page, and is kept for this tab.
+import {showPayloads} from './payloads.js';
+import {element, parse} from './server.js';
+
+const KEPT_MAX = 10;
+const area = document.getElementById('messages');
+
+const kept = () => JSON.parse(sessionStorage.getItem('messages') ?? '[]');
+
+const keep = messages => {
+  try {
+    sessionStorage.setItem('messages', JSON.stringify(messages.slice(-KEPT_MAX)));
+  } catch {
+    // The message is too large for the storage. It stays until the page is left.
+  }
+};
+
+const draw = ({id, html, isRefusal}) => {
+  const close = element('button', {type: 'button', className: 'dismiss', ariaLabel: 'Dismiss', textContent: '×'});
+  const content = element('div', {}, ...parse(html).body.childNodes);
+  const box = element('div', {className: isRefusal ? 'note' : 'notice', role: isRefusal ? 'alert' : 'status'}, content, close);
+  close.onclick = () => {
+    box.remove();
+    keep(kept().filter(message => message.id !== id));
+  };
+  area.prepend(box);
+  showPayloads(box);
+};
+
+// `html` is markup from the server.
+export const addNotice = (html, path, isRefusal = false) => {
+  const message = {id: Math.random(), html, path, isRefusal};
+  keep([...kept(), message]);
+  if (path === location.pathname) draw(message);
+};
+
+export const addRefusal = text => addNotice(element('p', {textContent: text}).outerHTML, location.pathname, true);
+
+// Says why the page is not kept up to date; without a text, that it is again.
+export const showStale = text => {
+  const note = document.getElementById('stale');
+  if (!text) note?.remove();
+  else if (!note) area.append(element('p', {id: 'stale', className: 'note', role: 'status', textContent: text}));
+  else if (note.textContent !== text) note.textContent = text;
+};
+
+export const showMessages = () => kept().filter(message => message.path === location.pathname).forEach(draw);

@@ -1,0 +1,142 @@
+//! Reads that Temporal's API has no call for, and those whose results are kept for all users.
+
+use std::time::Duration;
+
+use proto::everstep::admin::v1::ClusterStatusRequest;
+use proto::temporal::api::schedule::v1::{Schedule, ScheduleSpec};
+use proto::temporal::api::workflowservice::v1 as service;
+use tonic::{Request, Status};
+
+use super::api::Api;
+use super::cache::{Cache, Cached};
+use crate::cluster::problems;
+use crate::reads::attention::Attention;
+use crate::reads::pending::Pending;
+use crate::reads::trend::Trend;
+
+/// Time for which a page waits for what it can do without, and for what it is about.
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(150);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(10);
+/// Time for which every page waits for the health of the cluster.
+const HEALTH_WAIT: Duration = Duration::from_millis(30);
+
+/// Each read takes the request of the most similar call, and needs its role.
+#[tonic::async_trait]
+pub trait Inspect: Send + Sync {
+    async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status>;
+
+    async fn attention(&self, request: Request<service::ListWorkflowExecutionsRequest>) -> Result<Attention, Status>;
+
+    async fn trend(&self, request: Request<service::CountWorkflowExecutionsRequest>) -> Result<Trend, Status>;
+
+    /// Returns the request that started a batch operation.
+    async fn batch_request(
+        &self,
+        request: Request<service::DescribeBatchOperationRequest>,
+    ) -> Result<service::StartBatchOperationRequest, Status>;
+
+    /// Returns the canonical form and the next times of a schedule, without creating it.
+    async fn preview(
+        &self,
+        request: Request<service::CreateScheduleRequest>,
+    ) -> Result<(ScheduleSpec, Vec<i64>), Status>;
+}
+
+pub struct Caches {
+    counts: Cache<service::CountWorkflowExecutionsResponse>,
+    attention: Cache<Attention>,
+    trends: Cache<Trend>,
+    problems: Cache<Vec<String>>,
+}
+
+impl Default for Caches {
+    fn default() -> Self {
+        let by_cost = (Duration::ZERO, Duration::from_secs(300));
+        Self {
+            counts: Cache::new(200, by_cost),
+            attention: Cache::new(16, by_cost),
+            trends: Cache::new(200, by_cost),
+            problems: Cache::new(1, (Duration::from_secs(2), Duration::from_secs(2))),
+        }
+    }
+}
+
+impl Api {
+    pub(super) async fn pending(&self, request: service::DescribeWorkflowExecutionRequest) -> Result<Pending, Status> {
+        self.services.inspect.pending(self.workflow_request(request)?).await
+    }
+
+    pub(super) async fn batch_request(
+        &self,
+        request: service::DescribeBatchOperationRequest,
+    ) -> Result<service::StartBatchOperationRequest, Status> {
+        self.services.inspect.batch_request(self.workflow_request(request)?).await
+    }
+
+    pub(super) async fn preview(
+        &self,
+        namespace: &str,
+        spec: ScheduleSpec,
+    ) -> Result<(ScheduleSpec, Vec<i64>), Status> {
+        let schedule = Some(Schedule { spec: Some(spec), ..Default::default() });
+        let request = service::CreateScheduleRequest { namespace: namespace.into(), schedule, ..Default::default() };
+        self.services.inspect.preview(self.workflow_request(request)?).await
+    }
+
+    /// Returns the workflows that need attention at this moment.
+    pub(super) async fn find_attention(self, namespace: String) -> Result<Attention, Status> {
+        let request = service::ListWorkflowExecutionsRequest { namespace, ..Default::default() };
+        self.services.inspect.attention(self.workflow_request(request)?).await
+    }
+
+    pub(super) async fn attention(&self, namespace: &str, wait: Duration) -> Cached<Attention> {
+        let load = self.clone().find_attention(namespace.into());
+        self.in_namespace(namespace, self.services.caches.attention.get(namespace, wait, load)).await
+    }
+
+    pub(super) async fn trend(&self, namespace: &str) -> Cached<Trend> {
+        let request = service::CountWorkflowExecutionsRequest { namespace: namespace.into(), query: String::new() };
+        let api = self.clone();
+        let load = async move { api.services.inspect.trend(api.workflow_request(request)?).await };
+        self.in_namespace(namespace, self.services.caches.trends.get(namespace, SHORT_WAIT, load)).await
+    }
+
+    /// Returns the numbers of workflows by status that match a condition.
+    pub(super) async fn counts(
+        &self,
+        namespace: &str,
+        condition: &str,
+    ) -> Cached<service::CountWorkflowExecutionsResponse> {
+        let query = format!("{condition} GROUP BY ExecutionStatus").trim().to_owned();
+        let key = format!("{namespace:?} {query}");
+        let (api, request) =
+            (self.clone(), service::CountWorkflowExecutionsRequest { namespace: namespace.into(), query });
+        let load = async move { api.count_workflow_executions(request).await };
+        self.in_namespace(namespace, self.services.caches.counts.get(&key, SHORT_WAIT, load)).await
+    }
+
+    /// Gives a result that another user may have loaded only to those who may read the namespace.
+    async fn in_namespace<V>(
+        &self,
+        namespace: &str,
+        cached: impl std::future::Future<Output = Cached<V>>,
+    ) -> Cached<V> {
+        match self.may("ListWorkflowExecutions", namespace) {
+            true => cached.await,
+            false => Some(Err(Status::permission_denied("Request unauthorized."))),
+        }
+    }
+
+    /// Returns the problems of the cluster, as far as they are known. Users without a role in the cluster learn only that it has some.
+    pub(super) async fn cluster_problems(&self) -> Vec<String> {
+        let admin = self.services.admin.clone();
+        let load =
+            async move { Ok(problems(admin.cluster_status(Request::new(ClusterStatusRequest {})).await?.get_ref())) };
+        let found =
+            self.services.caches.problems.get("", HEALTH_WAIT, load).await.and_then(Result::ok).unwrap_or_default();
+        match found.is_empty() || self.may_see_cluster() {
+            true => found.to_vec(),
+            false => vec!["an operator can see why".into()],
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A page without its frame, and its place in the navigation.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use maud::Markup;
+
+use super::link::Link;
+
+/// Views of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tab {
+    Overview,
+    Attention,
+    Workflows,
+    Schedules,
+    Batches,
+    Activities,
+    TaskQueues,
+    Workers,
+    Settings,
+}
+
+impl Tab {
+    /// All views in the order of the navigation, each with its name and the last segment of its path.
+    pub(super) const ALL: [(Self, &str, Option<&str>); 9] = [
+        (Self::Overview, "Overview", None),
+        (Self::Attention, "Needs attention", Some("attention")),
+        (Self::Workflows, "Workflows", Some("workflows")),
+        (Self::Schedules, "Schedules", Some("schedules")),
+        (Self::Batches, "Batch operations", Some("batches")),
+        (Self::Activities, "Standalone activities", Some("activities")),
+        (Self::TaskQueues, "Task queues", Some("task-queues")),
+        (Self::Workers, "Workers", Some("workers")),
+        (Self::Settings, "Settings", Some("settings")),
+    ];
+
+    pub(super) fn link(self, namespace: &str) -> Link {
+        let segment = Self::ALL.iter().find(|(tab, ..)| *tab == self).and_then(|(.., segment)| *segment);
+        segment.into_iter().fold(Link::to(&["namespaces", namespace]), Link::then)
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Page {
+    pub(super) status: StatusCode,
+    pub(super) title: String,
+    /// The namespace to which the page belongs, and its view.
+    pub(super) place: Option<(String, Tab)>,
+    pub(super) body: Markup,
+    pub(super) is_live: bool,
+    /// True if it is a piece for the script, which gets no frame.
+    pub(super) is_fragment: bool,
+}
+
+impl Page {
+    pub(super) fn new(title: &str, body: Markup) -> Self {
+        Self { status: StatusCode::OK, title: title.into(), place: None, body, is_live: false, is_fragment: false }
+    }
+
+    /// Creates a page of a namespace.
+    pub(super) fn of(namespace: &str, tab: Tab, title: &str, body: Markup) -> Self {
+        Self { place: Some((namespace.into(), tab)), ..Self::new(title, body) }
+    }
+
+    pub(super) fn fragment(body: Markup) -> Self {
+        Self { is_fragment: true, ..Self::new("", body) }
+    }
+
+    /// Keeps the page up to date in the browser.
+    pub(super) fn live(self) -> Self {
+        Self { is_live: true, ..self }
+    }
+
+    pub(super) fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+}
+
+impl IntoResponse for Page {
+    fn into_response(self) -> Response {
+        let mut response = self.status.into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}

@@ -1,0 +1,110 @@
+//! `/namespaces/{namespace}/attention`: the workflows that make no progress, grouped by their reason.
+
+use axum::extract::{Path, Query};
+use axum::Extension;
+use maud::{html, Markup};
+use serde::Deserialize;
+use statemachine::TaskType;
+
+use super::error::ErrorPage;
+use super::forms::{hidden, id_of};
+use super::parts::{label, task_queue_link, workflow_link, workflows_link};
+use crate::reads::attention::{Attention, Group, Reason, StuckRun};
+use crate::web::api::Api;
+use crate::web::format::counted;
+use crate::web::inspect::LONG_WAIT;
+use crate::web::page::{Page, Tab};
+use crate::web::User;
+
+/// Number of workflows that are listed for each group, unless it is the only one shown.
+const LISTED: usize = 5;
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+pub(in crate::web) struct Wanted {
+    group: String,
+}
+
+/// Returns the name of a group in links and forms.
+pub(super) fn key(reason: &Reason) -> String {
+    id_of(&[&format!("{reason:?}")])
+}
+
+pub(in crate::web) async fn page(
+    Extension(api): User,
+    Path(namespace): Path<String>,
+    Query(wanted): Query<Wanted>,
+) -> Result<Page, ErrorPage> {
+    let found = api.attention(&namespace, LONG_WAIT).await.transpose()?;
+    let listed = if wanted.group.is_empty() { LISTED } else { usize::MAX };
+    let body = html! {
+        h1 { "Needs attention" @if let Some(found) = &found { " " (count(found)) } }
+        @if let Some(found) = &found {
+            @if found.is_partial { p.note { "There are too many open workflows or reasons to look at all. These are among the newest." } }
+            @if found.groups.is_empty() { p.soft { "No workflow task keeps failing, no activity keeps retrying, every task has a worker, and nothing is quarantined." } }
+            @for (reason, runs) in found.groups.iter().filter(|(reason, _)| wanted.group.is_empty() || key(reason) == wanted.group) {
+                (group(&api, &namespace, reason, runs, listed))
+            }
+            @if !wanted.group.is_empty() { p.more { a href=(Tab::Attention.link(&namespace)) { "All reasons" } } }
+        } @else { p.soft { "Still looking…" } }
+    };
+    Ok(Page::of(&namespace, Tab::Attention, "Needs attention", body).live())
+}
+
+/// Shows the number of workflows that need attention.
+pub(super) fn count(found: &Attention) -> Markup {
+    let colour = if found.groups.is_empty() { "grey" } else { "red" };
+    label(colour, html! { (found.count()) @if found.is_partial { "+" } })
+}
+
+/// Says what a run has in common with its group.
+pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
+    html! {
+        @match reason {
+            Reason::Quarantined => "Quarantined",
+            Reason::TaskFails { workflow_type, .. } => { "The workflow task of " b { (workflow_type) } " keeps failing" }
+            Reason::ActivityRetries { activity_type, .. } => { "The activity " b { (activity_type) } " keeps retrying" }
+            Reason::NoWorker { queue, task_type } => {
+                "No worker polls " a href=(task_queue_link(namespace, queue)) { (queue) }
+                @if *task_type == TaskType::Activity { " for activities" } @else { " for workflow tasks" }
+            }
+        }
+    }
+}
+
+/// Says what a group has in common, with the message of one of its runs.
+pub(super) fn reason_of(namespace: &str, common: &Reason, run: Option<&StuckRun>) -> Markup {
+    html! { (reason(namespace, common)) @if let Some(run) = run.filter(|run| !run.message.is_empty()) { ": " span.red { (run.message) } } }
+}
+
+fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usize) -> Markup {
+    let key = key(common);
+    let operations: &[_] = match common {
+        Reason::ActivityRetries { .. } => &[("retry", "Retry now"), ("reset", "Reset"), ("terminate", "Terminate")],
+        Reason::TaskFails { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
+        Reason::NoWorker { .. } | Reason::Quarantined => &[("terminate", "Terminate")],
+    };
+    html! {
+        section.group id=(key) {
+            div.head {
+                h2 { (reason(namespace, common)) " " (label("red", counted(group.count, "workflow"))) }
+                @if api.may("StartBatchOperation", namespace) {
+                    form.tools id={ "change-" (key) } method="post" action=(workflows_link(namespace).page("change")) {
+                        (hidden("group", &key))
+                        @for (operation, name) in operations { button name="operation" value=(operation) { (name) } }
+                    }
+                }
+            }
+            table.list.stacked { tbody { @for run in group.runs.iter().take(listed) {
+                tr id={ "run-" (run.run_id) } {
+                    td.id { a href=(workflow_link(namespace, &run.workflow_id, &run.run_id)) { (run.workflow_id) } }
+                    td.id { (run.workflow_type) }
+                    td.id.red { (run.message) }
+                    td.count.soft { @if run.attempt > 0 { "attempt " (run.attempt) } }
+                }
+            } } }
+            @if group.runs.len() > listed { p.more { a href=(Tab::Attention.link(namespace).with("group", &key)) { "Show more" } } }
+            @else if group.count > group.runs.len() { p.soft { "And " (group.count - group.runs.len()) " more." } }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Shows what users' programs wrote: payloads, failures and metadata.
+
+use std::collections::BTreeMap;
+
+use maud::{html, Markup};
+use proto::temporal::api::common::v1::{Payload, Payloads};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::Failure;
+
+use super::parts::detail;
+use crate::reads::pending::{causes, root_cause};
+use crate::web::format::shortened;
+use crate::web::link::Link;
+use crate::web::{decode, markdown};
+
+/// Maximum size of a payload that is shown if another page has all of it.
+const PREVIEW_BYTES_MAX: usize = 4 << 10;
+/// Maximum number of characters of a failure's message in a sentence.
+const MESSAGE_MAX: usize = 400;
+
+/// Shows arguments or a result. `whole`: a page that has all of large ones.
+pub(super) fn payloads(all: Option<&Payloads>, whole: Option<&Link>) -> Markup {
+    let all = all.map(|all| all.payloads.as_slice()).unwrap_or_default();
+    let bytes_max = whole.map_or(usize::MAX, |_| PREVIEW_BYTES_MAX);
+    html! {
+        @if all.is_empty() { p.soft { "None." } }
+        @for payload in all { pre tabindex="0" { (decode::show(payload, bytes_max)) } }
+        @if let Some(whole) = whole.filter(|_| all.iter().any(|payload| payload.data.len() > bytes_max)) {
+            p { a href=(whole) { "Show all of it" } }
+        }
+    }
+}
+
+/// Shows a memo or search attributes.
+pub(super) fn named(heading: &str, fields: Option<&BTreeMap<String, Payload>>) -> Markup {
+    html! {
+        @if let Some(fields) = fields.filter(|fields| !fields.is_empty()) {
+            h2 { (heading) }
+            dl.values { @for (name, payload) in fields { (detail(name, decode::show(payload, PREVIEW_BYTES_MAX))) } }
+        }
+    }
+}
+
+/// Shows a message of Temporal's API with all of its fields.
+pub(super) fn message<M: prost::Message + prost::Name>(message: &M) -> Markup {
+    html! { pre tabindex="0" { (decode::lines(&decode::to_json(message), usize::MAX)) } }
+}
+
+/// Shows the innermost cause of a failure, as a part of a sentence.
+pub(super) fn cause(failure: &Failure) -> Markup {
+    let innermost = causes(failure)[0];
+    html! {
+        span.red {
+            @if let Some(encoded) = &innermost.encoded_attributes { span data-failure { (decode::show(encoded, PREVIEW_BYTES_MAX)) } }
+            @else { (shortened(root_cause(failure), MESSAGE_MAX)) }
+        }
+    }
+}
+
+/// Shows a failure and its causes, the innermost first.
+pub(super) fn failure(failure: &Failure) -> Markup {
+    html! {
+        @for (depth, cause) in causes(failure).into_iter().enumerate() {
+            @let application = match &cause.failure_info { Some(FailureInfo::ApplicationFailureInfo(info)) => Some(info), _ => None };
+            div.failure {
+                p {
+                    @if depth > 0 { span.soft { "which caused " } }
+                    @if let Some(info) = application.filter(|info| !info.r#type.is_empty()) { b { (info.r#type) } ": " }
+                    span.red[depth == 0] { (shortened(&cause.message, PREVIEW_BYTES_MAX)) }
+                }
+                @for payload in application.iter().flat_map(|info| &info.details).flat_map(|all| &all.payloads).chain(&cause.encoded_attributes) {
+                    pre tabindex="0" { (decode::show(payload, PREVIEW_BYTES_MAX)) }
+                }
+                @if !cause.stack_trace.is_empty() {
+                    details { summary { "Stack trace" } pre tabindex="0" { (shortened(&cause.stack_trace, PREVIEW_BYTES_MAX)) } }
+                }
+            }
+        }
+    }
+}
+
+/// Shows a summary in users' metadata, as a part of a line.
+pub(super) fn summary(payload: Option<&Payload>) -> Markup {
+    rendered(payload, markdown::inline)
+}
+
+/// Shows the details in users' metadata.
+pub(super) fn details(payload: Option<&Payload>) -> Markup {
+    rendered(payload, markdown::block)
+}
+
+fn rendered(payload: Option<&Payload>, render: fn(&str) -> Markup) -> Markup {
+    let Some(payload) = payload else { return html! {} };
+    decode::value(payload).as_str().map_or_else(|| decode::show(payload, PREVIEW_BYTES_MAX), render)
+}

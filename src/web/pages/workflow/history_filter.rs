@@ -1,0 +1,72 @@
+//! Finds the events of a history that are of a kind, or contain a text.
+
+use prost::Message;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::update::v1::outcome;
+use tonic::Status;
+
+use super::Run;
+use crate::web::api::Api;
+use crate::web::history_text;
+
+/// Kinds of events: key, name, and parts of the names of their types.
+pub(super) const KINDS: [(&str, &str, &[&str]); 7] = [
+    ("", "All events", &[""]),
+    (FAILURES, "Failures", &["Failed", "TimedOut", "Rejected"]),
+    ("activities", "Activities", &["Activity", "Marker"]),
+    ("timers", "Timers", &["Timer"]),
+    ("children", "Child workflows", &["Child"]),
+    ("messages", "Signals and updates", &["Signal", "Update"]),
+    ("tasks", "Workflow tasks", &["WorkflowTask"]),
+];
+const FAILURES: &str = "failures";
+/// Number of events that are read at a time.
+const WINDOW: i64 = 1000;
+
+/// Returns at most `max` matches from an event on, and the event at which the search can continue.
+pub(super) async fn search(
+    api: &Api,
+    run: &Run,
+    (kind, text): (&str, &str),
+    (from, last): (i64, i64),
+    max: usize,
+) -> Result<(Vec<HistoryEvent>, Option<i64>), Status> {
+    let (mut found, text) = (Vec::new(), text.trim().to_lowercase());
+    for from in (from..=last).step_by(WINDOW as usize) {
+        for event in run.events(api, from..=from + WINDOW - 1).await? {
+            if !matches(&event, kind, &text) {
+                continue;
+            }
+            if found.len() == max {
+                return Ok((found, Some(event.event_id)));
+            }
+            found.push(event);
+        }
+    }
+    Ok((found, None))
+}
+
+fn matches(event: &HistoryEvent, kind: &str, text: &str) -> bool {
+    let name = history_text::name(event.event_type);
+    let parts = KINDS.iter().find(|(key, ..)| *key == kind).map_or(KINDS[0].2, |(.., parts)| parts);
+    let is_of_kind = parts.iter().any(|part| name.contains(part)) || kind == FAILURES && has_failure(event);
+    // Texts and JSON stand in an encoded event as they are.
+    let content = || String::from_utf8_lossy(&event.encode_to_vec()).to_lowercase();
+    is_of_kind && (name.to_lowercase().contains(text) || content().contains(text))
+}
+
+/// Returns true for a failure in an event whose type does not tell of it.
+fn has_failure(event: &HistoryEvent) -> bool {
+    match &event.attributes {
+        Some(Attributes::ActivityTaskStartedEventAttributes(started)) => started.last_failure.is_some(),
+        Some(Attributes::MarkerRecordedEventAttributes(marker)) => marker.failure.is_some(),
+        Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(update)) => {
+            matches!(
+                update.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()),
+                Some(outcome::Value::Failure(_))
+            )
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,115 @@
+//! The first page of a run: what it waits for, its timeline, input and result, details and relations.
+
+use axum::extract::Path;
+use axum::Extension;
+use maud::{html, Markup};
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
+use statemachine::quarantine::SubjectKind;
+
+use super::{activities, history, relations, timeline, waiting, Described, Run, View};
+use crate::web::page::Page;
+use crate::web::pages::error::ErrorPage;
+use crate::web::pages::parts::{copyable, detail, taken, task_queue_link, time, workflow_link};
+use crate::web::pages::{payloads, quarantine};
+use crate::web::{format, User};
+
+/// Number of events at the end of the history from which the timeline is drawn, and of those that are listed.
+const LATEST: i64 = 400;
+const LATEST_LISTED: usize = 6;
+
+pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
+    let (described, pending, first, quarantined) = tokio::try_join!(
+        run.describe(&api),
+        api.pending(run.describe_request()),
+        run.events(&api, 1..=1),
+        quarantine::note(&api, SubjectKind::Workflow, &run.namespace, &run.id)
+    )?;
+    let info = &described.info;
+    let latest = run.events(&api, info.history_length - LATEST + 1..=info.history_length).await?;
+    let started = match first.into_iter().next().and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => started,
+        _ => Box::default(),
+    };
+    let (state, relations) = tokio::join!(
+        waiting::state(&api, &run, &described, &pending, latest.last()),
+        relations::show(&api, &run, info)
+    );
+    let metadata = described.rest.execution_config.as_ref().and_then(|config| config.user_metadata.as_ref());
+    let about = metadata.and_then(|metadata| metadata.details.as_ref());
+    let body = html! {
+        (quarantined)
+        (state)
+        (activities::pending(&api, &run, &described))
+        @if about.is_some() { div #about.markdown { (payloads::details(about)) } }
+        // The script fills this with what a worker says: the current details, and the names of signals and updates.
+        div #metadata data-keep data-load=[described.is_open().then(|| run.link().then("metadata"))] {}
+        (timeline::latest(&api, &run, &described, &pending.first_events, &latest))
+        div #payloads.columns {
+            section { h2 { "Input" } (payloads::payloads(started.input.as_ref(), Some(&run.link_to_event(1)))) }
+            section { h2 { "Result" } (result(&run, &described, latest.last())) }
+        }
+        div #details.columns {
+            section { h2 { "Details" } dl { (details(&run, &described, &started)) } }
+            section {
+                (payloads::named("Search attributes", info.search_attributes.as_ref().map(|all| &all.indexed_fields)))
+                (payloads::named("Memo", info.memo.as_ref().map(|memo| &memo.fields)))
+            }
+        }
+        section #relations { (relations) }
+        section #latest {
+            h2 { "Latest events" }
+            @for event in latest.iter().rev().take(LATEST_LISTED) { (history::row(Some(&run), event, info.start_time.as_ref())) }
+            p.more { a href=(run.link().then("history")) { "All " (format::counted(info.history_length, "event")) } }
+        }
+    };
+    Ok(run.page(&api, &described, View::Overview, body).live())
+}
+
+/// Shows how the run has ended.
+fn result(run: &Run, described: &Described, last: Option<&HistoryEvent>) -> Markup {
+    let whole = run.link_to_event(described.info.history_length);
+    match last.and_then(|event| event.attributes.as_ref()) {
+        _ if described.is_open() => html! { p.soft { "Not yet." } },
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(event)) => {
+            payloads::payloads(event.result.as_ref(), Some(&whole))
+        }
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(event)) => {
+            event.failure.as_ref().map(payloads::failure).unwrap_or_default()
+        }
+        Some(Attributes::WorkflowExecutionCanceledEventAttributes(event)) => {
+            payloads::payloads(event.details.as_ref(), Some(&whole))
+        }
+        _ => payloads::payloads(None, None),
+    }
+}
+
+fn details(run: &Run, described: &Described, started: &WorkflowExecutionStartedEventAttributes) -> Markup {
+    let (info, config) = (&described.info, described.rest.execution_config.clone().unwrap_or_default());
+    let timeout = |timeout: Option<prost_types::Duration>| {
+        format::duration(timeout.filter(|timeout| timeout.seconds > 0).as_ref())
+    };
+    let relative = |execution: Option<&WorkflowExecution>| {
+        html! {
+            @if let Some(other) = execution.filter(|other| other.workflow_id != run.id) {
+                a href=(workflow_link(&run.namespace, &other.workflow_id, &other.run_id)) { (other.workflow_id) }
+            }
+        }
+    };
+    let previous = &started.continued_execution_run_id;
+    html! {
+        (detail("Run id", copyable(&run.run)))
+        (detail("Task queue", html! { a href=(task_queue_link(&run.namespace, &info.task_queue)) { (info.task_queue) } }))
+        (detail("Started", time(info.start_time.as_ref())))
+        (detail("Closed", time(info.close_time.as_ref())))
+        (detail("Duration", taken(info.start_time.as_ref(), info.close_time.as_ref())))
+        (detail("Run timeout", timeout(config.workflow_run_timeout)))
+        (detail("Execution timeout", timeout(config.workflow_execution_timeout)))
+        (detail("Cron schedule", &started.cron_schedule))
+        (detail("History", format!("{}, {}", format::counted(info.history_length, "event"), format::bytes(info.history_size_bytes))))
+        @if !previous.is_empty() { (detail("Previous run", html! { a href=(run.link_to_run(previous)) { (previous) } })) }
+        (detail("Parent", relative(info.parent_execution.as_ref())))
+        (detail("Root", relative(info.root_execution.as_ref())))
+    }
+}

@@ -1,0 +1,135 @@
+//! `…/reset`: resets a run to before one of its steps, after saying what will run again.
+
+use axum::extract::{Path, Query};
+use axum::response::Response;
+use axum::Extension;
+use maud::{html, Markup};
+use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType as Exclude};
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
+use serde::Deserialize;
+use tonic::Status;
+
+use super::steps::{steps, Kind, Outcome, Step};
+use super::Run;
+use crate::web::api::Api;
+use crate::web::input::Fields;
+use crate::web::link::Link;
+use crate::web::notice::done;
+use crate::web::page::{Page, Tab};
+use crate::web::pages::error::ErrorPage;
+use crate::web::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
+use crate::web::pages::parts::label;
+use crate::web::User;
+
+/// Number of events that are read at a time.
+const WINDOW: i64 = 1000;
+/// Number of steps that are named in a list.
+const NAMED_MAX: usize = 12;
+
+#[derive(Deserialize)]
+pub(in crate::web) struct Before {
+    /// First event of a step. Absent: the user has to choose one.
+    before: Option<u32>,
+}
+
+pub(super) fn link(run: &Run, before: i64) -> Link {
+    run.link().then("reset").with("before", &before.to_string())
+}
+
+pub(in crate::web) async fn form(
+    Extension(api): User,
+    Path(run): Path<Run>,
+    Query(Before { before }): Query<Before>,
+) -> Result<Page, ErrorPage> {
+    let last = run.describe(&api).await?.info.history_length;
+    let Some(before) = before else {
+        let events = run.events(&api, last - WINDOW + 1..=last).await?;
+        return Ok(question(&run.namespace, Tab::Workflows, "Reset to where?", choices(&run, last, &steps(&events))));
+    };
+    let point = point(&api, &run, i64::from(before).min(last), last).await?;
+    // Earlier events show the activities that were open at the point.
+    let events = run.events(&api, point - WINDOW..=point + WINDOW).await?;
+    let after = events.iter().filter(|event| event.event_id > point);
+    let before = steps(events.iter().filter(|event| event.event_id < point));
+    let open = before.into_iter().filter(|step| step.kind == Kind::Activity && step.outcome == Outcome::Open);
+    let (messages, work): (Vec<_>, Vec<_>) = open
+        .chain(
+            steps(after).into_iter().filter(|step| !matches!(step.kind, Kind::Marker | Kind::FailedTask | Kind::Reset)),
+        )
+        .partition(|step| matches!(step.kind, Kind::Signal | Kind::Update));
+    let fields = html! {
+        p { "A new run keeps the history before event " (point) " and goes on from there. If a run of this workflow id is open, it is terminated." }
+        @if work.is_empty() { p { "No activity, timer or child workflow came after that." } } @else {
+            p { b { "These steps will run again" } ", if the code takes the same way:" }
+            (list(&work))
+        }
+        @if last > point + WINDOW { p { b { "So will all steps of the " (last - point - WINDOW) " events after these." } } }
+        @if !messages.is_empty() { p { "These are delivered again:" } (list(&messages)) }
+        (check_box("Leave out the signals and updates that came later", "without_messages", false))
+        (hidden("event", &point.to_string()))
+        (reason_field())
+    };
+    let form = confirmation(&run.link().then("change").then("reset"), fields, submit_drastic("Reset this workflow"));
+    Ok(question(&run.namespace, Tab::Workflows, "Reset this workflow?", form))
+}
+
+fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
+    html! {
+        ul.choices {
+            li { a href=(link(run, last)) data-dialog { "The last workflow task" } }
+            @for step in steps.iter().rev().filter(|step| step.kind != Kind::Reset).take(NAMED_MAX) {
+                li {
+                    a href=(link(run, step.first.event_id)) data-dialog { "Before " (step.kind.name().to_lowercase()) " " (step.name) }
+                    @if step.outcome == Outcome::Failed { " " (label("red", "Failed")) }
+                }
+            }
+            li { a href=(link(run, 1)) data-dialog { "The beginning" } }
+        }
+        @if steps.len() > NAMED_MAX { p { "The " a href=(run.link().then("timeline")) { "timeline" } " has all steps." } }
+    }
+}
+
+fn list(steps: &[Step<'_>]) -> Markup {
+    html! {
+        ul {
+            @for step in steps.iter().take(NAMED_MAX) { li { span.soft { (step.kind.name()) } " " (step.name) } }
+            @if steps.len() > NAMED_MAX { li { "and " (steps.len() - NAMED_MAX) " more" } }
+        }
+    }
+}
+
+/// Returns the end of the last workflow task up to an event, or else that of the first one.
+async fn point(api: &Api, run: &Run, event: i64, last: i64) -> Result<i64, Status> {
+    let ends = [EventType::WorkflowTaskCompleted, EventType::WorkflowTaskFailed, EventType::WorkflowTaskTimedOut];
+    let end = |event: &HistoryEvent| ends.contains(&event.event_type()).then_some(event.event_id);
+    for to in (1..=event).rev().step_by(WINDOW as usize) {
+        if let Some(found) = run.events(api, to - WINDOW + 1..=to).await?.iter().rev().find_map(end) {
+            return Ok(found);
+        }
+    }
+    for from in (event + 1..=last).step_by(WINDOW as usize) {
+        if let Some(found) = run.events(api, from..=from + WINDOW - 1).await?.iter().find_map(end) {
+            return Ok(found);
+        }
+    }
+    Err(Status::failed_precondition("No workflow task of this run has ended, so there is nothing to go back to."))
+}
+
+pub(super) async fn reset(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Status> {
+    let event = fields.require("event", "Event")?;
+    let event = event.parse().map_err(|_| Status::invalid_argument(format!("Event: {event:?} is not an event id")))?;
+    let excluded = [Exclude::Signal, Exclude::Update].into_iter().filter(|_| fields.is_set("without_messages"));
+    let request = ResetWorkflowExecutionRequest {
+        namespace: run.namespace.clone(),
+        workflow_execution: Some(run.execution()),
+        reason: fields.get("reason").into(),
+        workflow_task_finish_event_id: event,
+        request_id: fields.request_id(),
+        reset_reapply_exclude_types: excluded.map(i32::from).collect(),
+        identity: api.identity(),
+        ..Default::default()
+    };
+    let new = api.reset_workflow_execution(request).await?;
+    Ok(done("The workflow is reset. This is its new run.", &run.link_to_run(&new.run_id)))
+}

@@ -1,0 +1,64 @@
+//! `…/state`: the steps that were open at an event.
+
+use axum::extract::{Path, Query};
+use axum::Extension;
+use maud::{html, Markup};
+use serde::Deserialize;
+
+use super::steps::{steps, Outcome, Step};
+use super::{history, Run, View};
+use crate::web::link::Link;
+use crate::web::page::Page;
+use crate::web::pages::error::ErrorPage;
+use crate::web::pages::parts::{time, time_after};
+use crate::web::pages::payloads::cause;
+use crate::web::User;
+
+#[derive(Deserialize)]
+pub(in crate::web) struct At {
+    event: i64,
+}
+
+/// Shows what was open right after an event.
+pub(in crate::web) async fn state(
+    Extension(api): User,
+    Path(run): Path<Run>,
+    Query(At { event }): Query<At>,
+) -> Result<Page, ErrorPage> {
+    let described = run.describe(&api).await?;
+    let events = run.events(&api, 1..=event).await?;
+    let at = events.last().and_then(|event| event.event_time);
+    let all = steps(&events);
+    let (open, ended): (Vec<_>, Vec<_>) = all.iter().partition(|step| step.outcome == Outcome::Open);
+    let body = html! {
+        h2 { "After event " (event) ", " (time(at.as_ref())) }
+        p.buttons {
+            @if event > 1 { a.button href=(link_to_state(&run, event - 1)) { "Event before" } " " }
+            a.button href=(link_to_state(&run, event.saturating_add(1))) { "Event after" }
+            " " a.button href=(history::link_to(&run, event)) { "Show it in the history" }
+        }
+        h3 { "Open" }
+        @if open.is_empty() { p.soft { "Nothing." } }
+        (list(&run, &open))
+        @if !ended.is_empty() {
+            details { summary { (ended.len()) " ended before" } (list(&run, &ended)) }
+        }
+    };
+    Ok(run.page(&api, &described, View::History, body))
+}
+
+pub(super) fn link_to_state(run: &Run, event: i64) -> Link {
+    run.link().then("state").with("event", &event.to_string())
+}
+
+fn list(run: &Run, steps: &[&Step<'_>]) -> Markup {
+    html! {
+        ul { @for step in steps {
+            li {
+                a href=(history::link_to(run, step.first.event_id)) { (step.kind.name()) " " (step.name) }
+                " " (time_after("since", step.first.event_time.as_ref()))
+                @if let Some(failure) = step.failure { ": " (cause(failure)) }
+            }
+        } }
+    }
+}

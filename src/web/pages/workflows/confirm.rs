@@ -1,0 +1,173 @@
+//! Asks before many workflows are changed: finds out how many they are, and names the effect.
+
+use chrono::{DateTime, SecondsFormat};
+use futures::{stream, StreamExt, TryStreamExt};
+use maud::{html, Markup};
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, DescribeWorkflowExecutionRequest};
+use tonic::{Code, Status};
+
+use super::change_many::{executions, row, Change};
+use super::search::Search;
+use crate::cluster::now;
+use crate::reads::attention::Reason;
+use crate::web::api::Api;
+use crate::web::format::counted;
+use crate::web::input::Fields;
+use crate::web::page::{Page, Tab};
+use crate::web::pages::attention;
+use crate::web::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
+use crate::web::pages::parts::workflows_link;
+
+/// Number of selected workflows that are described at the same time, and of those that are named.
+const DESCRIBED_TOGETHER: usize = 16;
+const NAMED_MAX: usize = 5;
+const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
+
+/// The workflows that a change would affect.
+struct Targets {
+    count: i64,
+    /// What they are, for the user.
+    description: Markup,
+    /// What they are, for the form that makes the change.
+    fields: Markup,
+}
+
+/// Returns the buttons for the form that has the rows.
+pub(super) fn buttons(search: &Search) -> Markup {
+    html! {
+        div.tools.many {
+            (hidden("query", &search.full_query()))
+            span data-selected="All matches" { "Selected rows, or else all matches" }
+            @for (name, change) in [("Signal", "signal"), ("Cancel", "cancel"), ("Terminate", "terminate"), ("Reset", "reset"), ("Delete", "delete")] {
+                button name="operation" value=(change) { (name) }
+            }
+        }
+    }
+}
+
+pub(super) async fn ask(api: &Api, namespace: &str, change: Change, fields: &Fields) -> Result<Page, Status> {
+    let targets = match (fields.is_set("group"), fields.is_set("run")) {
+        (true, _) => group(api, namespace, fields.get("group")).await?,
+        (false, true) => selected(api, namespace, change, executions(fields)).await?,
+        (false, false) => matches(api, namespace, change, &fields.value("query")).await?,
+    };
+    let to = workflows_link(namespace).page("change");
+    if targets.count == 0 && change.needs_open() {
+        let content = html! {
+            p { "None of these workflows is running, and closed ones take no signals or other changes. A reset lets them run again." }
+            form method="post" action=(to) {
+                (hidden("query", &fields.value("query")))
+                @for run in fields.values("run") { (hidden("run", &run)) }
+                p.buttons { button name="operation" value="reset" { "Reset them instead" } }
+            }
+        };
+        return Ok(question(namespace, Tab::Workflows, "No running workflows", content));
+    }
+    if targets.count == 0 {
+        return Err(Status::not_found("No workflow matches any more."));
+    }
+    let effect = format!("{} {}", change.verb(), counted(targets.count, "workflow"));
+    let content = html! {
+        (targets.description)
+        (explanation(change))
+        (targets.fields)
+        (hidden("operation", fields.get("operation")))
+        (hidden("count", &targets.count.to_string()))
+        (text_field("Reason", "reason", "", if change.needs_reason() { "why; required" } else { "why" }))
+    };
+    Ok(question(namespace, Tab::Workflows, &format!("{effect}?"), confirmation(&to, content, submit_drastic(&effect))))
+}
+
+fn explanation(change: Change) -> Markup {
+    html! {
+        @match change {
+            Change::Signal => { (text_field("Signal", "signal", "", "as the workflows define it")) (arguments_area(None)) }
+            Change::Cancel => p { "Each is asked to stop, and may clean up first. The request cannot be taken back." },
+            Change::Terminate => p { "Each ends at once, without cleaning up." },
+            Change::Reset => {
+                p { "The steps after the chosen point run again, in a new run. Of runs with the same workflow id, the search resets only the latest." }
+                (choice("Reset to", "target", &RESET_TARGETS, "last"))
+            }
+            Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first." },
+            Change::Retry => p { "Their activities of this type are tried now, as a first attempt. A later attempt that is running is given up." },
+        }
+    }
+}
+
+/// Counts the runs that a batch operation with this query would change.
+pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &str) -> Result<i64, Status> {
+    let query = if change.needs_open() { format!("({query}) AND ExecutionStatus = 'Running'") } else { query.into() };
+    Ok(api
+        .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
+        .await?
+        .count)
+}
+
+async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {
+    // Workflows that start while the user decides are left alone.
+    let until =
+        format!("StartTime <= '{}'", DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true));
+    let fixed = if query.is_empty() { until } else { format!("({query}) AND {until}") };
+    let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
+    Ok(Targets {
+        count: count(api, namespace, change, &fixed).await?,
+        description: html! { p { b { (which) } @if query.is_empty() { b { " of the namespace " (namespace) } "." } @else { " that match " code { (query) } } } },
+        fields: hidden("query", &fixed),
+    })
+}
+
+async fn selected(
+    api: &Api,
+    namespace: &str,
+    change: Change,
+    mut runs: Vec<WorkflowExecution>,
+) -> Result<Targets, Status> {
+    let all = runs.len();
+    if change.needs_open() {
+        let open = stream::iter(runs).map(|run| async {
+            let request =
+                DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run.clone()) };
+            match api.describe_workflow_execution(request).await {
+                Ok(described) => {
+                    Ok(described.workflow_execution_info.filter(|info| info.close_time.is_none()).map(|_| run))
+                }
+                Err(status) if status.code() == Code::NotFound => Ok(None),
+                Err(status) => Err(status),
+            }
+        });
+        runs = open.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+    }
+    let left = html! { @if all > runs.len() { p { "Left out, because closed: " (all - runs.len()) " of the " (all) " selected." } } };
+    Ok(named(&runs, left))
+}
+
+async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status> {
+    let found = api.clone().find_attention(namespace.into()).await?;
+    let group = found.groups.iter().find(|(reason, _)| attention::key(reason) == key);
+    let (reason, group) = group.ok_or_else(|| Status::not_found("No workflow has this problem any more."))?;
+    let runs = group
+        .runs
+        .iter()
+        .map(|run| WorkflowExecution { workflow_id: run.workflow_id.clone(), run_id: run.run_id.clone() });
+    let about = html! {
+        p { (attention::reason_of(namespace, reason, group.runs.first())) }
+        @if group.count > group.runs.len() { p { "These are " (group.runs.len()) " of " (group.count) ". Do it again for the others." } }
+        @if let Reason::ActivityRetries { activity_type, .. } = reason { (hidden("activity", activity_type)) }
+    };
+    Ok(named(&runs.collect::<Vec<_>>(), about))
+}
+
+fn named(runs: &[WorkflowExecution], remark: Markup) -> Targets {
+    Targets {
+        count: runs.len() as i64,
+        description: html! {
+            (remark)
+            ul {
+                @for run in runs.iter().take(NAMED_MAX) { li { (run.workflow_id) } }
+                @if runs.len() > NAMED_MAX { li { "and " (runs.len() - NAMED_MAX) " more" } }
+            }
+        },
+        fields: html! { @for run in runs { (hidden("run", &row(run))) } },
+    }
+}

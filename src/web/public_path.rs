@@ -1,0 +1,61 @@
+//! Serves the pages under a prefix (`web.public_path`). A proxy may pass it on or remove it; links always have it.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::uri::{PathAndQuery, Uri};
+use axum::middleware::Next;
+use axum::response::Response;
+
+use crate::config::Web;
+
+tokio::task_local! {
+    static PREFIX: String;
+}
+
+/// Returns a path of the pages as browsers see it.
+pub(super) fn of(path: &str) -> String {
+    PREFIX.try_with(|prefix| format!("{prefix}{path}")).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns the `Path` of a cookie for all pages.
+pub(super) fn of_cookies() -> String {
+    Some(of("")).filter(|prefix| !prefix.is_empty()).unwrap_or_else(|| "/".into())
+}
+
+/// Gives a request the path that the routes know, and its links the prefix.
+pub(super) async fn remove(State(settings): State<Arc<Web>>, mut request: Request, next: Next) -> Response {
+    let mut parts = request.uri().clone().into_parts();
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let path = routed(request.uri().path(), settings.prefix());
+    parts.path_and_query = PathAndQuery::try_from(path + &query).ok().or(parts.path_and_query);
+    if let Ok(uri) = Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
+    PREFIX.scope(settings.prefix().to_owned(), next.run(request)).await
+}
+
+/// Also removes a final slash, and the sign that keeps browsers from resolving the ids `.` and `..` (see `Link`).
+fn routed(path: &str, prefix: &str) -> String {
+    let own = path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/')).unwrap_or(path);
+    let segments = own.trim_end_matches('/').split('/').skip(1).map(|segment| match segment {
+        "+." => "%2E",
+        "+.." => "%2E%2E",
+        other => other,
+    });
+    format!("/{}", segments.collect::<Vec<_>>().join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_may_pass_the_prefix_on_or_remove_it() {
+        for (path, expected) in
+            [("/ui", "/"), ("/ui/", "/"), ("/ui/a/+../", "/a/%2E%2E"), ("/a", "/a"), ("/uix", "/uix")]
+        {
+            assert_eq!(routed(path, "/ui"), expected);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+"""What several tests do with a page."""
+
+import socket
+import uuid
+from urllib.parse import quote
+
+NAMESPACE = "/everstep/namespaces/default"
+WORKFLOWS = f"{NAMESPACE}/workflows"
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def new_id(name):
+    return f"{name}-{uuid.uuid4().hex[:8]}"
+
+
+def link(workflow_id):
+    return f"{WORKFLOWS}/{quote(workflow_id, safe='').replace('.', '%2E')}"
+
+
+def dialog(page):
+    return page.locator(".dialog:popover-open")
+
+
+def open_dialog(page, action, **fields):
+    """Opens the dialog of an action, from the menu if it is there, and fills it in."""
+    if page.locator("#more").get_by_role("button", name=action, exact=True, include_hidden=True).count():
+        page.locator("#more > summary").click()
+    page.get_by_role("button", name=action, exact=True).first.click()
+    for name, value in fields.items():
+        dialog(page).locator(f"[name={name}]").fill(value)
+    return dialog(page).locator("button.main")
+
+
+def fill_and_send(page, action, **fields):
+    open_dialog(page, action, **fields).click()
+
+
+def after_updates(page):
+    """Waits until the page has asked the server for a new version, got it, and asked again."""
+    for _ in range(2):
+        with page.expect_response(lambda answer: answer.url == page.url.split("#")[0]):
+            pass

@@ -1,0 +1,229 @@
+"""A change is the one that the user meant, and happens once, whatever the page and the network do meanwhile."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+from steps import NAMESPACE, WORKFLOWS, after_updates, dialog, fill_and_send, link, new_id, open_dialog
+from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
+from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
+from temporalio.client import WorkflowExecutionStatus as Status
+from workflows import Order, Wallet
+
+
+def lose_answer(page, pattern, status=None):
+    """Lets the next change reach the server, but not its answer the browser."""
+
+    def lose(route):
+        if "request_id=" not in (route.request.post_data or ""):
+            return route.continue_()
+        assert route.fetch().ok
+        route.fulfill(status=status, body="") if status else route.abort()
+        return page.unroute(pattern, lose)
+
+    page.route(pattern, lose)
+
+
+def wallet(page, cluster):
+    handle = cluster.start(Wallet.run, None, new_id("wallet"))
+    page.goto(link(handle.id))
+    return handle
+
+
+def test_a_button_with_the_focus_never_becomes_another(page, cluster):
+    handle = cluster.start(Order.run, False, new_id("paused"))
+    which = {"namespace": "default", "workflow_id": handle.id, "identity": "test"}
+    service = cluster.client.workflow_service
+    cluster.run(service.pause_workflow_execution(PauseWorkflowExecutionRequest(request_id="1", **which)))
+    page.goto(link(handle.id))
+    button = page.get_by_role("button", name="Resume").element_handle()
+    button.focus()
+    cluster.run(service.unpause_workflow_execution(UnpauseWorkflowExecutionRequest(request_id="2", **which)))
+    expect(page.locator("h1")).to_contain_text("Running")
+    assert not button.evaluate("button => button.isConnected")
+    assert page.evaluate("document.activeElement === document.body")
+
+
+def test_a_dialog_keeps_its_text_and_its_refusal_while_the_workflow_ends(page, cluster):
+    handle = wallet(page, cluster)
+    open_dialog(page, "Signal", name="deposit", input="five").click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("not JSON")
+    cluster.run(handle.terminate())
+    expect(page.locator("h1")).to_contain_text("Terminated")
+    expect(dialog(page).get_by_role("alert")).to_contain_text("not JSON")
+    expect(dialog(page).locator("[name=input]")).to_have_value("five")
+    dialog(page).locator("[name=input]").fill("5")
+    dialog(page).locator("button.main").click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("This run has closed meanwhile")
+
+
+def test_an_open_event_stays_open(page, cluster):
+    handle = wallet(page, cluster)
+    page.locator("#views").get_by_role("link", name="History").click()
+    page.locator("#event-1 summary").click()
+    cluster.run(handle.signal(Wallet.open))
+    expect(page.locator("#events")).to_contain_text("WorkflowExecutionSignaled")
+    expect(page.locator("#event-1 pre")).to_be_visible()
+
+
+def test_a_slow_update_shows_that_it_is_under_way_and_its_result_stays(page, cluster):
+    handle = wallet(page, cluster)
+    send = open_dialog(page, "Update", input="500")
+    dialog(page).get_by_role("button", name="pay", exact=True).click()
+    send.click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("500 is too high")
+    dialog(page).locator("[name=input]").fill("50")
+    send.click()
+    after_updates(page)
+    expect(send).to_have_attribute("aria-busy", "true")
+    send.click(force=True)
+    dialog(page).locator("[name=name]").press("Enter")
+    cluster.run(handle.signal(Wallet.open))
+    result = page.get_by_role("status")
+    expect(result).to_contain_text("paid 50 " + "." * 3000)
+    assert cluster.run(handle.query(Wallet.total)) == 50
+
+    wallet(page, cluster)
+    expect(result).to_have_count(0)
+    page.goto(link(handle.id))
+    result.get_by_role("button", name="Dismiss").click()
+    page.reload()
+    expect(result).to_have_count(0)
+
+
+@pytest.mark.parametrize("status", [None, 504])
+def test_a_signal_whose_answer_is_lost_arrives_once(page, cluster, status):
+    handle = wallet(page, cluster)
+    lose_answer(page, "**/change/signal", status)
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    expect(dialog(page).get_by_role("alert")).to_contain_text("does not repeat it")
+    after_updates(page)
+    if status:
+        page.reload()
+        open_dialog(page, "Signal", name="deposit", input="5")
+    dialog(page).locator("button.main").click()
+    expect(page.get_by_role("status")).to_contain_text("has happened once")
+    assert cluster.run(handle.query(Wallet.total)) == 5
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    expect(page.get_by_role("status")).to_have_count(2)
+    assert cluster.run(handle.query(Wallet.total)) == 10, "a change that was answered can be made again"
+
+
+def test_changes_without_a_request_id_succeed_when_they_are_sent_again(page, cluster):
+    wallet(page, cluster)
+    for action, notice in (("Terminate", "is terminated"), ("Delete", "is deleted")):
+        lose_answer(page, "**/change/*")
+        fill_and_send(page, action)
+        expect(dialog(page).get_by_role("alert")).to_be_visible()
+        dialog(page).locator("button.main").click()
+        expect(page.locator("#messages")).to_contain_text(notice)
+
+
+def test_a_batch_whose_answer_is_lost_runs_once(page, cluster):
+    name = new_id("batch")
+    handles = [cluster.start(Wallet.run, None, f"{name}-{number}") for number in range(3)]
+    page.goto(f"{WORKFLOWS}?query={name}")
+    lose_answer(page, "**/+change")
+    fill_and_send(page, "Signal", signal="deposit", input="7")
+    expect(dialog(page).get_by_role("alert")).to_be_visible()
+    dialog(page).locator("button.main").click()
+    expect(page.locator("h1")).to_contain_text("Completed")
+    expect(page.locator("main dl")).to_contain_text(name)
+    assert [cluster.run(handle.query(Wallet.total)) for handle in handles] == [7] * 3
+
+
+def test_a_selection_stands_still_and_a_deletion_names_its_number(page, cluster):
+    name = new_id("held")
+    for number in range(2):
+        cluster.start(Order.run, False, f"{name}-{number}")
+    page.goto(f"{WORKFLOWS}?query={name}")
+    page.get_by_label("Select all rows").check()
+    later = cluster.start(Order.run, False, f"{name}-later")
+    after_updates(page)
+    expect(page.locator("tbody tr")).to_have_count(2)
+    expect(page.locator("[data-selected]")).to_contain_text("2 selected")
+    page.get_by_label("Select all rows").uncheck()
+    expect(page.locator("tbody tr")).to_have_count(3)
+
+    send = open_dialog(page, "Delete")
+    expect(send).to_have_text("Delete 3 workflows")
+    expect(send).to_have_class(re.compile("drastic"))
+    latest = cluster.start(Order.run, False, f"{name}-latest")
+    send.click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("Reason: missing")
+    assert cluster.run(later.describe()).status == Status.RUNNING
+    dialog(page).locator("[name=reason]").fill("a test")
+    send.click()
+    expect(page.locator("h1")).to_contain_text("Completed")
+    assert cluster.run(latest.describe()).status == Status.RUNNING, "it was not counted"
+
+
+def test_more_matches_than_were_agreed_change_nothing(page, cluster):
+    name = new_id("grown")
+    handles = [cluster.start(Order.run, False, f"{name}-{number}") for number in range(2)]
+    cluster.run(handles[0].terminate())
+    page.goto(f"{WORKFLOWS}?query={name}&status=Terminated")
+    page.get_by_role("button", name="Signal").click()
+    expect(dialog(page)).to_contain_text("None of these workflows is running")
+    page.keyboard.press("Escape")
+    send = open_dialog(page, "Delete", reason="a test")
+    cluster.run(handles[1].terminate())
+    send.click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("2 workflows match now, not 1")
+
+
+def test_resume_all_leaves_alone_what_was_paused_before(page, cluster):
+    states = {"held": ScheduleState("DO NOT RESUME", paused=True), "daily": ScheduleState("for the books")}
+    action = ScheduleActionStartWorkflow(Order.run, False, id="planned", task_queue="orders")
+    client = cluster.in_namespace("plans")
+    for name, state in states.items():
+        cluster.run(client.create_schedule(name, Schedule(action, ScheduleSpec(), state=state)))
+    page.goto("/everstep/namespaces/plans/schedules")
+    for button, effect, notice in (("Pause all", "Pause", "paused"), ("Resume all", "Resume", "resumed")):
+        send = open_dialog(page, button)
+        expect(send).to_have_text(f"{effect} 1 schedule")
+        send.click()
+        expect(page.locator("#messages")).to_contain_text(f"1 schedule {notice}")
+    assert {name: cluster.run(client.get_schedule_handle(name).describe()).schedule.state for name in states} == states
+
+
+def test_changes_pass_a_proxy_without_tls_that_removes_the_prefix(page, cluster, nginx):
+    handle = cluster.start(Wallet.run, None, new_id("plain"))
+    page.goto(nginx.plain_url + link(handle.id))
+    fill_and_send(page, "Signal", name="deposit", input="3")
+    expect(page.get_by_role("status")).to_contain_text("Signal sent")
+    assert cluster.run(handle.query(Wallet.total)) == 3
+
+
+def test_a_form_without_javascript_is_sent_once(browser, cluster, nginx):
+    handle = cluster.start(Wallet.run, None, new_id("bare"))
+    with browser.new_context(java_script_enabled=False, ignore_https_errors=True) as context:
+        page = context.new_page()
+        page.goto(nginx.url + link(handle.id))
+        with page.expect_request("**/change/signal") as sent:
+            fill_and_send(page, "Signal", name="deposit", input="3")
+        expect(page.get_by_role("status")).to_contain_text("Signal sent")
+        assert context.request.fetch(sent.value).ok
+    assert cluster.run(handle.query(Wallet.total)) == 3
+
+
+def test_refusals_name_their_cause(page, cluster):
+    handle = cluster.start(Order.run, False, new_id("alone"), queue=new_id("nobody"))
+    page.goto(link(handle.id))
+    run = page.url
+    page.goto(f"{run}/queries")
+    page.get_by_role("button", name="Show the call stack").click()
+    expect(page.get_by_role("alert")).to_contain_text("No worker polls the task queue nobody")
+
+    page.goto(run)
+    cluster.run(handle.terminate())
+    expect(page.locator("h1")).to_contain_text("Terminated")
+    assert page.request.post(f"{run}/change/delete").ok
+    expect(page.locator("#stale")).to_contain_text("may have been deleted")
+
+    action = ScheduleActionStartWorkflow(Order.run, False, id="planned", task_queue="orders")
+    schedule = cluster.run(cluster.client.create_schedule(new_id("shared"), Schedule(action, ScheduleSpec())))
+    page.goto(f"{NAMESPACE}/schedules/{schedule.id}/edit")
+    cluster.run(schedule.pause())
+    page.get_by_role("button", name="Save").first.click()
+    expect(page.get_by_role("alert")).to_contain_text("somebody has changed")
