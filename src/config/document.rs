@@ -157,6 +157,7 @@ mod tests {
             "backup.storage",
             "traces.endpoint",
             "web.codec",
+            "web.public_path",
             "web.theme",
         ]
         .map(String::from);

@@ -26,7 +26,7 @@ const LISTED_MAX: usize = 5;
 /// Number of calendars, intervals and exclusions in a list, of each kind.
 const LISTED_SPECS_MAX: usize = 10;
 /// Maximum number of times that ListScheduleMatchingTimes returns.
-const MATCHING_TIMES_MAX: usize = 1000;
+pub const MATCHING_TIMES_MAX: usize = 1000;
 /// Steps of an entry's budget that the search for the future times of a description may take, and that of a list's entry. Times
 /// that are harder to find are left out.
 const DESCRIBED_STEPS: u64 = 2_000_000;

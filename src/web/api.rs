@@ -198,6 +198,7 @@ calls! { workflows, WORKFLOWS, workflow {
     list_activity_executions(ListActivityExecutionsRequest) -> ListActivityExecutionsResponse;
     list_batch_operations(ListBatchOperationsRequest) -> ListBatchOperationsResponse;
     list_namespaces(ListNamespacesRequest) -> ListNamespacesResponse;
+    list_schedule_matching_times(ListScheduleMatchingTimesRequest) -> ListScheduleMatchingTimesResponse;
     list_schedules(ListSchedulesRequest) -> ListSchedulesResponse;
     list_workers(ListWorkersRequest) -> ListWorkersResponse;
     list_workflow_executions(ListWorkflowExecutionsRequest) -> ListWorkflowExecutionsResponse;

@@ -34,6 +34,7 @@ pub(super) fn pages() -> Router<Login> {
         .route("/schedules/+preview", post(schedules::preview))
         .route("/schedules/{schedule}", get(schedules::page).post(schedules::act))
         .route("/schedules/{schedule}/edit", get(schedules::edit).post(schedules::change))
+        .route("/schedules/{schedule}/backfill", post(schedules::backfill))
         .route("/batches", get(batches::list))
         .route("/batches/{job}", get(batches::one).post(batches::stop))
         .route("/activities", get(activities::list))

@@ -109,7 +109,10 @@ def browser():
 def page(browser, nginx):
     """A page that allows no dialog and no error of a script."""
     context = browser.new_context(
-        base_url=nginx.url, timezone_id="Asia/Kolkata", viewport={"width": 1280, "height": 900}, ignore_https_errors=True
+        base_url=nginx.url,
+        timezone_id="Asia/Kolkata",
+        viewport={"width": 1280, "height": 900},
+        ignore_https_errors=True,
     )
     page = context.new_page()
     wrong = []

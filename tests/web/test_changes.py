@@ -8,7 +8,7 @@ from steps import NAMESPACE, WORKFLOWS, after_updates, dialog, fill_and_send, li
 from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
 from temporalio.client import WorkflowExecutionStatus as Status
-from workflows import Order, Wallet
+from workflows import Long, Order, Wallet
 
 
 def lose_answer(page, pattern, status=None):
@@ -187,6 +187,16 @@ def test_resume_all_leaves_alone_what_was_paused_before(page, cluster):
     assert {name: cluster.run(client.get_schedule_handle(name).describe()).schedule.state for name in states} == states
 
 
+def test_a_backfill_names_the_number_of_its_starts(page, cluster):
+    action = ScheduleActionStartWorkflow(Long.run, 0, id="filled", task_queue="orders")
+    spec = ScheduleSpec(cron_expressions=["0 9 * * * 2020"])
+    schedule = cluster.run(cluster.client.create_schedule(new_id("filled"), Schedule(action, spec)))
+    page.goto(f"{NAMESPACE}/schedules/{schedule.id}")
+    fill_and_send(page, "Backfill", **{"from": "2020-03-01 09:00", "to": "2020-03-03 09:00"})
+    dialog(page).get_by_role("button", name="Start 3 workflows").click()
+    expect(page.locator("#recent .label")).to_have_text(["Completed"] * 3)
+
+
 def test_changes_pass_a_proxy_without_tls_that_removes_the_prefix(page, cluster, nginx):
     handle = cluster.start(Wallet.run, None, new_id("plain"))
     page.goto(nginx.plain_url + link(handle.id))
@@ -203,7 +213,7 @@ def test_a_form_without_javascript_is_sent_once(browser, cluster, nginx):
         with page.expect_request("**/change/signal") as sent:
             fill_and_send(page, "Signal", name="deposit", input="3")
         expect(page.get_by_role("status")).to_contain_text("Signal sent")
-        assert context.request.fetch(sent.value).ok
+        assert context.request.post(sent.value.url, data=sent.value.post_data).ok
     assert cluster.run(handle.query(Wallet.total)) == 3
 
 

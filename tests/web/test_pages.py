@@ -27,7 +27,16 @@ NAMES = [HOSTILE, "東京 注文", "שלום עולם", "../../cluster", "long-"
 
 def test_every_page_shows_text_as_text_and_is_accessible(page, cluster, nginx):
     for name in NAMES:
-        cluster.start(Order.run, False, name, queue=name, memo={name: name}, static_summary=name, static_details=f"{name} [a](javascript:alert(1)) ![b](x)", id_conflict_policy=2)
+        cluster.start(
+            Order.run,
+            False,
+            name,
+            queue=name,
+            memo={name: name},
+            static_summary=name,
+            static_details=f"{name} [a](javascript:alert(1)) ![b](x)",
+            id_conflict_policy=2,
+        )
     action = ScheduleActionStartWorkflow(Order.run, False, id=HOSTILE, task_queue=HOSTILE)
     schedule = Schedule(action=action, spec=ScheduleSpec(cron_expressions=["0 0 1 1 *"]))
     cluster.run(cluster.client.create_schedule(HOSTILE, schedule))
@@ -48,10 +57,27 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster, nginx):
         "workers",
         "settings",
     ]
-    pages = ["/everstep", "/everstep/cluster", "/everstep/open", WORKFLOWS, f"{WORKFLOWS}/+start", run, *(link(name) for name in NAMES)]
+    pages = [
+        "/everstep",
+        "/everstep/cluster",
+        "/everstep/open",
+        WORKFLOWS,
+        f"{WORKFLOWS}/+start",
+        run,
+        *(link(name) for name in NAMES),
+    ]
     pages += [f"{NAMESPACE}/{view}" for view in views]
     pages += [
-        f"{run}/{view}" for view in ("history?form=full", "history?form=json", "timeline", "queries", "state?event=1", "history/events/1", "reset")
+        f"{run}/{view}"
+        for view in (
+            "history?form=full",
+            "history?form=json",
+            "timeline",
+            "queries",
+            "state?event=1",
+            "history/events/1",
+            "reset",
+        )
     ]
     shots = os.environ.get("PAGES_SHOTS")
     for scheme, width in (("light", 1280), ("dark", 390)):

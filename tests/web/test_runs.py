@@ -1,14 +1,16 @@
 """What the page of a run says, and the workflows that need attention."""
 
-import os
-import signal
 import json
+import os
 import pathlib
+import signal
+from datetime import timedelta
 
 import pytest
 from playwright.sync_api import expect
 from steps import NAMESPACE, WORKFLOWS, dialog, link, new_id
 from temporalio.client import WorkflowFailureError
+from temporalio.common import RetryPolicy
 from workflows import Buggy, Order, Shipment, Wallet
 
 
@@ -21,7 +23,7 @@ def test_the_timeline_shows_the_failed_step_and_resets_to_before_it(page, cluste
     expect(page.get_by_label("State", exact=True)).to_contain_text("card declined")
     expect(page.locator(".failure").first).to_contain_text("card declined")
     steps = page.locator(".step:not(.axis)")
-    expect(steps).to_contain_text(["Local activity ship", "Activity charge", "attempt 2 card declined"])
+    expect(steps).to_contain_text(["Local activity ship", "Activity charge", "attempt 2 ValueError: card declined"])
     expect(steps.locator("strong")).to_have_text("Visa")
     expect(steps.last.locator("rect")).to_have_class(["red waiting", "red"])
 
@@ -32,6 +34,14 @@ def test_the_timeline_shows_the_failed_step_and_resets_to_before_it(page, cluste
     expect(steps).to_contain_text(["Local activity", "Activity charge", "Reset", "Activity ship"])
     page.goto(first)
     expect(page.get_by_role("link", name="the new run")).to_be_visible()
+
+
+def test_a_workflow_that_waits_for_its_retry_names_the_failure(page, cluster):
+    policy = RetryPolicy(initial_interval=timedelta(hours=1))
+    handle = cluster.start(Shipment.run, None, new_id("retried"), retry_policy=policy)
+    page.goto(link(handle.id))
+    page.get_by_role("link", name="Next run").click()
+    expect(page.get_by_label("State", exact=True)).to_contain_text("The one before failed: ValueError: card declined")
 
 
 def test_an_early_timer_is_named_after_many_signals(page, cluster):

@@ -1,4 +1,4 @@
-"""Saving a form keeps everything that was not edited, byte for byte. Schedules and workflows are generated from seeds."""
+"""Saving a form keeps what was not edited, byte for byte. Schedules and workflows are generated from seeds."""
 
 import random
 
@@ -8,7 +8,17 @@ from steps import NAMESPACE, link, new_id
 from temporalio.api.common.v1 import Payload, WorkflowExecution
 from temporalio.api.workflowservice import v1 as service
 
-TEXTS = ["plain", " spaces ", "two\nlines", "cr\r\nlf\r", "\u202eright\t\x01", "é 東京 🎉", '<b>"&amp;', "a # b", "+%20"]
+TEXTS = [
+    "plain",
+    " spaces ",
+    "two\nlines",
+    "cr\r\nlf\r",
+    "\u202eright\t\x01",
+    "é 東京 🎉",
+    '<b>"&amp;',
+    "a # b",
+    "+%20",
+]
 JSON = [
     b"25000000000000000001",
     b'{"z": 19.90,\r\n  "a": 0.1234567890123456789}',

@@ -26,6 +26,12 @@ const indented = json => {
   }).join('');
 };
 
+// Python escapes every letter that is not ASCII. Invisible characters stay escaped.
+const readable = json => json.replace(/\\ud[89ab]..\\ud[c-f]..|\\u[\da-f]{4}|\\./gi, escape => {
+  const sign = escape.length > 2 && String.fromCharCode(...escape.split('\\u').slice(1).map(digits => parseInt(digits, 16)));
+  return sign && /^[^\0-\x7f\p{C}\p{Z}]$/u.test(sign) ? sign : escape;
+});
+
 const askCodec = async keys => {
   if (decoded.size > DECODED_MAX) decoded.clear();
   keys.forEach(key => decoded.set(key, {}));
@@ -66,7 +72,7 @@ export const showPayloads = root => {
     const isJson = span.dataset.json !== undefined;
     // Of a payload that is not JSON, the button copies the data in Base64.
     span.dataset.exact = span.dataset.payload ? JSON.parse(span.dataset.payload).data ?? '' : span.textContent;
-    if (isJson) span.textContent = span.closest('[data-failure]') ? messageOf(span.textContent) : indented(span.textContent);
+    if (isJson) span.textContent = span.closest('[data-failure]') ? messageOf(span.textContent) : readable(indented(span.textContent));
     if (span.nextElementSibling?.matches('.copy') || span.closest('[data-failure]')) continue;
     span.after(element('button', {type: 'button', className: 'copy', ariaLabel: 'Copy', title: 'Copy'}));
   }

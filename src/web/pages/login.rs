@@ -11,11 +11,11 @@ pub(in crate::web) fn form(mistake: &str, has_provider: bool, next: &Destination
         h1 { "Log in" }
         @if !mistake.is_empty() { p.note role="alert" { (mistake) } }
         @if has_provider { p { a href=(next.via("/login/provider")) { "Log in with your account" } ", or with a key:" } }
-        form.search method="post" action=(Link::to(&["login"])) {
+        form.fields method="post" action=(Link::to(&["login"])) {
             input type="password" name="key" required autofocus autocomplete="current-password" aria-label="API key or token"
                 placeholder="API key or token";
             input type="hidden" name="next" value=(next.path());
-            button.main { "Log in" }
+            p.buttons { button.main { "Log in" } }
         }
     };
     Page::new("Log in", body)

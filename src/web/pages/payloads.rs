@@ -46,13 +46,19 @@ pub(super) fn message<M: prost::Message + prost::Name>(message: &M) -> Markup {
     html! { pre tabindex="0" { (decode::lines(&decode::to_json(message), usize::MAX)) } }
 }
 
+/// Returns the name of the exception or error, if the SDK has recorded one.
+fn type_of(failure: &Failure) -> Option<&str> {
+    let Some(FailureInfo::ApplicationFailureInfo(info)) = &failure.failure_info else { return None };
+    Some(info.r#type.as_str()).filter(|name| !name.is_empty())
+}
+
 /// Shows the innermost cause of a failure, as a part of a sentence.
 pub(super) fn cause(failure: &Failure) -> Markup {
     let innermost = causes(failure)[0];
     html! {
         span.red {
             @if let Some(encoded) = &innermost.encoded_attributes { span data-failure { (decode::show(encoded, PREVIEW_BYTES_MAX)) } }
-            @else { (shortened(root_cause(failure), MESSAGE_MAX)) }
+            @else { @if let Some(kind) = type_of(innermost) { (kind) ": " } (shortened(root_cause(failure), MESSAGE_MAX)) }
         }
     }
 }
@@ -65,7 +71,7 @@ pub(super) fn failure(failure: &Failure) -> Markup {
             div.failure {
                 p {
                     @if depth > 0 { span.soft { "which caused " } }
-                    @if let Some(info) = application.filter(|info| !info.r#type.is_empty()) { b { (info.r#type) } ": " }
+                    @if let Some(kind) = type_of(cause) { b { (kind) } ": " }
                     span.red[depth == 0] { (shortened(&cause.message, PREVIEW_BYTES_MAX)) }
                 }
                 @for payload in application.iter().flat_map(|info| &info.details).flat_map(|all| &all.payloads).chain(&cause.encoded_attributes) {

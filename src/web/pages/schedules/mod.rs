@@ -1,5 +1,6 @@
 //! `/namespaces/{namespace}/schedules`: list of schedules, a page for each of them, and the form that creates and changes them.
 
+mod backfill;
 mod cron;
 mod form;
 mod one;
@@ -13,6 +14,7 @@ use prost_types::Timestamp;
 use proto::temporal::api::schedule::v1::{ScheduleListEntry, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
 
+pub(in crate::web) use self::backfill::backfill;
 pub(in crate::web) use self::form::{change, create, edit, new, preview};
 pub(in crate::web) use self::one::{act, page};
 pub(in crate::web) use self::pause_many::change as change_many;
@@ -95,8 +97,8 @@ fn state_label(is_paused: bool) -> Markup {
 fn times(spec: &ScheduleSpec, next: &[Timestamp]) -> Markup {
     html! {
         @for sentence in words::sentences(spec) { p { b { (sentence) } } }
-        @if spec.start_time.is_some() { p { "It begins " (time_after("at", spec.start_time.as_ref())) "." } }
-        @if spec.end_time.is_some() { p { "It ends " (time_after("at", spec.end_time.as_ref())) "." } }
+        @if spec.start_time.is_some() { p { "Its times begin " (time_after("at", spec.start_time.as_ref())) "." } }
+        @if spec.end_time.is_some() { p { "Its times end " (time_after("at", spec.end_time.as_ref())) "." } }
         @if next.is_empty() { p.soft { "No next start." } } @else {
             p.soft { "Next starts" }
             ol.times { @for at in next.iter().take(NEXT_MAX) { li { (time(Some(at))) } } }

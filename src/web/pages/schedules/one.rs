@@ -6,7 +6,7 @@ use axum::Extension;
 use maud::{html, Markup};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{
-    BackfillRequest, ScheduleActionResult, ScheduleInfo, SchedulePatch, ScheduleState, TriggerImmediatelyRequest,
+    ScheduleActionResult, ScheduleInfo, SchedulePatch, ScheduleState, TriggerImmediatelyRequest,
 };
 use proto::temporal::api::workflowservice::v1::{DeleteScheduleRequest, DescribeScheduleRequest, PatchScheduleRequest};
 use statemachine::quarantine::SubjectKind;
@@ -15,11 +15,13 @@ use tonic::{Code, Status};
 use super::pause_many::notes_after_pause;
 use super::{schedule_link, state_label, times};
 use crate::web::api::Api;
-use crate::web::input::{self, Fields};
+use crate::web::input::Fields;
 use crate::web::notice::done;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{action, drastic, hidden, id_of, menu, reason_field, text_field};
+use crate::web::pages::forms::{
+    action, dialog, drastic, hidden, id_of, menu, opener, reason_field, submit, text_field,
+};
 use crate::web::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
 use crate::web::pages::{payloads, quarantine};
 use crate::web::User;
@@ -86,12 +88,12 @@ fn actions(api: &Api, namespace: &str, id: &str, state: &ScheduleState) -> Marku
             }
             (menu(html! {
                 (action("trigger", "Trigger", &link, html! { p { "Starts its workflow once, now. The overlap policy applies." } (hidden("change", "trigger")) }))
-                (drastic("backfill", "Backfill", "Start a workflow for every time in this range", &link, html! {
-                    p { "The overlap policy applies. A pause ends the backfill." }
-                    (hidden("change", "backfill"))
+                (opener("backfill", "Backfill", false))
+                (dialog("backfill", "Backfill", &link.clone().then("backfill"), html! {
+                    p { "Starts workflows for times in the past." }
                     (text_field("From (UTC)", "from", "", "2026-03-01 09:00"))
                     (text_field("To (UTC)", "to", "", "2026-03-01 18:00"))
-                }))
+                }, submit("Count the starts")))
                 (drastic("delete", "Delete", "Delete this schedule", &link, html! { p { "Its workflows stay." } (hidden("change", "delete")) }))
             }))
         }
@@ -150,17 +152,6 @@ pub(in crate::web) async fn act(
         "trigger" => {
             let trigger_immediately = Some(TriggerImmediatelyRequest::default());
             (SchedulePatch { trigger_immediately, ..Default::default() }, "The schedule is triggered.")
-        }
-        "backfill" => {
-            let missing = |name| move || Status::invalid_argument(format!("{name}: missing"));
-            let start_time = input::time("From", fields.get("from"))?.ok_or_else(missing("From"))?;
-            let end_time = input::time("To", fields.get("to"))?.ok_or_else(missing("To"))?;
-            if (start_time.seconds, start_time.nanos) > (end_time.seconds, end_time.nanos) {
-                return Err(Status::invalid_argument("From: it lies after To").into());
-            }
-            let request =
-                BackfillRequest { start_time: Some(start_time), end_time: Some(end_time), ..Default::default() };
-            (SchedulePatch { backfill_request: vec![request], ..Default::default() }, "The backfill has started.")
         }
         "delete" => {
             let request =

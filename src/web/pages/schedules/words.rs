@@ -61,7 +61,7 @@ fn interval(interval: &IntervalSpec) -> String {
     let every = length(&interval.interval.unwrap_or_default());
     let every = every.strip_prefix("1 ").filter(|unit| !unit.contains(' ')).unwrap_or(&every);
     match interval.phase.filter(|phase| phase.seconds > 0) {
-        Some(phase) => format!("Every {every}, offset by {}", length(&phase)),
+        Some(phase) => format!("Every {every}, offset by {} in UTC", length(&phase)),
         None => format!("Every {every}"),
     }
 }
@@ -117,6 +117,7 @@ fn calendar(spec: &StructuredCalendarSpec) -> String {
         date += &format!(" in {}", numbers(&values(&spec.year, 2000, 2100)));
     }
     match time_of_day(&seconds, &minutes, &hours) {
+        time if time == "every second" && date != "every day" => date.trim_end_matches(',').to_owned() + ", all day",
         time if date == "every day" && time.starts_with("every") => time,
         time if time.starts_with("every") => format!("{}, {time}", date.trim_end_matches(',')),
         time => format!("{date} {time}"),
@@ -197,7 +198,7 @@ mod tests {
             ("0 0 13 * FRI", "On day 13 of every month, if it is a Friday, at 0:00, UTC"),
             ("0 0 1 1-3 * 2027", "On day 1 of January to March in 2027 at 0:00, UTC"),
             ("*/20 * * * * * *", "Every 20 seconds, UTC"),
-            ("@every 90m/5m", "Every 1 hour 30 minutes, offset by 5 minutes"),
+            ("@every 90m/5m", "Every 1 hour 30 minutes, offset by 5 minutes in UTC"),
             ("@every 1h", "Every hour"),
         ] {
             let spec = canonical(&ScheduleSpec { cron_string: vec![cron.into()], ..Default::default() }).expect(cron);

@@ -33,7 +33,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> 
         _ => Box::default(),
     };
     let (state, relations) = tokio::join!(
-        waiting::state(&api, &run, &described, &pending, latest.last()),
+        waiting::state(&api, &run, &described, &pending, &started, &latest),
         relations::show(&api, &run, info)
     );
     let metadata = described.rest.execution_config.as_ref().and_then(|config| config.user_metadata.as_ref());
@@ -42,7 +42,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> 
         (quarantined)
         (state)
         (activities::pending(&api, &run, &described))
-        @if about.is_some() { div #about.markdown { (payloads::details(about)) } }
+        @if about.is_some() { section #about { h2 { "About this workflow" } div.markdown { (payloads::details(about)) } } }
         // The script fills this with what a worker says: the current details, and the names of signals and updates.
         div #metadata data-keep data-load=[described.is_open().then(|| run.link().then("metadata"))] {}
         (timeline::latest(&api, &run, &described, &pending.first_events, &latest))

@@ -81,7 +81,7 @@ fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
             @for step in steps.iter().rev().filter(|step| step.kind != Kind::Reset).take(NAMED_MAX) {
                 li {
                     a href=(link(run, step.first.event_id)) data-dialog { "Before " (step.kind.name().to_lowercase()) " " (step.name) }
-                    @if step.outcome == Outcome::Failed { " " (label("red", "Failed")) }
+                    @if matches!(step.outcome, Outcome::Failed | Outcome::TimedOut) { " " (label("red", "Failed")) }
                 }
             }
             li { a href=(link(run, 1)) data-dialog { "The beginning" } }

@@ -55,7 +55,8 @@ pub(super) enum Outcome {
     Open,
     Done,
     Failed,
-    /// Canceled or terminated, or a child that timed out.
+    TimedOut,
+    /// Canceled or terminated.
     Stopped,
 }
 
@@ -177,11 +178,11 @@ fn local_activity(marker: &MarkerRecordedEventAttributes) -> (Kind, String, i32)
 /// Returns the first event of the step that an event ends, with the outcome. `own`: id of the event, which may be a whole step.
 fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failure>)> {
     use Attributes as A;
-    use Outcome::{Done, Failed, Stopped};
+    use Outcome::{Done, Failed, Stopped, TimedOut};
     Some(match attributes {
         A::ActivityTaskCompletedEventAttributes(event) => (event.scheduled_event_id, Done, None),
         A::ActivityTaskFailedEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
-        A::ActivityTaskTimedOutEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
+        A::ActivityTaskTimedOutEventAttributes(event) => (event.scheduled_event_id, TimedOut, event.failure.as_ref()),
         A::ActivityTaskCanceledEventAttributes(event) => (event.scheduled_event_id, Stopped, None),
         A::TimerFiredEventAttributes(event) => (event.started_event_id, Done, None),
         A::TimerCanceledEventAttributes(event) => (event.started_event_id, Stopped, None),
@@ -191,7 +192,7 @@ fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failu
             (event.initiated_event_id, Failed, event.failure.as_ref())
         }
         A::ChildWorkflowExecutionCanceledEventAttributes(event) => (event.initiated_event_id, Stopped, None),
-        A::ChildWorkflowExecutionTimedOutEventAttributes(event) => (event.initiated_event_id, Stopped, None),
+        A::ChildWorkflowExecutionTimedOutEventAttributes(event) => (event.initiated_event_id, TimedOut, None),
         A::ChildWorkflowExecutionTerminatedEventAttributes(event) => (event.initiated_event_id, Stopped, None),
         A::WorkflowExecutionUpdateCompletedEventAttributes(event) => {
             match event.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()) {

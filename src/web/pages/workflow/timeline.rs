@@ -160,7 +160,7 @@ impl<'r> Timeline<'r> {
             Outcome::Open if !self.described.is_open() => "grey",
             Outcome::Open => "blue",
             Outcome::Done => "green",
-            Outcome::Failed => "red",
+            Outcome::Failed | Outcome::TimedOut => "red",
             Outcome::Stopped => "orange",
         };
         let (id, begun) = (step.first.event_id, step.first.event_time);
@@ -179,9 +179,10 @@ impl<'r> Timeline<'r> {
                     @if started.is_some() { (self.bar(colour, false, started, step.ended)) }
                 }
                 span.time {
-                    @if step.outcome == Outcome::Failed { span.red { "failed " } } @else if step.outcome == Outcome::Stopped { span.orange { "stopped " } }
+                    @if step.outcome == Outcome::Failed { span.red { "failed " } } @else if step.outcome == Outcome::TimedOut { span.red { "timed out " } }
+                    @else if step.outcome == Outcome::Stopped { span.orange { "stopped " } }
                     @if step.ended.is_some() { @if !is_moment { (taken(begun.as_ref(), step.ended.as_ref())) } }
-                    @else if self.is_cut { "ends later" } @else if self.described.is_open() { "open" } @else { "never ended" }
+                    @else if self.is_cut { "ends later" } @else if self.described.is_open() { "open" } @else { "left open" }
                 }
                 @if self.may_reset && step.kind != Kind::Reset {
                     a.reset href=(reset::link(self.run, id)) data-dialog aria-label="Reset to before this step" title="Reset to before this step" { "Reset" }

@@ -6,10 +6,11 @@ use proto::temporal::api::enums::v1::{
     PendingActivityState, PendingWorkflowTaskState, TaskQueueType, WorkflowExecutionStatus as Status,
 };
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingWorkflowTaskInfo};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
+use super::steps::{steps, Kind, Outcome};
 use super::{activities, Described, Run};
 use crate::cluster::now;
 use crate::reads::pending::Pending;
@@ -25,18 +26,25 @@ const NAMED: usize = 3;
 /// A sentence, and whether it tells of trouble.
 type Sentence = (Markup, bool);
 
-/// `last`: the last event of the history.
+/// `started`: the first event of the history; `latest`: its end.
 pub(super) async fn state(
     api: &Api,
     run: &Run,
     described: &Described,
     pending: &Pending,
-    last: Option<&HistoryEvent>,
+    started: &WorkflowExecutionStartedEventAttributes,
+    latest: &[HistoryEvent],
 ) -> Markup {
     let mut sentences = match described.is_open() {
-        true => waits_for(api, run, described, pending).await,
-        false => vec![(ended(run, described, last), described.info.status() == Status::Failed)],
+        true => waits_for(api, run, described, pending, latest).await,
+        false => vec![(ended(run, described, latest.last()), described.info.status() == Status::Failed)],
     };
+    if let Some(failure) = started.continued_failure.as_ref().filter(|_| started.attempt > 1 && described.is_open()) {
+        sentences.push((
+            html! { "This is attempt " (started.attempt) " of the workflow. The one before failed: " (cause(failure)) },
+            true,
+        ));
+    }
     let extended = described.rest.workflow_extended_info.as_ref();
     if let Some(new) = extended.map(|info| &info.reset_run_id).filter(|new| !new.is_empty()) {
         sentences.push((
@@ -48,7 +56,13 @@ pub(super) async fn state(
     html! { section #state.waits.trouble[is_trouble] aria-label="State" { @for (sentence, _) in &sentences { p { (sentence) } } } }
 }
 
-async fn waits_for(api: &Api, run: &Run, described: &Described, pending: &Pending) -> Vec<Sentence> {
+async fn waits_for(
+    api: &Api,
+    run: &Run,
+    described: &Described,
+    pending: &Pending,
+    latest: &[HistoryEvent],
+) -> Vec<Sentence> {
     let extended = described.rest.workflow_extended_info.clone().unwrap_or_default();
     let mut sentences = Vec::new();
     if let Some(pause) = &extended.pause_info {
@@ -81,6 +95,7 @@ async fn waits_for(api: &Api, run: &Run, described: &Described, pending: &Pendin
             sentences.push((html! { "It has " (count) " open " (kinds) " in all." }, false));
         }
     }
+    sentences.extend(from_history(latest));
     if sentences.is_empty() {
         sentences.push((html! { "Waits for a signal or an update: nothing is scheduled." }, false));
     }
@@ -88,6 +103,20 @@ async fn waits_for(api: &Api, run: &Run, described: &Described, pending: &Pendin
         sentences.push((html! { "Its cancellation was requested." }, false));
     }
     sentences
+}
+
+/// Tells of what only the history shows: a local activity that waits for its next attempt, and updates that have not ended.
+fn from_history(latest: &[HistoryEvent]) -> Vec<Sentence> {
+    let steps = steps(latest);
+    // An SDK starts a timer for a long wait between the attempts of a local activity.
+    let retries = steps.windows(2).filter_map(|pair| {
+        let is_waiting = pair[0].kind == Kind::LocalActivity && pair[1].kind == Kind::Timer && pair[1].outcome == Outcome::Open;
+        let failure = pair[0].failure.filter(|_| is_waiting)?;
+        Some((html! { "Before the timer " (pair[1].name) ", the local activity " b { (pair[0].name) } " failed: " (cause(failure)) }, true))
+    });
+    let updates = steps.iter().filter(|step| step.kind == Kind::Update && step.outcome == Outcome::Open);
+    let updates = updates.map(|update| (html! { "The update " b { (update.name) } " has not ended." }, false));
+    retries.take(NAMED).chain(updates.take(NAMED)).collect()
 }
 
 fn ended(run: &Run, described: &Described, last: Option<&HistoryEvent>) -> Markup {
@@ -143,7 +172,7 @@ async fn workflow_task(
 }
 
 async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) -> Sentence {
-    let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } };
+    let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } " (id " (activity.activity_id) ")" };
     let (sentence, is_trouble) = if activity.paused {
         (html! { (it) " is paused." }, false)
     } else if activity.state() == PendingActivityState::CancelRequested {

@@ -68,10 +68,10 @@ pub(in crate::web) async fn form(
     Ok(Page::of(&namespace, Tab::Workflows, "Start a workflow", body))
 }
 
-/// Returns the request that starts a workflow as an earlier run was started; without one, an empty request.
+/// Returns the request that starts a workflow as an earlier run was started; without one, only its id.
 async fn earlier(api: &Api, namespace: &str, again: &Again) -> Result<StartWorkflowExecutionRequest, Status> {
     if again.run.is_empty() {
-        return Ok(StartWorkflowExecutionRequest::default());
+        return Ok(StartWorkflowExecutionRequest { workflow_id: again.workflow.clone(), ..Default::default() });
     }
     let run = WorkflowExecution { workflow_id: again.workflow.clone(), run_id: again.run.clone() };
     let first = api.events(namespace, &run, 1..=1).await?.pop().unwrap_or_default();
