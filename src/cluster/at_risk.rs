@@ -1,15 +1,21 @@
 //! Lists what an operator's refusal of a log entry may set back.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use futures::future::join_all;
 use statemachine::op::{op::Kind, Proposal};
 use statemachine::quarantine::{self, describe, Subject};
 use statemachine::{deadline, time};
+use tokio::time::{sleep, Instant};
 
 use super::Router;
 use crate::raft::Group;
 use crate::storage::blocking;
 
+/// Time for which a node that lags may fetch entries before it makes the list, and the interval at which that is checked.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum size of the list.
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of deadlines that are read for it.
@@ -24,11 +30,12 @@ struct List {
 impl Router {
     /// Names the subjects of the log's entries from `index` on, and those of the deadlines that their Ticks may have fired. Only their
     /// changes can be lost, and any of them can: without the entry, later Ticks may fire other timers.
-    pub(super) fn at_risk(&self, group: &Group, index: u64) -> String {
-        let mut list = List::default();
+    pub(super) async fn at_risk(&self, group: &Group, index: u64) -> String {
+        let (mut list, has_whole_log) = (List::default(), self.catch_up(group).await);
         let rest = match blocking::in_place(|| self.list_at_risk(group, index, &mut list)) {
             Err(error) => format!("\n  and perhaps further ones: {error}"),
             Ok(false) => "\n  and further ones, which are too many to list".into(),
+            Ok(true) if !has_whole_log => "\n  and perhaps further ones: this node may lack the latest entries".into(),
             Ok(true) if list.lines.is_empty() => return String::new(),
             Ok(true) => String::new(),
         };
@@ -37,6 +44,23 @@ impl Router {
             "if a missing node had applied the entry, these may be set back, and repeat activities, signals and the starts of children; \
              check their parents, their children and the receivers of their signals too:{lines}{rest}"
         )
+    }
+
+    /// Waits until this node's log is as long as those of a majority, which has every acknowledged entry. Returns whether it is.
+    async fn catch_up(&self, group: &Group) -> bool {
+        let voters = group.status().voters;
+        let known = voters.iter().filter_map(|&node| self.directory.peers.node(node));
+        let nodes = join_all(known.map(|node| self.status_of(node))).await;
+        let replicas = nodes.iter().flat_map(|node| &node.replicas).filter(|replica| replica.shard == group.shard());
+        let ends: Vec<u64> = replicas.map(|replica| replica.last_log).collect();
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while group.status().last_log < ends.iter().max().copied() {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(CATCH_UP_INTERVAL).await;
+        }
+        ends.len() * 2 > voters.len()
     }
 
     /// Returns whether the list is complete.

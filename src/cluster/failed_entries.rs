@@ -83,7 +83,7 @@ impl Router {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
             Some(failed) if failed == index => {
-                let note = self.at_risk(&group, index);
+                let note = self.at_risk(&group, index).await;
                 if !note.is_empty() {
                     tracing::warn!(
                         shard,
