@@ -101,9 +101,14 @@ impl Fields {
     /// Returns the id by which a repeated request is recognised.
     pub(super) fn request_id(&self) -> String {
         match self.get("request_id") {
-            "" => uuid::Uuid::new_v4().to_string(),
+            "" => Self::new_request_id(),
             id => id.to_owned(),
         }
+    }
+
+    /// Returns an id for a pause or its end. That may be repeated, and must not be taken for an earlier one.
+    pub(super) fn new_request_id() -> String {
+        uuid::Uuid::new_v4().to_string()
     }
 
     /// Returns true if the form was sent before, and got no answer.

@@ -1,6 +1,7 @@
 """A change is the one that the user meant, and happens once, whatever the page and the network do meanwhile."""
 
 import re
+import time
 
 import pytest
 from playwright.sync_api import expect
@@ -8,7 +9,7 @@ from steps import NAMESPACE, WORKFLOWS, after_updates, dialog, fill_and_send, li
 from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
 from temporalio.client import WorkflowExecutionStatus as Status
-from workflows import Long, Order, Wallet
+from workflows import Long, Order, Renewed, Wallet
 
 
 def lose_answer(page, pattern, status=None):
@@ -22,6 +23,13 @@ def lose_answer(page, pattern, status=None):
         return page.unroute(pattern, lose)
 
     page.route(pattern, lose)
+
+
+def wait_until(holds):
+    end = time.monotonic() + 30
+    while not holds():
+        assert time.monotonic() < end, "the server does not get there"
+        time.sleep(0.05)
 
 
 def wallet(page, cluster):
@@ -109,6 +117,33 @@ def test_a_signal_whose_answer_is_lost_arrives_once(page, cluster, status):
     assert cluster.run(handle.query(Wallet.total)) == 10, "a change that was answered can be made again"
 
 
+@pytest.mark.parametrize(("choice", "total"), [("Try that one again", 6), ("Make it a new change", 11)])
+def test_after_another_change_the_user_says_whether_it_is_a_repeat(page, cluster, choice, total):
+    handle = wallet(page, cluster)
+    lose_answer(page, "**/change/signal")
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    expect(dialog(page).get_by_role("alert")).to_be_visible()
+    dialog(page).locator("[name=input]").fill("1")
+    dialog(page).locator("button.main").click()
+    expect(page.get_by_role("status")).to_have_count(1)
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    dialog(page).get_by_role("button", name=choice).click()
+    expect(page.get_by_role("status")).to_have_count(2)
+    assert cluster.run(handle.query(Wallet.total)) == total
+
+
+def test_a_selected_workflow_is_terminated_although_it_has_continued_as_new(page, cluster):
+    handle = cluster.start(Renewed.run, None, new_id("renewed"))
+    page.goto(f"{WORKFLOWS}?query={handle.id}")
+    page.get_by_label("Select all rows").check()
+    send = open_dialog(page, "Terminate", reason="a test")
+    cluster.run(handle.signal(Renewed.renew))
+    wait_until(lambda: cluster.run(handle.describe()).run_id != handle.result_run_id)
+    send.click()
+    expect(page.locator("h1")).to_contain_text("Completed")
+    assert cluster.run(handle.describe()).status == Status.TERMINATED
+
+
 def test_changes_without_a_request_id_succeed_when_they_are_sent_again(page, cluster):
     wallet(page, cluster)
     for action, notice in (("Terminate", "is terminated"), ("Delete", "is deleted")):
@@ -126,7 +161,8 @@ def test_a_batch_whose_answer_is_lost_runs_once(page, cluster):
     lose_answer(page, "**/+change")
     fill_and_send(page, "Signal", signal="deposit", input="7")
     expect(dialog(page).get_by_role("alert")).to_be_visible()
-    dialog(page).locator("button.main").click()
+    page.reload()
+    fill_and_send(page, "Signal", signal="deposit", input="7")
     expect(page.locator("h1")).to_contain_text("Completed")
     expect(page.locator("main dl")).to_contain_text(name)
     assert [cluster.run(handle.query(Wallet.total)) for handle in handles] == [7] * 3
@@ -194,6 +230,8 @@ def test_a_backfill_names_the_number_of_its_starts(page, cluster):
     page.goto(f"{NAMESPACE}/schedules/{schedule.id}")
     fill_and_send(page, "Backfill", **{"from": "2020-03-01 09:00", "to": "2020-03-03 09:00"})
     dialog(page).get_by_role("button", name="Start 3 workflows").click()
+    expect(page.get_by_role("status")).to_contain_text("The backfill has started")
+    wait_until(lambda: cluster.run(schedule.describe()).info.num_actions == 3)
     expect(page.locator("#recent .label")).to_have_text(["Completed"] * 3)
 
 
@@ -237,3 +275,9 @@ def test_refusals_name_their_cause(page, cluster):
     cluster.run(schedule.pause())
     page.get_by_role("button", name="Save").first.click()
     expect(page.get_by_role("alert")).to_contain_text("somebody has changed")
+    page.locator("[name=jitter]").fill("1m")
+    page.get_by_label("Save my edits even if").check()
+    page.get_by_role("button", name="Save").first.click()
+    expect(page.locator("#messages")).to_contain_text("Schedule saved")
+    saved = cluster.run(schedule.describe()).schedule
+    assert saved.state.paused and saved.spec.jitter.seconds == 60

@@ -119,6 +119,21 @@ class Shipment:
 
 
 @workflow.defn
+class Renewed:
+    def __init__(self) -> None:
+        self.is_due = False
+
+    @workflow.run
+    async def run(self, _: None) -> None:
+        await workflow.wait_condition(lambda: self.is_due)
+        workflow.continue_as_new(None)
+
+    @workflow.signal
+    def renew(self) -> None:
+        self.is_due = True
+
+
+@workflow.defn
 class Buggy:
     @workflow.run
     async def run(self, number: int) -> None:
@@ -132,7 +147,7 @@ async def connect(address: str, **options) -> Client:
 
 async def main(address: str) -> None:
     client = await connect(address)
-    workflows = [Order, Sleeper, Long, Wallet, Shipment, Buggy]
+    workflows = [Order, Sleeper, Long, Wallet, Shipment, Renewed, Buggy]
     runner = UnsandboxedWorkflowRunner()
     async with Worker(client, task_queue=QUEUE, workflows=workflows, activities=[charge, ship], workflow_runner=runner):
         await asyncio.Event().wait()

@@ -20,19 +20,45 @@ const newId = () => [...crypto.getRandomValues(new Uint8Array(16))].map(byte => 
 // FNV-1a, so that the storage does not have what was entered.
 const hash = text => [...text].reduce((sum, sign) => BigInt.asUintN(64, (sum ^ BigInt(sign.codePointAt(0))) * 0x100000001b3n), 0xcbf29ce484222325n);
 
-// Returns the name of a change. Live updates change the field `attempt` by themselves.
-const nameOf = (action, fields) => `change-${hash(action + JSON.stringify([...fields].filter(([name]) => !['request_id', 'attempt'].includes(name))))}`;
+// Fields that the server fills in anew each time it shows the same form.
+const PASSING = ['request_id', 'attempt', 'until', 'count'];
 
-// Returns the fields to send. Another try has the id of the first, also after the page was loaded again.
-const withRequestId = (name, fields) => {
+// Returns the name of a change. A signal or an update is the same for every run of a workflow.
+const nameOf = (action, fields) => {
+  const target = action.replace(/[^/]+(?=\/change\/(signal|update)$)/, '');
+  return `change-${hash(target + JSON.stringify([...fields].filter(([name]) => !PASSING.includes(name))))}`;
+};
+
+// Returns the first try of a change that has got no answer: its id, address and time.
+const unanswered = name => {
   const earlier = JSON.parse(sessionStorage.getItem(name));
-  const isRepeated = earlier && Date.now() - earlier.time < REPEAT_TIME;
-  const sent = isRepeated && firstSent.get(name) || fields;
-  sent.set('request_id', isRepeated ? earlier.id : newId());
-  if (isRepeated) sent.set('repeated', 'true');
-  sessionStorage.setItem(name, JSON.stringify({id: sent.get('request_id'), time: Date.now()}));
+  return earlier && Date.now() - earlier.time < REPEAT_TIME ? earlier : undefined;
+};
+
+// Returns the address and the fields to send. Another try is like the first, also after the page was loaded again.
+const withRequestId = (name, action, fields) => {
+  const earlier = unanswered(name);
+  const sent = earlier && firstSent.get(name) || fields;
+  const attempt = {id: newId(), action, ...earlier, time: Date.now()};
+  sent.set('request_id', attempt.id);
+  if (earlier) sent.set('repeated', 'true');
+  sessionStorage.setItem(name, JSON.stringify(attempt));
   firstSent.set(name, sent);
-  return sent;
+  return [attempt.action, sent];
+};
+
+// After another change in between, only the user knows whether this is another try or a new change. Returns true if it asks.
+const askIfNew = (form, name, submitter) => {
+  const earlier = unanswered(name);
+  if (!earlier || earlier.time >= Number(sessionStorage.getItem('last-done'))) return false;
+  const choice = (textContent, decide) => element('button', {type: 'button', textContent, onclick: () => {
+    decide();
+    form.requestSubmit(submitter);
+  }});
+  const again = choice('Try that one again', () => sessionStorage.setItem(name, JSON.stringify({...earlier, time: Date.now()})));
+  const text = 'Nothing was sent. The same change got no answer earlier, and may have happened.\n';
+  form.append(element('p', {className: 'note refusal', role: 'alert'}, text, again, ' ', choice('Make it a new change', () => forget(name))));
+  return true;
 };
 
 const forget = name => {
@@ -49,6 +75,7 @@ const refuse = (form, text) => {
 
 const showDone = (form, {notice, to}, isRepeated) => {
   const target = new URL(to, location.href);
+  sessionStorage.setItem('last-done', Date.now());
   addNotice(notice + (isRepeated ? '<p class="soft">It was sent more than once, and has happened once.</p>' : ''), target.pathname);
   if (form.closest('.dialog')) finish(form.closest('.dialog'));
   if (target.pathname + target.search !== location.pathname + location.search || !isLive()) return leave(target);
@@ -60,18 +87,21 @@ const showDone = (form, {notice, to}, isRepeated) => {
 // Never ends, so that the form stays disabled until the next page is there.
 const leave = url => new Promise(() => location.assign(url));
 
-const send = async (form, action, fields, prepare) => {
+const send = async (form, submitter, fields, prepare) => {
+  const action = form.getAttribute('action');
   const name = nameOf(action, fields);
   const isChange = fields.has('request_id');
+  // A form that is only a button sets a state, which may happen twice.
+  if (isChange && !form.matches('.inline') && askIfNew(form, name, submitter)) return;
   try {
     await encodeInput(form, fields);
   } catch (error) {
     return refuse(form, error.message);
   }
-  const body = isChange ? withRequestId(name, fields) : fields;
+  const [address, body] = isChange ? withRequestId(name, action, fields) : [action, fields];
   let answer, text;
   try {
-    answer = await call(action, {method: 'POST', body});
+    answer = await call(address, {method: 'POST', body});
     text = await answer.text();
   } catch {
     return refuse(form, `The server does not answer. ${isChange ? ONCE : ''}`);
@@ -116,12 +146,17 @@ const submit = async (event, prepare) => {
   sending.add(key);
   markUsed(form.closest('.dialog') ?? form);
   form.querySelector('.refusal')?.remove();
-  Object.assign(button, {disabled: true, ariaBusy: 'true'});
+  const showSending = isSending => {
+    Object.assign(button, {disabled: isSending, ariaBusy: isSending ? 'true' : null});
+    // Text that is entered meanwhile would be lost with the answer.
+    form.querySelectorAll('input, textarea').forEach(field => { field.readOnly = isSending; });
+  };
+  showSending(true);
   try {
-    await send(form, form.getAttribute('action'), fields, prepare);
+    await send(form, event.submitter, fields, prepare);
   } finally {
     sending.delete(key);
-    Object.assign(button, {disabled: false, ariaBusy: null});
+    showSending(false);
   }
 };
 

@@ -14,6 +14,7 @@ let pointer = [-1, -1];
 let version;
 let timer;
 let newest = 0;
+let lastPause = 1000;
 let prepare;
 
 // Changes the children of `target` into those of `source`.
@@ -79,7 +80,10 @@ export const refresh = async () => {
     if (own === newest) showStale('No connection. What you see may be old.');
     return RETRY;
   });
-  if (own === newest) timer = setTimeout(refresh, pause);
+  if (own !== newest) return;
+  // One slow answer, as during an election, does not mean that the page is costly.
+  timer = setTimeout(refresh, Math.min(pause, lastPause));
+  lastPause = pause;
 };
 
 export const isLive = () => main.dataset.live !== undefined;

@@ -10,7 +10,7 @@ use proto::temporal::api::schedule::v1::{IntervalSpec, Schedule, ScheduleSpec};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
-    CreateScheduleRequest, DescribeScheduleRequest, UpdateScheduleRequest,
+    CreateScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, UpdateScheduleRequest,
 };
 use statemachine::time::timestamp;
 use tonic::{Code, Status};
@@ -100,6 +100,7 @@ fn form(namespace: &str, id: &str, schedule: &Schedule, token: &[u8]) -> Markup 
             (check_box("Paused", "paused", state.paused))
             (text_field("Notes", "notes", &state.notes, ""))
             (text_field("Starts left", "remaining", &if state.limited_actions { state.remaining_actions.to_string() } else { String::new() }, "no limit"))
+            @if !id.is_empty() { (check_box("Save my edits even if the schedule has changed meanwhile", "anyway", false)) }
             (buttons)
         }
         details #as-json {
@@ -190,7 +191,7 @@ pub(in crate::web) async fn preview(Extension(api): User, Path(namespace): Path<
     let previewed = async {
         let mut spec = match fields.value("schedule") {
             id if id.is_empty() => ScheduleSpec::default(),
-            id => stored(&api, &namespace, &id).await?.spec.unwrap_or_default(),
+            id => stored(&api, &namespace, &id).await?.schedule.and_then(|schedule| schedule.spec).unwrap_or_default(),
         };
         change_times(&mut spec, &fields)?;
         api.preview(&namespace, spec).await
@@ -201,9 +202,9 @@ pub(in crate::web) async fn preview(Extension(api): User, Path(namespace): Path<
     })
 }
 
-async fn stored(api: &Api, namespace: &str, id: &str) -> Result<Schedule, Status> {
+async fn stored(api: &Api, namespace: &str, id: &str) -> Result<DescribeScheduleResponse, Status> {
     let request = DescribeScheduleRequest { namespace: namespace.into(), schedule_id: id.into() };
-    Ok(api.describe_schedule(request).await?.schedule.unwrap_or_default())
+    api.describe_schedule(request).await
 }
 
 pub(in crate::web) async fn create(
@@ -231,19 +232,24 @@ pub(in crate::web) async fn change(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
+    let before = stored(&api, &namespace, &id).await?;
     let request = UpdateScheduleRequest {
         namespace: namespace.clone(),
         schedule_id: id.clone(),
-        schedule: Some(changed(stored(&api, &namespace, &id).await?, &fields)?),
+        schedule: Some(changed(before.schedule.unwrap_or_default(), &fields)?),
         // Somebody else's change in the meantime is not overwritten.
-        conflict_token: format::from_hex(fields.get("token")).unwrap_or_default().into(),
+        conflict_token: if fields.is_set("anyway") {
+            before.conflict_token
+        } else {
+            format::from_hex(fields.get("token")).unwrap_or_default().into()
+        },
         identity: api.identity(),
         request_id: fields.request_id(),
         ..Default::default()
     };
     api.update_schedule(request).await.map_err(|status| match (status.code(), status.message()) {
         (Code::FailedPrecondition, "mismatched conflict token") => Status::aborted(
-            "Nothing was saved: somebody has changed, paused or resumed this schedule since this form was opened. Open it again.",
+            "Nothing was saved: somebody has changed, paused or resumed this schedule since this form was opened, or it has used one of its limited starts. To save only the fields that you have edited, tick the box above \"Save\".",
         ),
         _ => status,
     })?;

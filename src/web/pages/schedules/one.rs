@@ -166,7 +166,7 @@ pub(in crate::web) async fn act(
         schedule_id: id.clone(),
         patch: Some(patch),
         identity: api.identity(),
-        request_id: fields.request_id(),
+        request_id: if fields.get("change") == "trigger" { fields.request_id() } else { Fields::new_request_id() },
     };
     api.patch_schedule(request).await?;
     Ok(done(notice, &schedule_link(&namespace, &id)))

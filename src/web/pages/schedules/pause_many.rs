@@ -92,7 +92,7 @@ pub(in crate::web) async fn change(
     }
     let count = targets.len();
     let patches = targets.into_iter().map(|target| {
-        let (namespace, identity, request_id) = (namespace.clone(), api.identity(), fields.request_id());
+        let (namespace, identity, request_id) = (namespace.clone(), api.identity(), Fields::new_request_id());
         api.patch_schedule(PatchScheduleRequest {
             namespace,
             schedule_id: target.id,

@@ -96,7 +96,8 @@ pub(in crate::web) async fn change(
     let (namespace, execution, identity) = (run.namespace.clone(), Some(run.execution()), api.identity());
     let notice = match fields.get("change") {
         "pause" => {
-            let (activity, request_id) = (Some(service::pause_activity_request::Activity::Id(id)), fields.request_id());
+            let (activity, request_id) =
+                (Some(service::pause_activity_request::Activity::Id(id)), Fields::new_request_id());
             api.pause_activity(service::PauseActivityRequest {
                 namespace,
                 execution,

@@ -33,12 +33,15 @@ pub(in crate::web) async fn change(
         "update" => return Ok(update(&api, &run, &fields).await?),
         "reset" => return Ok(reset::reset(&api, &run, &fields).await?),
         "pause" => {
+            let request_id = Fields::new_request_id();
             let request =
                 service::PauseWorkflowExecutionRequest { namespace, workflow_id, run_id, identity, reason, request_id };
-            api.pause_workflow_execution(request).await?;
+            let result = api.pause_workflow_execution(request).await;
+            unless_in(WorkflowExecutionStatus::Paused, &api, &run, result).await?;
             "The workflow is paused."
         }
         "unpause" => {
+            let request_id = Fields::new_request_id();
             let request = service::UnpauseWorkflowExecutionRequest {
                 namespace,
                 workflow_id,

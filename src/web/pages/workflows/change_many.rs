@@ -123,8 +123,19 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         "" if !change.needs_reason() => "changed in the web UI",
         _ => fields.require("reason", "Reason")?,
     };
-    let (operation, visibility_query) = (change.operation(fields, api.identity())?, fields.value("query"));
-    if !visibility_query.is_empty() {
+    let operation = change.operation(fields, api.identity())?;
+    let (mut visibility_query, mut executions) = (String::new(), executions(fields));
+    if !executions.is_empty() && change.needs_open() {
+        executions = confirm::open(api, namespace, executions).await?;
+        if executions.is_empty() {
+            return Err(Status::not_found("Nothing was changed: these workflows have closed meanwhile."));
+        }
+        // Without a run id, the operation follows a workflow that continues as new.
+        executions.iter_mut().for_each(|execution| execution.run_id.clear());
+        executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));
+        executions.dedup();
+    } else if executions.is_empty() {
+        visibility_query = confirm::started_until(&fields.value("query"), &fields.value("until"));
         let (count, agreed) = (confirm::count(api, namespace, change, &visibility_query).await?, fields.get("count"));
         if count > agreed.parse().unwrap_or_default() {
             let why =
@@ -136,7 +147,7 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
     let request = StartBatchOperationRequest {
         namespace: namespace.into(),
         visibility_query,
-        executions: executions(fields),
+        executions,
         job_id,
         reason: reason.into(),
         operation: Some(operation),

@@ -4,6 +4,8 @@ use chrono::{DateTime, SecondsFormat};
 use futures::{stream, StreamExt, TryStreamExt};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, DescribeWorkflowExecutionRequest};
 use tonic::{Code, Status};
 
@@ -17,7 +19,7 @@ use crate::web::input::Fields;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::attention;
 use crate::web::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
-use crate::web::pages::parts::workflows_link;
+use crate::web::pages::parts::{quoted, workflows_link};
 
 /// Number of selected workflows that are described at the same time, and of those that are named.
 const DESCRIBED_TOGETHER: usize = 16;
@@ -104,16 +106,24 @@ pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &st
         .count)
 }
 
+/// Limits a query to the workflows that started until a time.
+pub(super) fn started_until(query: &str, time: &str) -> String {
+    let until = format!("StartTime <= {}", quoted(time));
+    if query.is_empty() {
+        until
+    } else {
+        format!("({query}) AND {until}")
+    }
+}
+
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {
     // Workflows that start while the user decides are left alone.
-    let until =
-        format!("StartTime <= '{}'", DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true));
-    let fixed = if query.is_empty() { until } else { format!("({query}) AND {until}") };
+    let until = DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true);
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
-        count: count(api, namespace, change, &fixed).await?,
+        count: count(api, namespace, change, &started_until(query, &until)).await?,
         description: html! { p { b { (which) } @if query.is_empty() { b { " of the namespace " (namespace) } "." } @else { " that match " code { (query) } } } },
-        fields: hidden("query", &fixed),
+        fields: html! { (hidden("query", query)) (hidden("until", &until)) },
     })
 }
 
@@ -125,21 +135,38 @@ async fn selected(
 ) -> Result<Targets, Status> {
     let all = runs.len();
     if change.needs_open() {
-        let open = stream::iter(runs).map(|run| async {
-            let request =
-                DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run.clone()) };
-            match api.describe_workflow_execution(request).await {
-                Ok(described) => {
-                    Ok(described.workflow_execution_info.filter(|info| info.close_time.is_none()).map(|_| run))
-                }
-                Err(status) if status.code() == Code::NotFound => Ok(None),
-                Err(status) => Err(status),
-            }
-        });
-        runs = open.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        runs = open(api, namespace, runs).await?;
     }
     let left = html! { @if all > runs.len() { p { "Left out, because closed: " (all - runs.len()) " of the " (all) " selected." } } };
     Ok(named(&runs, left))
+}
+
+/// Returns the runs that are open, or have continued as a run that is.
+pub(super) async fn open(
+    api: &Api,
+    namespace: &str,
+    runs: Vec<WorkflowExecution>,
+) -> Result<Vec<WorkflowExecution>, Status> {
+    let open = stream::iter(runs).map(|run| async {
+        let latest = WorkflowExecution { run_id: String::new(), ..run.clone() };
+        let is_open = match describe(api, namespace, run.clone()).await? {
+            Some(info) if info.status() == WorkflowExecutionStatus::ContinuedAsNew => describe(api, namespace, latest)
+                .await?
+                .is_some_and(|latest| latest.close_time.is_none() && latest.first_run_id == info.first_run_id),
+            info => info.is_some_and(|info| info.close_time.is_none()),
+        };
+        Ok::<_, Status>(is_open.then_some(run))
+    });
+    Ok(open.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+}
+
+/// Returns `None` if the run does not exist.
+async fn describe(api: &Api, namespace: &str, run: WorkflowExecution) -> Result<Option<WorkflowExecutionInfo>, Status> {
+    let request = DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run) };
+    match api.describe_workflow_execution(request).await {
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        described => Ok(described?.workflow_execution_info),
+    }
 }
 
 async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status> {
