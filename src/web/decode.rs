@@ -99,9 +99,14 @@ fn unwrap_payloads(mut fields: Map<String, Value>) -> Value {
     Value::Object(fields)
 }
 
+/// A field of a memo may have the same name as the key.
+fn is_payload(value: &Value) -> bool {
+    value[PAYLOAD]["metadata"].is_object()
+}
+
 /// Returns the payload for which a value stands.
 fn payload(value: &Value) -> Option<Payload> {
-    let fields = value.get(PAYLOAD)?;
+    let fields = value.get(PAYLOAD).filter(|_| is_payload(value))?;
     let decoded = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default().into();
     let metadata = fields["metadata"].as_object()?.iter().map(|(name, value)| (name.clone(), decoded(value)));
     Some(Payload { metadata: metadata.collect(), data: decoded(&fields["data"]), ..Payload::default() })
@@ -141,7 +146,7 @@ struct Lines {
 impl Lines {
     fn write(&mut self, value: &Value, depth: usize) {
         match value {
-            Value::Object(fields) if !fields.contains_key(PAYLOAD) => {
+            Value::Object(fields) if !is_payload(value) => {
                 for (name, value) in fields {
                     self.add(depth, &format!("{name}:"));
                     self.write_nested(value, depth);
@@ -188,7 +193,7 @@ impl Lines {
 mod tests {
     use std::collections::BTreeMap;
 
-    use proto::temporal::api::common::v1::{Payload, Payloads};
+    use proto::temporal::api::common::v1::{Memo, Payload, Payloads};
     use serde_json::json;
 
     use super::*;
@@ -214,6 +219,12 @@ mod tests {
     fn a_large_payload_is_cut_and_cannot_be_copied() {
         assert_eq!(show(&payload("json/plain", "123456"), 3).into_string(), "123… (json/plain, 6 B)");
         assert_eq!(show(&payload("binary/zlib", "123456"), 3).into_string(), "(binary/zlib, 6 B)");
+    }
+
+    #[test]
+    fn a_field_may_be_named_like_the_key_of_a_payload() {
+        let memo = Memo { fields: BTreeMap::from([(PAYLOAD.to_owned(), payload("json/plain", "7"))]) };
+        assert!(lines(&to_json(&memo), 100).0.ends_with("payload: <span data-json>7</span>"));
     }
 
     #[test]
