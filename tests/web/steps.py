@@ -1,8 +1,12 @@
 """What several tests do with a page."""
 
 import socket
+import time
 import uuid
 from urllib.parse import quote
+
+from playwright.sync_api import expect
+from temporalio.api.workflowservice.v1 import DescribeBatchOperationRequest
 
 NAMESPACE = "/everstep/namespaces/default"
 WORKFLOWS = f"{NAMESPACE}/workflows"
@@ -44,3 +48,19 @@ def after_updates(page):
     for _ in range(2):
         with page.expect_response(lambda answer: answer.url == page.url.split("#")[0]):
             pass
+
+
+def wait_until(holds):
+    end = time.monotonic() + 30
+    while not holds():
+        assert time.monotonic() < end, "the server does not get there"
+        time.sleep(0.05)
+
+
+def expect_completed_batch(page, cluster):
+    """Follows a batch operation, which slows down on a busy machine, until it has ended and its page says so."""
+    page.wait_for_url("**/batches/*")
+    request = DescribeBatchOperationRequest(namespace="default", job_id=page.url.rsplit("/", 1)[1])
+    calls = cluster.client.workflow_service
+    wait_until(lambda: cluster.run(calls.describe_batch_operation(request)).HasField("close_time"))
+    expect(page.locator("h1")).to_contain_text("Completed")

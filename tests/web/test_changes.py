@@ -1,11 +1,21 @@
 """A change is the one that the user meant, and happens once, whatever the page and the network do meanwhile."""
 
 import re
-import time
 
 import pytest
 from playwright.sync_api import expect
-from steps import NAMESPACE, WORKFLOWS, after_updates, dialog, fill_and_send, link, new_id, open_dialog
+from steps import (
+    NAMESPACE,
+    WORKFLOWS,
+    after_updates,
+    dialog,
+    expect_completed_batch,
+    fill_and_send,
+    link,
+    new_id,
+    open_dialog,
+    wait_until,
+)
 from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
 from temporalio.client import WorkflowExecutionStatus as Status
@@ -23,13 +33,6 @@ def lose_answer(page, pattern, status=None):
         return page.unroute(pattern, lose)
 
     page.route(pattern, lose)
-
-
-def wait_until(holds):
-    end = time.monotonic() + 30
-    while not holds():
-        assert time.monotonic() < end, "the server does not get there"
-        time.sleep(0.05)
 
 
 def wallet(page, cluster):
@@ -132,6 +135,20 @@ def test_after_another_change_the_user_says_whether_it_is_a_repeat(page, cluster
     assert cluster.run(handle.query(Wallet.total)) == total
 
 
+def test_a_lost_signal_does_not_hide_one_to_a_new_workflow_with_the_same_id(page, cluster):
+    old = wallet(page, cluster)
+    lose_answer(page, "**/change/signal")
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    expect(dialog(page).get_by_role("alert")).to_be_visible()
+    cluster.run(old.terminate())
+    new = cluster.start(Wallet.run, None, old.id)
+    page.goto(link(new.id))
+    fill_and_send(page, "Signal", name="deposit", input="5")
+    dialog(page).get_by_role("button", name="Make it a new change").click()
+    expect(page.get_by_role("status")).to_contain_text("Signal sent")
+    assert cluster.run(new.query(Wallet.total)) == 5
+
+
 def test_a_selected_workflow_is_terminated_although_it_has_continued_as_new(page, cluster):
     handle = cluster.start(Renewed.run, None, new_id("renewed"))
     page.goto(f"{WORKFLOWS}?query={handle.id}")
@@ -140,7 +157,7 @@ def test_a_selected_workflow_is_terminated_although_it_has_continued_as_new(page
     cluster.run(handle.signal(Renewed.renew))
     wait_until(lambda: cluster.run(handle.describe()).run_id != handle.result_run_id)
     send.click()
-    expect(page.locator("h1")).to_contain_text("Completed")
+    expect_completed_batch(page, cluster)
     assert cluster.run(handle.describe()).status == Status.TERMINATED
 
 
@@ -163,7 +180,7 @@ def test_a_batch_whose_answer_is_lost_runs_once(page, cluster):
     expect(dialog(page).get_by_role("alert")).to_be_visible()
     page.reload()
     fill_and_send(page, "Signal", signal="deposit", input="7")
-    expect(page.locator("h1")).to_contain_text("Completed")
+    expect_completed_batch(page, cluster)
     expect(page.locator("main dl")).to_contain_text(name)
     assert [cluster.run(handle.query(Wallet.total)) for handle in handles] == [7] * 3
 
@@ -190,7 +207,7 @@ def test_a_selection_stands_still_and_a_deletion_names_its_number(page, cluster)
     assert cluster.run(later.describe()).status == Status.RUNNING
     dialog(page).locator("[name=reason]").fill("a test")
     send.click()
-    expect(page.locator("h1")).to_contain_text("Completed")
+    expect_completed_batch(page, cluster)
     assert cluster.run(latest.describe()).status == Status.RUNNING, "it was not counted"
 
 

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
-from steps import NAMESPACE, WORKFLOWS, dialog, fill_and_send, link, new_id, open_dialog
+from steps import NAMESPACE, WORKFLOWS, dialog, expect_completed_batch, fill_and_send, link, new_id, open_dialog
 from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
@@ -178,8 +178,7 @@ def test_many_workflows_are_changed_at_once(page, cluster):
     send = open_dialog(page, "Terminate", reason="a test")
     expect(send).to_have_text("Terminate 2 workflows")
     send.click()
-    page.wait_for_url("**/batches/*")
-    expect(page.locator("h1")).to_contain_text("Completed")
+    expect_completed_batch(page, cluster)
     states = [cluster.run(handle.describe()).status for handle in handles]
     assert states == [WorkflowExecutionStatus.TERMINATED] * 2 + [WorkflowExecutionStatus.RUNNING]
 

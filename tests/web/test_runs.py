@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 from playwright.sync_api import expect
-from steps import NAMESPACE, WORKFLOWS, dialog, link, new_id
+from steps import NAMESPACE, WORKFLOWS, dialog, expect_completed_batch, link, new_id
 from temporalio.client import WorkflowFailureError
 from temporalio.common import RetryPolicy
 from workflows import Buggy, Order, Shipment, Wallet
@@ -89,7 +89,7 @@ def test_stuck_workflows_are_grouped_by_their_reason_and_changed_together(page, 
     groups.filter(has_text="The activity charge keeps retrying").get_by_role("button", name="Retry now").click()
     expect(dialog(page)).to_contain_text(retrying.id)
     dialog(page).locator("button.main").click()
-    expect(page.locator("h1")).to_contain_text("Completed")
+    expect_completed_batch(page, cluster)
     expect(page.locator("main dl")).to_contain_text("Failed0")
 
     page.goto(f"{WORKFLOWS}?query={name}")
@@ -100,6 +100,7 @@ def test_stuck_workflows_are_grouped_by_their_reason_and_changed_together(page, 
     page.locator("#attention p", has_text="Buggy").get_by_role("link").click()
     page.get_by_role("button", name="Reset").click()
     dialog(page).get_by_role("button", name="Reset 2 workflows").click()
+    expect_completed_batch(page, cluster)
     expect(page.locator("main dl")).to_contain_text("Done2")
 
 

@@ -39,7 +39,7 @@ const unanswered = name => {
 const withRequestId = (name, action, fields) => {
   const earlier = unanswered(name);
   const sent = earlier && firstSent.get(name) || fields;
-  const attempt = {id: newId(), action, ...earlier, time: Date.now()};
+  const attempt = {id: earlier?.id ?? newId(), action: earlier?.action ?? action, time: Date.now()};
   sent.set('request_id', attempt.id);
   if (earlier) sent.set('repeated', 'true');
   sessionStorage.setItem(name, JSON.stringify(attempt));
@@ -47,15 +47,15 @@ const withRequestId = (name, action, fields) => {
   return [attempt.action, sent];
 };
 
-// After another change in between, only the user knows whether this is another try or a new change. Returns true if it asks.
+// After another change in between, or for another run, only the user knows whether this is another try or a new change. Returns true if it asks.
 const askIfNew = (form, name, submitter) => {
   const earlier = unanswered(name);
-  if (!earlier || earlier.time >= Number(sessionStorage.getItem('last-done'))) return false;
+  if (!earlier || earlier.isMeant || earlier.action === form.getAttribute('action') && earlier.time >= Number(sessionStorage.getItem('last-done'))) return false;
   const choice = (textContent, decide) => element('button', {type: 'button', textContent, onclick: () => {
     decide();
     form.requestSubmit(submitter);
   }});
-  const again = choice('Try that one again', () => sessionStorage.setItem(name, JSON.stringify({...earlier, time: Date.now()})));
+  const again = choice('Try that one again', () => sessionStorage.setItem(name, JSON.stringify({...earlier, isMeant: true})));
   const text = 'Nothing was sent. The same change got no answer earlier, and may have happened.\n';
   form.append(element('p', {className: 'note refusal', role: 'alert'}, text, again, ' ', choice('Make it a new change', () => forget(name))));
   return true;
@@ -91,8 +91,9 @@ const send = async (form, submitter, fields, prepare) => {
   const action = form.getAttribute('action');
   const name = nameOf(action, fields);
   const isChange = fields.has('request_id');
-  // A form that is only a button sets a state, which may happen twice.
-  if (isChange && !form.matches('.inline') && askIfNew(form, name, submitter)) return;
+  // Pausing and resuming only set a state, so the server does them each time.
+  const isState = /pause/.test(fields.get('change') ?? action.split('/').at(-1));
+  if (isChange && !isState && !form.matches('.inline') && askIfNew(form, name, submitter)) return;
   try {
     await encodeInput(form, fields);
   } catch (error) {
@@ -108,7 +109,7 @@ const send = async (form, submitter, fields, prepare) => {
   }
   const isDone = answer.ok && answer.headers.get('Content-Type') === 'application/json';
   if (isDone || REFUSED.includes(answer.status) || answer.status < 500 && !body.has('repeated')) forget(name);
-  if (isDone) return showDone(form, JSON.parse(text), body.has('repeated'));
+  if (isDone) return showDone(form, JSON.parse(text), body.has('repeated') && !isState);
   if (answer.redirected) {
     if (form.id === 'log-out') sessionStorage.clear();
     return leave(answer.url);
