@@ -43,7 +43,7 @@ pub(in crate::web) async fn list(
     let body = html! {
         h1 { "Standalone activities" }
         @if answer.executions.is_empty() { p.soft { "None." } } @else {
-            div.scroll { table.list {
+            div.scroll tabindex="0" { table.list {
                 thead { tr { th { "Status" } th { "Activity" } th { "Type" } th { "Task queue" } th { "Scheduled" } th { "Duration" } } }
                 tbody { @for activity in &answer.executions { (row(&namespace, activity)) } }
             } }

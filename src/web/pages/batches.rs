@@ -42,7 +42,7 @@ pub(in crate::web) async fn list(
         h1 { "Batch operations" }
         p.soft { "Select workflows in their list to change many of them." }
         @if answer.operation_info.is_empty() { p.soft { "No batch operations." } } @else {
-            div.scroll { table {
+            div.scroll tabindex="0" { table {
                 thead { tr { th { "State" } th { "Job" } th { "Started" } th { "Duration" } } }
                 tbody { @for job in &answer.operation_info {
                     tr id=(id_of(&[&job.job_id])) {

@@ -29,7 +29,7 @@ pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage
         @for problem in &problems { p.note { (problem) } }
         (super::quarantine::table(&status))
         h2 { "Nodes" }
-        div.scroll { table {
+        div.scroll tabindex="0" { table {
             thead { tr { th { "Node" } th { "State" } th { "Leads" } th { "API" } th { "Peers" } th { "Version" } th { "Up for" } th { "Disk free" } th { "Log sync" } th title="the longest to another node" { "Round trip" } th {} } }
             tbody { @for node in &status.nodes {
                 @let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
@@ -37,7 +37,7 @@ pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage
             } }
         } }
         h2 { "Shards" }
-        div.scroll { table {
+        div.scroll tabindex="0" { table {
             thead { tr { th { "Shard" } th { "Leader" } th title="rises with each election" { "Term" } th { "Committed" } th { "Replicas and their lag" } th {} } }
             tbody { @for shard in &status.shards { (shard_row(shard, may_change)) } }
         } }

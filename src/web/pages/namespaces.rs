@@ -32,7 +32,7 @@ pub(in crate::web) async fn page(Extension(api): User, Query(page): Query<PageOf
                 (text_field("Description", "description", "", ""))
             }))
         } }))
-        div.scroll { table.list {
+        div.scroll tabindex="0" { table.list {
             thead { tr { th { "Name" } th { "State" } th { "Retention" } th { "Owner" } th { "Description" } } }
             tbody { @for namespace in &answer.namespaces { (row(namespace)) } }
         } }

@@ -23,7 +23,7 @@ pub(super) async fn note(api: &Api, kind: SubjectKind, namespace: &str, id: &str
 pub(super) fn table(status: &ClusterStatusResponse) -> Markup {
     html! { @if status.quarantined_count > 0 {
         h2 { "Quarantined: " (status.quarantined_count) }
-        div.scroll { table {
+        div.scroll tabindex="0" { table {
             thead { tr { th { "What" } th { "Namespace" } th { "Since" } th { "Op" } th { "Reason" } } }
             tbody { @for one in &status.quarantined { (row(one)) } }
         } }

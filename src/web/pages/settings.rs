@@ -62,7 +62,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<Str
             }
         }
         h2 { "Search attributes" }
-        div.scroll { table {
+        div.scroll tabindex="0" { table {
             thead { tr { th { "Name" } th { "Type" } td {} } }
             tbody { @for (name, kind) in attributes.custom_attributes {
                 tr {

@@ -64,7 +64,7 @@ pub(in crate::web) async fn list(
         h1 { "Task queues" }
         form #search.search method="get" data-keep { input name="name" aria-label="Name" placeholder="name of any task queue"; button { "Show" } }
         p.soft { "Those of known workers and of the newest " (WORKFLOWS) " open workflows:" }
-        div.scroll { table.list {
+        div.scroll tabindex="0" { table.list {
             thead { tr { th { "Task queue" } th { "Known workers" } th { "Open workflows" } } }
             tbody { @for (queue, (workers, workflows)) in &queues {
                 tr id=(id_of(&[queue])) {
@@ -141,7 +141,7 @@ fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
         @if stats.approximate_backlog_count > 0 && Workers::of(described).recent == 0 {
             p.note { "No worker has polled this queue in the last minute. Its backlog has " (format::counted(stats.approximate_backlog_count, "task")) "." }
         }
-        div.scroll { table {
+        div.scroll tabindex="0" { table {
             thead { tr { th { "Priority" } th { "Waiting" } th { "Oldest" } th { "Added/s" } th { "Taken/s" } } }
             tbody {
                 (stats_row("all", &stats))
@@ -154,7 +154,7 @@ fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
             p { "At most " (format!("{:.1}", limit.requests_per_second)) " tasks per second." }
         } }
         @if described.pollers.is_empty() { p.soft { "No worker has polled in the last minutes." } } @else {
-            div.scroll { table {
+            div.scroll tabindex="0" { table {
                 thead { tr { th { "Worker" } th { "Last poll" } th { "Version" } } }
                 tbody { @for poller in &described.pollers {
                     tr {

@@ -27,7 +27,7 @@ pub(in crate::web) async fn list(
         h1 { "Workers" }
         p.soft { "Workers of older SDKs do not report. The page of a task queue has everybody who polls it." }
         @if answer.workers.is_empty() { p.soft { "None." } } @else {
-            div.scroll { table.list {
+            div.scroll tabindex="0" { table.list {
                 thead { tr { th { "State" } th { "Worker" } th { "Task queue" } th { "SDK" } th { "Host" } th { "Started" } } }
                 tbody { @for worker in &answer.workers {
                     tr {

@@ -56,7 +56,7 @@ pub(in crate::web) async fn list(
                     button name="change" value="pause-all" { "Pause all" }
                     button name="change" value="unpause-all" { "Resume all" }
                 } }
-                div.scroll { table.list.stacked {
+                div.scroll tabindex="0" { table.list.stacked {
                     thead { tr {
                         @if may_change { th.pick { input type="checkbox" data-all="schedule" aria-label="Select all rows"; } }
                         th { "State" } th { "Schedule" } th { "When" } th { "Workflow type" } th { "Last run" } th { "Next start" }

@@ -115,7 +115,7 @@ fn latest(namespace: &str, actions: &[ScheduleActionResult]) -> Markup {
     html! {
         @if !actions.is_empty() {
             h2 { "Recent runs" }
-            div #recent.scroll { table.stacked {
+            div #recent.scroll tabindex="0" { table.stacked {
                 thead { tr { th { "Status" } th { "Due" } th { "Started" } th { "Workflow" } } }
                 tbody { @for action in actions.iter().rev() {
                     tr id=(id_of(&[&format!("{:?}", action.start_workflow_result)])) {

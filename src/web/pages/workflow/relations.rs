@@ -45,7 +45,7 @@ async fn list(api: &Api, run: &Run, heading: &str, query: &str, is_shown: impl F
     html! {
         @if !others.is_empty() {
             h2 { (heading) }
-            div.scroll { table { tbody { @for (info, execution) in &others {
+            div.scroll tabindex="0" { table { tbody { @for (info, execution) in &others {
                 tr id=(id_of(&[heading, &execution.run_id])) {
                     td { (status_label(info.status)) }
                     td.id { a href=(workflow_link(&run.namespace, &execution.workflow_id, &execution.run_id)) { @if execution.workflow_id == run.id { (execution.run_id) } @else { (execution.workflow_id) } } }

@@ -192,7 +192,7 @@ fn table(api: &Api, namespace: &str, search: &Search, found: &Found, stuck: Opti
         } @else {
             form #list method="post" action=(workflows_link(namespace).page("change")) data-selection {
                 @if may_change { (confirm::buttons(search)) }
-                div.scroll { table.list.stacked {
+                div.scroll tabindex="0" { table.list.stacked {
                     thead { tr {
                         @if may_change { th.pick { input type="checkbox" data-all="run" aria-label="Select all rows"; } }
                         @for key in &chosen { th { (column_head(namespace, search, key)) } }
