@@ -36,7 +36,7 @@ rust_environment() {
 outdate_builds_of_other_checkout() {
   local stamp=$CARGO_TARGET_DIR/checkout
   if [ -f "$stamp" ] && [ "$(cat "$stamp")" != "$ROOT" ]; then
-    find "$ROOT"/{proto,src,tests} -name '*.rs' -exec touch {} +
+    find "$ROOT"/{crates,proto,src,tests} -name '*.rs' -exec touch {} +
   fi
   mkdir -p "$CARGO_TARGET_DIR"
   printf '%s\n' "$ROOT" >"$stamp"

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-// Replaces `malloc` for the whole process (docs/adr/0005-cheaper-calls.md). As Rust's global allocator, it would take its slower path for
+// Replaces `malloc` for the whole process (docs/internals/adr/0005-cheaper-calls.md). As Rust's global allocator, it would take its slower path for
 // aligned blocks every time.
 use mimalloc as _;
 

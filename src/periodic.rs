@@ -1,5 +1,5 @@
 //! Timers of periodic checks. They end on whole seconds, so that an idle node wakes up once for all of them
-//! (docs/adr/0002-idle-cost.md).
+//! (docs/internals/adr/0002-idle-cost.md).
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use super::members::Rows;
 use super::{Lane, Peer, Peers, RowVersions, SlotMap, Standstill, Target, SYSTEM_SHARD};
 use crate::raft::{Group, Leadership, Reader, Snapshot};
 
-/// Longest wait for the time of another shard. Nodes keep their clocks closer than this (docs/adr/0007-clocks.md).
+/// Longest wait for the time of another shard. Nodes keep their clocks closer than this (docs/internals/adr/0007-clocks.md).
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 pub struct Directory {

@@ -1,4 +1,4 @@
-//! Notices that an operator has had some replicas refuse an entry which others have applied (docs/adr/0011-quarantine.md).
+//! Notices that an operator has had some replicas refuse an entry which others have applied (docs/internals/adr/0011-quarantine.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Lets the replicas of a shard agree on a log entry that they cannot apply (docs/adr/0011-quarantine.md). Each replica that waits
+//! Lets the replicas of a shard agree on a log entry that they cannot apply (docs/internals/adr/0011-quarantine.md). Each replica that waits
 //! at such an entry asks all members what became of it there, and acts on the `verdict`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
 //! Decides what becomes of a log entry that a replica cannot apply, from what the members of its shard say about it
-//! (docs/adr/0011-quarantine.md).
+//! (docs/internals/adr/0011-quarantine.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

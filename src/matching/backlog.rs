@@ -1,7 +1,7 @@
 //! The waiting tasks of one queue at its home, in dispatch order: by priority, then in turns by fairness key, then by age.
 //!
 //! The tasks of one priority and fairness key form a *lane*. Every lane is in memory, but only the tasks whose turn is near. The others
-//! stay in the ready tables of their shards, and are pulled from there shortly before their turn (docs/adr/0013-backlogs.md).
+//! stay in the ready tables of their shards, and are pulled from there shortly before their turn (docs/internals/adr/0013-backlogs.md).
 //!
 //! Lanes take turns by self-clocked fair queueing: the lane with the lowest pass value is next. Its following turn, like the first one
 //! of a new lane, comes one stride after the latest turn of its priority. So an empty lane needs no memory, and earns no credit.

@@ -12,9 +12,9 @@
 //!
 //! The home of a queue is the node that leads the shard the queue's name hashes to. Pollers and tasks without a match
 //! on their own node meet there. When a home moves, polls and queries follow it at once, and it reads the backlog anew
-//! (docs/adr/0013-backlogs.md).
+//! (docs/internals/adr/0013-backlogs.md).
 //!
-//! Starting a task in the entry of another op saves the `StartTask` (docs/adr/0006-expected-polls.md). Each part answers one question:
+//! Starting a task in the entry of another op saves the `StartTask` (docs/internals/adr/0006-expected-polls.md). Each part answers one question:
 //!
 //! * `reservations`: which poll gets the task that a proposal starts?
 //! * `expected_polls`: how many polls that have not arrived yet may be reserved?

@@ -1,4 +1,4 @@
-//! Lets a follower apply entries in large batches while nobody waits for its rows (docs/adr/0009-followers-apply-in-batches.md).
+//! Lets a follower apply entries in large batches while nobody waits for its rows (docs/internals/adr/0009-followers-apply-in-batches.md).
 //!
 //! The follower stores and acknowledges entries at once, but keeps the leader's commit index from openraft for a moment. To Raft, this is
 //! a message that arrives late.

@@ -1,5 +1,5 @@
 //! Holds a replica at an entry that it cannot apply, until the replicas have agreed on what becomes of it
-//! (docs/adr/0011-quarantine.md). The group keeps replicating and voting meanwhile.
+//! (docs/internals/adr/0011-quarantine.md). The group keeps replicating and voting meanwhile.
 //!
 //! ```text
 //!   Failed ── promise ─► Promised ── refuse ─► the entry is applied as refused

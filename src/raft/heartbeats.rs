@@ -1,6 +1,6 @@
 //! Sends a leader's heartbeats, and lets openraft's timer run only while an election may be needed.
 //!
-//! That timer wakes each group five times per heartbeat, even on an idle node (docs/adr/0002-idle-cost.md).
+//! That timer wakes each group five times per heartbeat, even on an idle node (docs/internals/adr/0002-idle-cost.md).
 //!
 //! A leader that no quorum answers steps down (Raft's CheckQuorum): it stops its heartbeats, which may still arrive and would keep the
 //! others from electing a leader. openraft can do this too, but from the moment its lease ends, so that one late answer causes an election.

@@ -18,7 +18,7 @@ pub struct RaftOptions {
 }
 
 setting::section! {
-    /// Timing and sizes of every group; docs/adr/0002-idle-cost.md explains the defaults.
+    /// Timing and sizes of every group; docs/internals/adr/0002-idle-cost.md explains the defaults.
     pub struct RaftConfig: "raft." {
         /// Interval between a leader's heartbeats. It must be longer than a round trip between nodes.
         heartbeat: Duration as "setting::duration" = Duration::from_millis(180), min Duration::from_millis(5);

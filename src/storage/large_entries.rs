@@ -1,4 +1,4 @@
-//! Keeps the payloads of large log entries out of RocksDB, which would write them twice (docs/adr/0010-payload-files.md). Decides which
+//! Keeps the payloads of large log entries out of RocksDB, which would write them twice (docs/internals/adr/0010-payload-files.md). Decides which
 //! entries go to payload files, and when a file is removed.
 //!
 //! All shards share the files. For each file that a shard uses, a row has the shard's last entry in it. These rows change in the same

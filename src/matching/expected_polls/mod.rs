@@ -1,4 +1,4 @@
-//! Starts workflow tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/adr/0006-expected-polls.md). A
+//! Starts workflow tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/internals/adr/0006-expected-polls.md). A
 //! worker that polls dozens of times a second will poll again within milliseconds.
 //!
 //! ```text

@@ -1,7 +1,7 @@
 //! Remembers how much of a shard's log this node has sent to each other node.
 //!
 //! A node that has never been sent an entry cannot have applied it, so the others can refuse the entry while that node is down
-//! (docs/adr/0011-quarantine.md).
+//! (docs/internals/adr/0011-quarantine.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

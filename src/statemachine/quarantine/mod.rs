@@ -1,5 +1,5 @@
 //! Quarantine: keeps a workflow, schedule, standalone activity or batch operation from stopping its shard
-//! (docs/adr/0011-quarantine.md).
+//! (docs/internals/adr/0011-quarantine.md).
 //!
 //! ```text
 //!   an entry fails on every replica ─► refuse_entry ──┐

@@ -6,7 +6,7 @@
 //!   system shard        [0xFFFF][table u8][…]           cluster, nodes, slot map, namespaces, settings of queues
 //! ```
 //!
-//! All integers are big-endian, so byte order is numeric order. See docs/adr/0001-key-layout.md.
+//! All integers are big-endian, so byte order is numeric order. See docs/internals/adr/0001-key-layout.md.
 
 mod api_keys;
 mod batches;

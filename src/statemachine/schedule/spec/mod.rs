@@ -4,7 +4,7 @@
 //! ScheduleSpec ─► canonical: field, cron, duration ─► Times: calendar, interval, zone, jitter ─► Time
 //! ```
 //!
-//! The rules are in docs/temporal/schedules.md.
+//! The rules are in docs/internals/temporal/schedules.md.
 
 mod calendar;
 mod canonical;
