@@ -21,9 +21,8 @@ as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
 
-# Sets the variables for rustc, bindgen and librocksdb-sys, and builds RocksDB if it is missing (scripts/rocksdb).
+# Sets the variables for librocksdb-sys, and builds RocksDB if it is missing (scripts/rocksdb).
 rust_environment() {
-  export BINDGEN_EXTRA_CLANG_ARGS=${BINDGEN_EXTRA_CLANG_ARGS:--I$(gcc -print-file-name=include)}
   if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     ROCKSDB_LIB_DIR=$("$ROOT/scripts/rocksdb")
     export ROCKSDB_LIB_DIR
