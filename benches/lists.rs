@@ -6,7 +6,7 @@
 
 use criterion::{criterion_group, criterion_main, Criterion};
 use everstep::reads::visibility::{count, list, PageRequest};
-use everstep::storage::{LogId, Resources, Snapshot, StateStore, StorageConfig};
+use everstep::storage::{LogId, ReadView, Resources, StateStore, StorageConfig};
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
@@ -70,7 +70,7 @@ fn run(number: usize, runs: usize) -> (VisibleKey, Visible) {
 }
 
 /// Creates a shard with its part of the runs.
-fn shard(store: &StateStore, shard: usize, runs: usize) -> Snapshot {
+fn shard(store: &StateStore, shard: usize, runs: usize) -> ReadView {
     let empty = MemoryKv::default();
     let numbers: Vec<usize> = (0..runs).filter(|number| number % SHARDS == shard).collect();
     for (at, batch) in numbers.chunks(BATCH).enumerate() {
@@ -84,7 +84,7 @@ fn shard(store: &StateStore, shard: usize, runs: usize) -> Snapshot {
         store.write(txn.into_writes(), applied, None, 0).expect("rows are taken");
     }
     store.flush().expect("the disk has room");
-    store.snapshot()
+    store.read_view()
 }
 
 fn lists(criterion: &mut Criterion) {
@@ -94,7 +94,7 @@ fn lists(criterion: &mut Criterion) {
     let open =
         |number: usize| StateStore::open(&directory.path().join(number.to_string()), &resources).expect("it opens");
     let stores: Vec<StateStore> = (0..SHARDS).map(open).collect();
-    let rows: Vec<Snapshot> = stores.iter().enumerate().map(|(at, store)| shard(store, at, runs)).collect();
+    let rows: Vec<ReadView> = stores.iter().enumerate().map(|(at, store)| shard(store, at, runs)).collect();
     let shards: Vec<&dyn Kv> = rows.iter().map(|rows| rows as &dyn Kv).collect();
     let kinds = [("Customer", IndexedValueType::Keyword), ("Amount", IndexedValueType::Int)];
     let search_attributes = kinds.map(|(name, kind)| (name.to_owned(), kind as i32)).into();

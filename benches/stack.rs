@@ -54,7 +54,7 @@ impl Shard {
     /// Applies one entry like the apply thread.
     fn commit(&mut self, kind: Kind) -> statemachine::Outcome {
         let proposal = self.harness.proposal(kind);
-        let rows = self.store.snapshot();
+        let rows = self.store.read_view();
         let mut txn = Txn::new(&rows);
         let outcome = apply(&mut txn, &proposal).expect("no fault");
         self.applied += 1;
@@ -170,7 +170,7 @@ fn history(criterion: &mut Criterion) {
     let run_id = task.run_id.clone();
     shard.answer(task, vec![marker(); EVENTS]);
     let key = RunKey::new(&shard.harness.namespace.id, "w", &run_id).expect("ids");
-    let rows = shard.store.snapshot();
+    let rows = shard.store.read_view();
     let run = statemachine::tables::run(&rows, key).expect("readable").expect("a run");
     let mut group = criterion.benchmark_group("history");
     group.throughput(Throughput::Elements(EVENTS as u64));
@@ -189,10 +189,10 @@ fn lists(criterion: &mut Criterion) {
             shard.answer(task, vec![complete()]);
         }
     }
-    let facts = &shard.harness.namespace;
-    let info = NamespaceInfo { id: facts.id.clone(), name: facts.name.clone(), ..Default::default() };
+    let metadata = &shard.harness.namespace;
+    let info = NamespaceInfo { id: metadata.id.clone(), name: metadata.name.clone(), ..Default::default() };
     let namespace = state::Namespace { info: Some(info), ..Default::default() };
-    let rows = shard.store.snapshot();
+    let rows = shard.store.read_view();
     let shards: [&dyn Kv; 1] = [&rows];
     let mut group = criterion.benchmark_group(format!("{WORKFLOWS} workflows"));
     let page = PageRequest { size: 100, after: &[], in_time: &|| true };

@@ -38,7 +38,7 @@ const BOXED: &[&str] = &[
     ".everstep.op.v1.Answer.kind.workflow_task_started",
 ];
 const INTERNAL: &[&str] = &[
-    "facts.proto",
+    "metadata.proto",
     "op.proto",
     "state.proto",
     "schedule.proto",

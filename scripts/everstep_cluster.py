@@ -44,7 +44,7 @@ class Cluster:
             except subprocess.TimeoutExpired:
                 error = f"no answer from {node['peer']} in 10 s"
                 continue
-            # 2: a node answers, but the cluster is not whole.
+            # 2: a node answers, but the cluster is not healthy.
             if done.returncode in (0, 2) and done.stdout:
                 return json.loads(done.stdout)
             error = done.stderr.strip() or f"{' '.join(command)} ended with {done.returncode}"

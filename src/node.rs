@@ -42,7 +42,7 @@ use crate::cluster::lifecycle::{LifecycleService, Phase};
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{
     balance, bootstrap, drain, keep_members, says_removed, watch_health, AdminService, Bootstrap, ClusterService,
-    CopyService, Directory, Namespaces, NodeFacts, Peers, Router, RouterOptions,
+    CopyService, Directory, Namespaces, NodeMetadata, Peers, Router, RouterOptions,
 };
 use crate::config::{Config, NamespaceSeed};
 use crate::effects::{
@@ -95,7 +95,7 @@ fn name_removal(error: anyhow::Error) -> anyhow::Error {
 
 /// A running node.
 pub struct Node {
-    core: Core,
+    backend: Backend,
     namespaces: Arc<Namespaces>,
     serving: watch::Sender<bool>,
     phase: watch::Sender<Phase>,
@@ -121,62 +121,62 @@ impl Node {
         let backup = open_backup(&config)?;
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;
         let listeners = Listeners::bind(&config, files, &certificates).await?;
-        let facts = listeners.facts(&config)?;
-        let core = Core::open(&config, files, facts, certificates.connector.clone()).await?;
-        certificates.keep_current(&core.tasks);
+        let metadata = listeners.metadata(&config)?;
+        let backend = Backend::open(&config, files, metadata, certificates.connector.clone()).await?;
+        certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
-        let peer_server = PeerServer::start(&core, listeners.peer, audit.clone(), phase.subscribe());
+        let peer_server = PeerServer::start(&backend, listeners.peer, audit.clone(), phase.subscribe());
 
-        let namespaces = Arc::new(Namespaces::new(core.router.clone()));
+        let namespaces = Arc::new(Namespaces::new(backend.router.clone()));
         let (serving, seen) = watch::channel(false);
         let stop_api = CancellationToken::new();
         let parts = ApiParts {
-            router: core.router.clone(),
+            router: backend.router.clone(),
             namespaces: namespaces.clone(),
-            matching: core.matching.clone(),
-            watchers: core.dispatcher.watchers().clone(),
+            matching: backend.matching.clone(),
+            watchers: backend.dispatcher.watchers().clone(),
             config: config.clone(),
             memory: Arc::new(crate::api::Memory::new(api_memory)),
-            authenticator: api_keys::authenticator(&config, &core.router, &core.tasks),
+            authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
             audit,
         };
         serve_operators(&config, files, &parts, &certificates, &stop_api).await?;
         let api_address = listeners.api.local_addr()?;
-        let api = tokio::spawn(serve_api(parts, listeners.api, seen, stop_api.clone(), core.tasks.clone()));
+        let api = tokio::spawn(serve_api(parts, listeners.api, seen, stop_api.clone(), backend.tasks.clone()));
 
         // Started before bootstrap: a joining node may lead a shard before it serves.
-        keep_members(&core.router, &core.tasks);
-        core.tasks.spawn("health", watch_health(core.router.clone(), core.tasks.clone()));
+        keep_members(&backend.router, &backend.tasks);
+        backend.tasks.spawn("health", watch_health(backend.router.clone(), backend.tasks.clone()));
         let started = tokio::select! {
-            started = bootstrap(&core.router, &plan) => started.map_err(anyhow::Error::from),
-            why = core.tasks.failed() => Err(anyhow!(why)),
+            started = bootstrap(&backend.router, &plan) => started.map_err(anyhow::Error::from),
+            why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
             stop_api.cancel();
             drop(namespaces);
-            core.shutdown(peer_server).await;
+            backend.shutdown(peer_server).await;
             return Err(error);
         }
-        warn_about_data_shards(&config, &core.router);
+        warn_about_data_shards(&config, &backend.router);
         namespaces.open();
-        core.dispatcher.configure_all();
-        core.homes.follow(&core.tasks, &core.matching);
-        core.tasks.spawn("balance", balance(core.router.clone()));
+        backend.dispatcher.configure_all();
+        backend.homes.follow(&backend.tasks, &backend.matching);
+        backend.tasks.spawn("balance", balance(backend.router.clone()));
         if let Some(storage) = backup {
-            core.back_up(&config, storage, certificates.connector.clone());
+            backend.back_up(&config, storage, certificates.connector.clone());
         }
         if config.listen.metrics.is_some() {
-            core.tasks.spawn("backlogs", report_backlogs(core.router.clone()));
+            backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone()));
         }
         serving.send_replace(true);
-        let format = core.router.directory.format().number();
+        let format = backend.router.directory.format().number();
         tracing::info!(node = config.node_id, api = %api_address, format, "serving");
-        Ok(Self { core, namespaces, serving, phase, stop_api, api, peer_server, traces, api_address })
+        Ok(Self { backend, namespaces, serving, phase, stop_api, api, peer_server, traces, api_address })
     }
 
     pub fn router(&self) -> &Arc<Router> {
-        &self.core.router
+        &self.backend.router
     }
 
     pub fn namespaces(&self) -> &Arc<Namespaces> {
@@ -184,11 +184,11 @@ impl Node {
     }
 
     pub fn matching(&self) -> &Matching {
-        &self.core.matching
+        &self.backend.matching
     }
 
     pub fn watchers(&self) -> &Arc<Watchers> {
-        self.core.dispatcher.watchers()
+        self.backend.dispatcher.watchers()
     }
 
     /// Returns the address of the API.
@@ -198,7 +198,7 @@ impl Node {
 
     /// Waits until the node cannot continue. Returns the reason.
     pub async fn failed(&self) -> String {
-        self.core.tasks.failed().await
+        self.backend.tasks.failed().await
     }
 
     /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving. Afterwards its data
@@ -207,13 +207,13 @@ impl Node {
         tracing::info!("stopping");
         self.phase.send_replace(Phase::Stopping);
         self.serving.send_replace(false);
-        tokio::join!(self.core.matching.drain(), drain(&self.core.router, DRAIN_TIMEOUT));
+        tokio::join!(self.backend.matching.drain(), drain(&self.backend.router, DRAIN_TIMEOUT));
         self.stop_api.cancel();
         if self.api.await.is_err() {
             tracing::warn!("the API server panicked during shutdown");
         }
         drop(self.namespaces);
-        self.core.shutdown(self.peer_server).await;
+        self.backend.shutdown(self.peer_server).await;
         if let Some(traces) = self.traces {
             storage::blocking::spawn(move || traces.stop(STOP_TIMEOUT)).await.ok();
         }
@@ -250,7 +250,7 @@ impl Listeners {
     }
 
     /// Returns the facts about this node. Replaces port 0 of the configuration with the port that was bound.
-    fn facts(&self, config: &Config) -> anyhow::Result<NodeFacts> {
+    fn metadata(&self, config: &Config) -> anyhow::Result<NodeMetadata> {
         let bound = |listener: &Listener| listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let advertised = config.advertised_peer_address();
         let peer_address = if advertised.ends_with(":0") { bound(&self.peer) } else { advertised };
@@ -267,7 +267,7 @@ impl Listeners {
         // A pod of the Helm chart has all nodes in `join`.
         let others = if config.join.contains(&node.peer_address) { config.join.len() - 1 } else { others };
         let (started, configured_nodes) = (crate::cluster::now(), u32::try_from(others + 1).unwrap_or(u32::MAX));
-        Ok(NodeFacts { started, incarnation: incarnation.into(), chaos: config.chaos, configured_nodes, node })
+        Ok(NodeMetadata { started, incarnation: incarnation.into(), chaos: config.chaos, configured_nodes, node })
     }
 }
 
@@ -281,7 +281,7 @@ fn reachable_address(address: SocketAddr, peer_address: &str) -> String {
 }
 
 /// The parts below the API.
-struct Core {
+struct Backend {
     groups: Arc<Groups>,
     peers: Arc<Peers>,
     router: Arc<Router>,
@@ -291,12 +291,12 @@ struct Core {
     tasks: Tasks,
 }
 
-impl Core {
+impl Backend {
     /// Builds each part from those before it. Effects lead to proposals, and the router, which proposes, needs the Raft
     /// groups, which create the effects: so both `led` and `requests` are channels to tasks that have the router.
-    async fn open(config: &Config, files: Files, facts: NodeFacts, connector: Connector) -> anyhow::Result<Self> {
+    async fn open(config: &Config, files: Files, metadata: NodeMetadata, connector: Connector) -> anyhow::Result<Self> {
         let tasks = Tasks::new();
-        let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &facts))
+        let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &metadata))
             .context("cluster_id: must be printable")?;
         let peers = Arc::new(peers.with_connector(connector));
         let directory = Directory::new(peers.clone());
@@ -325,7 +325,7 @@ impl Core {
             hooks: queries,
             reservations: PollerReservations::new(directory.clone(), matching.clone()),
             directory,
-            facts,
+            metadata,
         });
         let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
         router.hold_logs(crate::raft::LogHoldOptions { bytes_max, is_continuous });
@@ -374,16 +374,16 @@ fn raft_options(config: &Config, files: Files, identity: Arc<Identity>) -> RaftO
             background_jobs: storage::background_jobs(std::thread::available_parallelism().map_or(1, usize::from)),
             ..config.storage.clone()
         },
-        program: crate::raft::Program::of_build(&format!("{} {}", crate::version::VERSION, crate::version::COMMIT)),
+        binary: crate::raft::Binary::of_build(&format!("{} {}", crate::version::VERSION, crate::version::COMMIT)),
     }
 }
 
 /// Returns this node and the configured peers.
-fn known_nodes(config: &Config, facts: &NodeFacts) -> Vec<state::Node> {
+fn known_nodes(config: &Config, metadata: &NodeMetadata) -> Vec<state::Node> {
     let others = config.peers.iter().filter(|peer| peer.id != config.node_id);
     let others =
         others.map(|peer| state::Node { node_id: peer.id, peer_address: peer.address.clone(), ..Default::default() });
-    std::iter::once(facts.node.clone()).chain(others).collect()
+    std::iter::once(metadata.node.clone()).chain(others).collect()
 }
 
 fn plan(config: &Config) -> Bootstrap {
@@ -423,14 +423,19 @@ struct PeerServer {
 }
 
 impl PeerServer {
-    fn start(core: &Core, listener: Listener, audit: Option<Arc<AuditLog>>, phase: watch::Receiver<Phase>) -> Self {
-        let guard = core.peers.guard();
-        let cluster = ClusterServer::new(ClusterService::new(core.router.clone()))
+    fn start(
+        backend: &Backend,
+        listener: Listener,
+        audit: Option<Arc<AuditLog>>,
+        phase: watch::Receiver<Phase>,
+    ) -> Self {
+        let guard = backend.peers.guard();
+        let cluster = ClusterServer::new(ClusterService::new(backend.router.clone()))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let matching = MatchingServer::new(PeerService::new(core.matching.clone()))
+        let matching = MatchingServer::new(PeerService::new(backend.matching.clone()))
             .max_decoding_message_size(matching::MESSAGE_BYTES_MAX);
-        let routes = Routes::new(core.groups.tonic_service())
+        let routes = Routes::new(backend.groups.tonic_service())
             .add_service(InterceptedService::new(cluster, guard.clone()))
             .add_service(InterceptedService::new(matching, guard));
         let server = tonic::transport::Server::builder()
@@ -441,14 +446,14 @@ impl PeerServer {
             .layer(tower::util::MapFutureLayer::new(crate::panics::answer_internal))
             .add_routes(routes)
             .add_service(LifecycleService::server(phase, None))
-            .add_service(AdminServer::new(AdminService::new(core.router.clone(), audit.clone())))
+            .add_service(AdminServer::new(AdminService::new(backend.router.clone(), audit.clone())))
             .add_service(
-                SourceServer::new(CopyService::new(core.router.clone(), audit))
+                SourceServer::new(CopyService::new(backend.router.clone(), audit))
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
             );
         let (stop, cut) = (CancellationToken::new(), CancellationToken::new());
         let connections = listener.cut_by(cut.clone()).into_stream();
-        let (tasks, stopped) = (core.tasks.clone(), stop.clone().cancelled_owned());
+        let (tasks, stopped) = (backend.tasks.clone(), stop.clone().cancelled_owned());
         let task = tokio::spawn(async move {
             if let Err(error) = server.serve_with_incoming_shutdown(connections, stopped).await {
                 tasks.fail(format!("the peer server ended: {error}"));

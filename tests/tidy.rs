@@ -13,9 +13,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("audit", &[]),
     ("client", &[]),
     ("output", &[]),
+    ("http_client", &[]),
     ("listener", &[]),
     ("panics", &[]),
     ("periodic", &[]),
+    ("rate_limit", &[]),
     ("telemetry", &[]),
     ("version", &[]),
     ("transport", &[]),
@@ -54,8 +56,20 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// What every folder of the root package may use.
-const SHARED: &[&str] =
-    &["audit", "client", "config", "listener", "output", "panics", "periodic", "telemetry", "tls", "version"];
+const SHARED: &[&str] = &[
+    "audit",
+    "client",
+    "config",
+    "http_client",
+    "listener",
+    "output",
+    "panics",
+    "periodic",
+    "rate_limit",
+    "telemetry",
+    "tls",
+    "version",
+];
 
 /// Folders that may use none of these: `config` contains the sections that they define.
 const BELOW_CONFIG: &[&str] = &["storage", "raft"];
@@ -64,7 +78,8 @@ const BELOW_CONFIG: &[&str] = &["storage", "raft"];
 const FENCES: &[(&str, &[&str])] = &[
     ("openraft::", &["src/raft/"]),
     ("rocksdb::", &["src/storage/"]),
-    ("statemachine::apply(", &["src/raft/machine", "src/raft/program.rs", "src/raft/scripts_test.rs"]),
+    ("client::legacy", &["src/http_client.rs"]),
+    ("statemachine::apply(", &["src/raft/machine", "src/raft/binary.rs", "src/raft/scripts_test.rs"]),
 ];
 
 /// What the pure core may name of other crates: nothing but generated types, bytes and their encoding.
@@ -257,7 +272,7 @@ fn code_asks_for_rules_by_name() {
 fn files_are_short() {
     let mut wrong = Vec::new();
     let mut long = BTreeSet::new();
-    for source in sources(&["src", "proto", "tests"]) {
+    for source in sources(&["crates", "src", "proto", "tests"]) {
         let lines = source.text.lines().count();
         if lines <= LINES_MAX {
             continue;
@@ -293,7 +308,7 @@ fn every_folder_says_what_it_is() {
 #[test]
 fn todos_have_an_issue() {
     let mut wrong = Vec::new();
-    for source in sources(&["src", "proto", "tests"]) {
+    for source in sources(&["crates", "src", "proto", "tests"]) {
         if source.path == "tests/tidy.rs" {
             continue;
         }

@@ -76,8 +76,8 @@ fn run(rows: &MemoryKv, proposal: &Proposal) -> String {
     store.flush().expect("the rows are flushed");
     drop(store);
     fs_err::write(directory.path().join("entry"), proposal.encode_to_vec()).expect("the entry is written");
-    let program = std::env::current_exe().expect("this program has a path");
-    let output = Command::new(program).env(CASE, directory.path()).output().expect("it runs");
+    let binary = std::env::current_exe().expect("this program has a path");
+    let output = Command::new(binary).env(CASE, directory.path()).output().expect("it runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }
@@ -94,7 +94,7 @@ fn measure(directory: &Path) {
         fs_err::write("/proc/self/clear_refs", "5").expect("this is Linux");
         let (resident, began) = (peak_megabytes(), Instant::now());
         let mut proposal = Proposal::decode(entry.clone()).expect("an entry");
-        let rows = store.snapshot();
+        let rows = store.read_view();
         let mut txn = Txn::new(&rows);
         let outcome = statemachine::apply(&mut txn, &proposal).expect("no fault");
         store.write(txn.into_writes(), id(entries + 1), None, 0).expect("the rows are written");
@@ -108,8 +108,8 @@ fn measure(directory: &Path) {
             Some(answer::Kind::Reject(reject)) => reject.message,
             _ => "ok".into(),
         });
-        let now = proposal.stamp.as_ref().map_or(0, |stamp| stamp.now);
-        if DeadlineKey::due(&store.snapshot(), now, 1).expect("no fault").is_empty() {
+        let now = proposal.time_and_seed.as_ref().map_or(0, |given| given.now);
+        if DeadlineKey::due(&store.read_view(), now, 1).expect("no fault").is_empty() {
             break;
         }
         proposal.op = Some(Op { kind: Some(Kind::Tick(Tick { max: u32::MAX })) });

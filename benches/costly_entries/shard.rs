@@ -71,7 +71,7 @@ impl Shard {
         (self.harness.kv, proposal)
     }
 
-    pub fn namespace(&self) -> Option<op::NamespaceFacts> {
+    pub fn namespace(&self) -> Option<op::NamespaceMetadata> {
         Some(self.harness.namespace.clone())
     }
 

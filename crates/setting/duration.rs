@@ -5,59 +5,48 @@ use std::time::Duration;
 use serde::{de, Deserialize, Deserializer, Serializer};
 use toml::Value;
 
-/// Names of each unit in lower case, and its length in nanoseconds.
-const UNITS: [(&[&str], u128); 7] = [
-    (&["ns", "nanosecond", "nanoseconds"], 1),
-    (&["us", "µs", "μs", "microsecond", "microseconds"], 1_000),
-    (&["ms", "millis", "millisecond", "milliseconds"], 1_000_000),
-    (&["s", "sec", "secs", "second", "seconds"], 1_000_000_000),
-    (&["m", "min", "mins", "minute", "minutes"], 60_000_000_000),
-    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000_000_000),
-    (&["d", "day", "days"], 86_400_000_000_000),
+/// Go's units, each with the other names that settings accept for it.
+const UNITS: [(&str, &[&str]); 7] = [
+    ("ns", &["nanosecond", "nanoseconds"]),
+    ("us", &["microsecond", "microseconds"]),
+    ("ms", &["millis", "millisecond", "milliseconds"]),
+    ("s", &["sec", "secs", "second", "seconds"]),
+    ("m", &["min", "mins", "minute", "minutes"]),
+    ("h", &["hr", "hrs", "hour", "hours"]),
+    ("d", &["day", "days"]),
 ];
 const EXAMPLES: &str = "such as \"250ms\", \"10s\" or \"1h30m\"";
 
 pub fn parse(text: &str) -> Result<Duration, String> {
-    match text.trim() {
-        "" => None,
-        "0" => Some(Duration::ZERO),
-        trimmed => sum(trimmed),
-    }
-    .ok_or_else(|| format!("`{text}` is not a duration, {EXAMPLES}"))
+    let nanos = in_go_format(text).and_then(|text| statemachine::duration::parse(&text).ok());
+    let nanos = nanos.ok_or_else(|| format!("`{text}` is not a duration, {EXAMPLES}"))?;
+    Ok(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
 /// Parses a duration on the command line, where a number alone means seconds.
 pub fn parse_argument(text: &str) -> Result<Duration, String> {
     match text.trim().parse::<f64>().map(Duration::try_from_secs_f64) {
-        Ok(Ok(seconds)) if seconds <= Duration::from_nanos(u64::MAX) => Ok(seconds),
+        Ok(Ok(seconds)) if i64::try_from(seconds.as_nanos()).is_ok() => Ok(seconds),
         _ => parse(text),
     }
 }
 
-/// Adds up a series of numbers with units.
-fn sum(text: &str) -> Option<Duration> {
+/// Rewrites `1 hour 30 Minutes` as `1h30m`. Returns `None` if a number has a sign or a space in it.
+fn in_go_format(text: &str) -> Option<String> {
+    let mut rewritten = String::new();
     let mut rest = text;
-    let mut nanos: u128 = 0;
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let tail = tail.trim_start();
-        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
-        let unit = unit.to_lowercase();
-        let (_, size) = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str()))?;
-        nanos = nanos.checked_add(scaled(number, *size)?)?;
-        rest = tail.trim_start();
+    while !rest.trim().is_empty() {
+        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic).unwrap_or(rest.len()));
+        let (word, tail) = tail.split_at(tail.find(|letter: char| !letter.is_alphabetic()).unwrap_or(tail.len()));
+        let (number, word) = (number.trim(), word.to_lowercase());
+        if number.is_empty() || number.contains(|letter: char| !letter.is_ascii_digit() && letter != '.') {
+            return None;
+        }
+        let unit = UNITS.iter().find(|(_, names)| names.contains(&word.as_str())).map(|(unit, _)| *unit);
+        rewritten.extend([number, unit.unwrap_or(&word)]);
+        rest = tail;
     }
-    u64::try_from(nanos).ok().map(Duration::from_nanos)
-}
-
-/// Multiplies a decimal `number` by `size`, with integers only, so that "0.1s" is exactly 100 ms.
-fn scaled(number: &str, size: u128) -> Option<u128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let mut part = 0;
-    for digit in fraction.chars().rev() {
-        part = (part + u128::from(digit.to_digit(10)?) * size) / 10;
-    }
-    whole.parse::<u128>().ok()?.checked_mul(size)?.checked_add(part)
+    Some(rewritten)
 }
 
 /// Formats a duration in the largest unit that needs no fraction.
@@ -99,7 +88,7 @@ mod tests {
         for (text, millis) in cases {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "5", "s", "1x", "-1s", "1..5s", "99999999999999999999h", "1 30s", "s 1"] {
+        for text in ["", "5", "s", "1x", "-1s", "1..5s", "99999999999999999999h", "1 30s", "s 1", "1m s", "+1s"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

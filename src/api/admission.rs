@@ -9,12 +9,14 @@
 //! admitted from a reserve.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::errors::ApiError;
+use crate::rate_limit::{Limit, TokenBucket};
 
 /// Maximum number of concurrent starts.
 const STARTS_MAX: usize = 1024;
@@ -32,7 +34,7 @@ const RATE_MIN: f64 = 50.0;
 #[derive(Default)]
 pub struct Admission {
     starts: Arc<Mutex<Starts>>,
-    pacer: Mutex<Pacer>,
+    overload: Mutex<Overload>,
 }
 
 /// Number of concurrent starts, in total and by namespace.
@@ -60,7 +62,7 @@ pub struct Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let mut starts = self.starts.lock().expect("no panic while held");
+        let mut starts = self.starts.lock();
         starts.total -= 1;
         if let Some(own) = starts.by_namespace.get_mut(&self.namespace_id) {
             *own -= 1;
@@ -73,9 +75,9 @@ impl Drop for Admitted {
 
 impl Admission {
     pub fn admit(&self, namespace_id: &str, now: Instant) -> Result<Admitted, ApiError> {
-        let mut starts = self.starts.lock().expect("no panic while held");
+        let mut starts = self.starts.lock();
         let below_share = starts.is_below_share(namespace_id) && starts.total < STARTS_MAX + STARTS_RESERVE;
-        if !below_share && !self.pacer.lock().expect("no panic while held").admit(now, starts.total) {
+        if !below_share && !self.overload.lock().admit(now, starts.total) {
             drop(starts);
             metrics::counter!("everstep_starts_refused").increment(1);
             return Err(ApiError::Overloaded);
@@ -87,17 +89,16 @@ impl Admission {
 
     /// Records a completed workflow task, which closed `ended` workflows.
     pub fn task_completed(&self, now: Instant, ended: usize) {
-        self.pacer.lock().expect("no panic while held").task_completed(now, ended);
+        self.overload.lock().task_completed(now, ended);
     }
 }
 
 #[derive(Debug, Default)]
-struct Pacer {
+struct Overload {
     window: Option<Window>,
     overloaded_until: Option<Instant>,
-    /// Workflows that may start now.
-    credit: f64,
-    credited: Option<Instant>,
+    /// Workflows that may start, while the node is overloaded.
+    credit: Option<TokenBucket<Instant>>,
 }
 
 /// Responses of workers and closed workflows since `since`, and in the period before.
@@ -109,7 +110,7 @@ struct Window {
     before: (usize, usize),
 }
 
-impl Pacer {
+impl Overload {
     fn admit(&mut self, now: Instant, starts: usize) -> bool {
         let (answers, ended) = self.window(now).before;
         let works = answers > 0;
@@ -120,18 +121,17 @@ impl Pacer {
             return false;
         }
         if !works || self.overloaded_until.is_none_or(|until| until <= now) {
-            self.credited = None;
+            self.credit = None;
             return true;
         }
         let rate = (ended as f64 / WINDOW.as_secs_f64()).max(RATE_MIN);
-        let passed = self.credited.map_or(Duration::ZERO, |last| now - last);
-        self.credited = Some(now);
-        self.credit = (self.credit + rate * passed.as_secs_f64()).min(rate / 10.0);
-        if self.credit < 1.0 {
+        let limit = Limit { per_second: rate, burst: rate / 10.0 };
+        let credit = self.credit.get_or_insert_with(|| TokenBucket::empty(now, limit));
+        credit.set_limit(now, limit);
+        if !credit.try_take(now) {
             self.overloaded_until = Some(now + OVERLOAD_TIME);
             return false;
         }
-        self.credit -= 1.0;
         true
     }
 
@@ -158,16 +158,16 @@ mod tests {
 
     /// Returns the starts admitted in the third second, out of `asked` per second, while `ended` workflows close per second.
     fn let_through(asked: u32, ended: u32, starts: usize) -> u32 {
-        let (mut pacer, begun) = (Pacer::default(), Instant::now());
+        let (mut overload, begun) = (Overload::default(), Instant::now());
         let mut let_through = 0;
         for second in 0..3 {
             let_through = 0;
             for number in 0..asked {
                 let now = begun + Duration::from_secs(second) + Duration::from_secs(1) * number / asked;
                 if ended > 0 && number % (asked / ended) == 0 {
-                    pacer.task_completed(now, 1);
+                    overload.task_completed(now, 1);
                 }
-                let_through += u32::from(pacer.admit(now, starts));
+                let_through += u32::from(overload.admit(now, starts));
             }
         }
         let_through
@@ -192,15 +192,15 @@ mod tests {
 
     #[test]
     fn overload_is_forgotten() {
-        let (mut pacer, begun) = (Pacer::default(), Instant::now());
-        pacer.task_completed(begun, 0);
+        let (mut overload, begun) = (Overload::default(), Instant::now());
+        overload.task_completed(begun, 0);
         let later = begun + WINDOW;
-        pacer.task_completed(later, 0);
-        assert!(!pacer.admit(later, STARTS_OVERLOAD));
-        assert!(!pacer.admit(later, 0), "there is no credit yet");
+        overload.task_completed(later, 0);
+        assert!(!overload.admit(later, STARTS_OVERLOAD));
+        assert!(!overload.admit(later, 0), "there is no credit yet");
         let forgotten = later + OVERLOAD_TIME;
-        pacer.task_completed(forgotten, 0);
-        assert!(pacer.admit(forgotten, 0));
+        overload.task_completed(forgotten, 0);
+        assert!(overload.admit(forgotten, 0));
     }
 
     #[test]
@@ -210,10 +210,7 @@ mod tests {
         assert!(matches!(admission.admit("a", Instant::now()), Err(ApiError::Overloaded)));
         drop(held);
         assert!(admission.admit("a", Instant::now()).is_ok());
-        assert!(
-            admission.starts.lock().expect("no panic").by_namespace.is_empty(),
-            "namespaces without starts are forgotten"
-        );
+        assert!(admission.starts.lock().by_namespace.is_empty(), "namespaces without starts are forgotten");
     }
 
     #[test]

@@ -2,9 +2,10 @@
 //! numbers in memory, so they begin with its start.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use statemachine::tables::{id_bytes, ReadyKey};
 use statemachine::Fault;
 
@@ -39,7 +40,7 @@ impl BacklogHistory {
     }
 
     fn add(&self, time: i64, backlogs: Backlogs) {
-        let mut periods = self.0.lock().expect("no panic while held");
+        let mut periods = self.0.lock();
         let period = periods.entry(time / PERIOD * PERIOD).or_default();
         for (namespace, tasks) in backlogs {
             period.entry(namespace).and_modify(|most| *most = tasks.max(*most)).or_insert(tasks);
@@ -52,7 +53,7 @@ impl BacklogHistory {
     /// Puts the numbers of a namespace into its trend.
     pub(super) fn fill(&self, namespace_id: &str, trend: &mut Trend) {
         let id = id_bytes(namespace_id).unwrap_or_default();
-        for (time, backlogs) in self.0.lock().expect("no panic while held").iter() {
+        for (time, backlogs) in self.0.lock().iter() {
             if let Some(period) = trend.period_of(*time) {
                 trend.backlog[period] = Some(backlogs.get(&id).copied().unwrap_or_default());
             }

@@ -8,7 +8,7 @@ use prost::{Message, Name};
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::errordetails::v1::NamespaceInvalidStateFailure;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{self, answer, NamespaceFacts};
+use statemachine::op::{self, answer, NamespaceMetadata};
 use statemachine::reject::code;
 use statemachine::time::nanos_or_zero;
 use statemachine::{state, Reject, Rule};
@@ -31,7 +31,7 @@ use crate::config::Config;
 use crate::effects::{Watch, Watchers};
 use crate::listener::Client;
 use crate::matching::Matching;
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 use crate::telemetry::requests::name_namespace;
 
 /// Maximum time spent on an op or a read for a client with a later deadline or none.
@@ -251,12 +251,12 @@ impl Frontend {
     // ---- reads ----
 
     /// Returns a linearizable snapshot of a workflow's shard.
-    pub async fn read(&self, namespace_id: &str, workflow_id: &str, deadline: Instant) -> Result<Snapshot, ApiError> {
+    pub async fn read(&self, namespace_id: &str, workflow_id: &str, deadline: Instant) -> Result<ReadView, ApiError> {
         Ok(self.router.read(Target::Workflow { namespace_id, workflow_id }, deadline).await?)
     }
 
     /// Returns a snapshot of this node's replica that includes the log entry `index`.
-    pub async fn read_after(&self, shard: u32, index: u64, deadline: Instant) -> Result<Snapshot, ApiError> {
+    pub async fn read_after(&self, shard: u32, index: u64, deadline: Instant) -> Result<ReadView, ApiError> {
         self.router.wait_applied(shard, index, deadline).await?;
         self.router
             .directory
@@ -270,7 +270,7 @@ impl Frontend {
     }
 
     /// Returns a linearizable snapshot of each data shard. The snapshots are not taken at the same moment.
-    pub async fn read_all(&self, deadline: Instant) -> Result<Vec<Snapshot>, ApiError> {
+    pub async fn read_all(&self, deadline: Instant) -> Result<Vec<ReadView>, ApiError> {
         let shards = self.router.directory.data_shards();
         let reads = shards.into_iter().map(|shard| self.router.read(Target::Shard(shard), deadline));
         Ok(futures::future::try_join_all(reads).await?)
@@ -333,9 +333,9 @@ pub fn name_of(namespace: &state::Namespace) -> &str {
 }
 
 /// Returns the properties of a namespace that ops on its workflows need.
-pub fn namespace_facts(namespace: &state::Namespace) -> NamespaceFacts {
+pub fn namespace_metadata(namespace: &state::Namespace) -> NamespaceMetadata {
     let config = namespace.config.as_ref();
-    NamespaceFacts {
+    NamespaceMetadata {
         id: namespace.id.clone(),
         name: name_of(namespace).to_owned(),
         retention: nanos_or_zero(config.and_then(|config| config.workflow_execution_retention_ttl.as_ref())),

@@ -3,14 +3,16 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use statemachine::{state, Reject};
 use tokio::time::Instant;
 
 use super::errors::exhausted;
 use crate::config::Frontend;
+use crate::rate_limit::{Limit, TokenBucket};
 
 /// Maximum number of counters kept. At the limit, all rate counters start again.
 const NAMESPACES_MAX: usize = 10_000;
@@ -42,8 +44,8 @@ enum Rate {
 }
 
 pub struct Quotas {
-    host: Option<Mutex<TokenBucket>>,
-    namespaces: Mutex<HashMap<(String, Rate), TokenBucket>>,
+    host: Option<Mutex<TokenBucket<Instant>>>,
+    namespaces: Mutex<HashMap<(String, Rate), TokenBucket<Instant>>>,
     polls: Mutex<HashMap<(String, LongPoll), Arc<AtomicU32>>>,
     namespace_rate: u32,
     /// Burst of a namespace, as a multiple of its rate.
@@ -56,7 +58,7 @@ impl Quotas {
     pub fn new(limits: &Frontend) -> Self {
         let host = limits.requests_per_second;
         Self {
-            host: (host > 0).then(|| Mutex::new(TokenBucket::new(host, host, Instant::now()))),
+            host: (host > 0).then(|| Mutex::new(TokenBucket::full(Instant::now(), Limit::per_second(host.into())))),
             namespaces: Mutex::default(),
             polls: Mutex::default(),
             namespace_rate: limits.namespace_requests_per_second,
@@ -74,7 +76,7 @@ impl Quotas {
             return Err(exhausted(Cause::RpsLimit, Scope::Namespace, "namespace rate limit exceeded"));
         }
         match &self.host {
-            Some(host) if !host.lock().expect("no panic while held").take(now) => {
+            Some(host) if !host.lock().try_take(now) => {
                 Err(exhausted(Cause::RpsLimit, Scope::System, "service rate limit exceeded"))
             }
             _ => Ok(()),
@@ -104,7 +106,7 @@ impl Quotas {
     }
 
     fn count(&self, namespace_id: &str, kind: LongPoll) -> Arc<AtomicU32> {
-        let mut polls = self.polls.lock().expect("no panic while held");
+        let mut polls = self.polls.lock();
         if polls.len() >= NAMESPACES_MAX {
             polls.retain(|_, count| Arc::strong_count(count) > 1);
         }
@@ -115,14 +117,14 @@ impl Quotas {
         if rate == 0 {
             return true;
         }
-        let mut buckets = self.namespaces.lock().expect("no panic while held");
+        let mut buckets = self.namespaces.lock();
         if buckets.len() >= NAMESPACES_MAX {
             buckets.clear();
         }
-        let bucket =
-            buckets.entry((namespace_id.to_owned(), kind)).or_insert_with(|| TokenBucket::new(rate, burst, now));
-        bucket.change(rate, burst);
-        bucket.take(now)
+        let limit = Limit { per_second: rate.into(), burst: burst.into() };
+        let bucket = buckets.entry((namespace_id.to_owned(), kind)).or_insert_with(|| TokenBucket::full(now, limit));
+        bucket.set_limit(now, limit);
+        bucket.try_take(now)
     }
 }
 
@@ -132,35 +134,6 @@ pub struct WaitingPoll(Arc<AtomicU32>);
 impl Drop for WaitingPoll {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Token bucket: fills at `rate`, and each request takes one token.
-struct TokenBucket {
-    rate: f64,
-    burst: f64,
-    filled: f64,
-    at: Instant,
-}
-
-impl TokenBucket {
-    fn new(rate: u32, burst: u32, now: Instant) -> Self {
-        Self { rate: rate.into(), burst: burst.into(), filled: burst.into(), at: now }
-    }
-
-    fn change(&mut self, rate: u32, burst: u32) {
-        (self.rate, self.burst) = (rate.into(), burst.into());
-    }
-
-    fn take(&mut self, now: Instant) -> bool {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        self.filled = (self.filled + passed * self.rate).min(self.burst);
-        self.at = now;
-        let given = self.filled >= 1.0;
-        if given {
-            self.filled -= 1.0;
-        }
-        given
     }
 }
 

@@ -1,13 +1,13 @@
 //! Checks the search attributes of a start as the core checks those of commands, and drops attributes without a value.
 
 use proto::temporal::api::common::v1::{Payload, SearchAttributes};
-use statemachine::op::NamespaceFacts;
+use statemachine::op::NamespaceMetadata;
 use statemachine::visibility::attributes;
 use statemachine::{Format, Reject};
 
 /// Refuses attributes that the namespace does not know or whose value has the wrong type. Adds the type to each attribute's
 /// metadata unless the caller did.
-pub fn prepare(sent: &mut Option<SearchAttributes>, namespace: &NamespaceFacts) -> Result<(), Reject> {
+pub fn prepare(sent: &mut Option<SearchAttributes>, namespace: &NamespaceMetadata) -> Result<(), Reject> {
     let Some(attributes) = sent.as_ref() else { return Ok(()) };
     let mut checked = attributes::check(namespace, attributes, Format::NEWEST).map_err(Reject::invalid_argument)?;
     attributes::check_size(attributes).map_err(Reject::invalid_argument)?;
@@ -31,7 +31,7 @@ mod tests {
     fn prepared(name: &str, encoding: &'static str, data: &'static str) -> Result<Option<SearchAttributes>, String> {
         let metadata = [("encoding".to_owned(), Bytes::from_static(encoding.as_bytes()))].into();
         let payload = Payload { metadata, data: Bytes::from_static(data.as_bytes()), ..Default::default() };
-        let namespace = NamespaceFacts {
+        let namespace = NamespaceMetadata {
             name: "ns".into(),
             search_attributes: [("Number".to_owned(), IndexedValueType::Int as i32)].into(),
             ..Default::default()

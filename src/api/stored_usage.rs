@@ -2,9 +2,10 @@
 //! in between, so a namespace may exceed its limits a little.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use statemachine::reject::Decided;
 use statemachine::{state, Kv, Reject};
@@ -47,16 +48,16 @@ struct Measured {
 impl Usage {
     /// Returns true if the last measurement does not count for these limits.
     fn is_missing(&self, limits: &state::NamespaceLimits) -> bool {
-        self.measured.lock().expect("no panic while held").is_none_or(|measured| measured.limits != *limits)
+        self.measured.lock().is_none_or(|measured| measured.limits != *limits)
     }
 
     fn is_old(&self) -> bool {
-        self.measured.lock().expect("no panic while held").is_none_or(|measured| measured.next <= Instant::now())
+        self.measured.lock().is_none_or(|measured| measured.next <= Instant::now())
     }
 
     /// Counts a start, or refuses it.
     fn admit(&self, limits: &state::NamespaceLimits) -> Result<(), Reject> {
-        let mut measured = self.measured.lock().expect("no panic while held");
+        let mut measured = self.measured.lock();
         let Some(measured) = measured.as_mut() else { return Ok(()) };
         let reached = |limit: i64, used: i64| limit > 0 && used >= limit;
         if reached(limits.open_workflows, measured.open) {
@@ -74,7 +75,7 @@ impl Usage {
 
 impl StoredUsage {
     fn of(&self, namespace_id: &str) -> Arc<Usage> {
-        let mut namespaces = self.namespaces.lock().expect("no panic while held");
+        let mut namespaces = self.namespaces.lock();
         if namespaces.len() >= NAMESPACES_MAX {
             namespaces.clear();
         }
@@ -97,7 +98,7 @@ pub async fn require_room(frontend: &Frontend, namespace: &Namespace) -> Result<
         };
         if turn.is_some() && (usage.is_missing(&limits) || usage.is_old()) {
             let measured = measure(frontend, namespace).await?;
-            *usage.measured.lock().expect("no panic while held") = Some(measured);
+            *usage.measured.lock() = Some(measured);
         }
     }
     Ok(usage.admit(&limits)?)

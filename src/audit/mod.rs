@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use chrono::{SecondsFormat, Utc};
+use parking_lot::Mutex;
 use prost::{Message, Name};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -115,7 +116,7 @@ pub fn method_of<T: Name>() -> &'static str {
 fn lost(why: &str) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     metrics::counter!("everstep_audit_lost").increment(1);
-    let mut logged = LOGGED.lock().expect("no panic while held");
+    let mut logged = LOGGED.lock();
     if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
         *logged = Some(Instant::now());
         tracing::error!("entries of the audit log are lost: {why}");

@@ -2,7 +2,6 @@
 
 use proto::everstep::key::v1 as stored;
 use sha2::{Digest, Sha256};
-use statemachine::text::hex;
 
 use super::Caller;
 use crate::config::Permission;
@@ -17,8 +16,8 @@ pub struct ApiKey {
 
 impl ApiKey {
     pub fn generate() -> Self {
-        let id = hex(&rand::random::<[u8; 8]>());
-        let text = format!("{PREFIX}{id}_{}", hex(&rand::random::<[u8; 32]>()));
+        let id = hex::encode(rand::random::<[u8; 8]>());
+        let text = format!("{PREFIX}{id}_{}", hex::encode(rand::random::<[u8; 32]>()));
         Self { id, text }
     }
 

@@ -1,5 +1,6 @@
 //! Calls an identity provider.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
@@ -7,16 +8,12 @@ use bytes::Bytes;
 use http::header::{ACCEPT, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use statemachine::text::truncate;
 use url::Url;
 
 use crate::config::Auth;
+use crate::http_client::HttpClient;
 use crate::version::VERSION;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +24,7 @@ const REASON_BYTES_MAX: usize = 500;
 
 #[derive(Clone)]
 pub(super) struct Https {
-    proxy: Option<String>,
+    client: Arc<HttpClient<Full<Bytes>>>,
 }
 
 /// An answer that is no success.
@@ -47,7 +44,8 @@ impl Failure {
 
 impl Https {
     pub(super) fn new(settings: &Auth) -> Self {
-        Self { proxy: settings.proxy.clone() }
+        let proxy = settings.proxy.as_ref().map(|proxy| proxy.parse().expect("the configuration was checked"));
+        Self { client: Arc::new(proxy.map_or_else(HttpClient::direct, HttpClient::through)) }
     }
 
     /// Returns the body of a successful answer. Follows no redirect, because the request may contain a secret.
@@ -73,17 +71,8 @@ impl Https {
     async fn send(&self, mut request: Request<Full<Bytes>>) -> anyhow::Result<Response<Bytes>> {
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_str(&format!("everstep/{VERSION}"))?);
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json, */*;q=0.5"));
-        let tls = HttpsConnectorBuilder::new().with_native_roots()?.https_or_http().enable_http1();
-        let client = Client::builder(TokioExecutor::new());
-        let response = match &self.proxy {
-            Some(proxy) => {
-                let tunnel = Tunnel::new(proxy.parse().context("auth.proxy")?, HttpConnector::new());
-                client.build(tls.wrap_connector(tunnel)).request(request)
-            }
-            None => client.build(tls.build()).request(request),
-        };
         let answer = async {
-            let (head, body) = response.await?.into_parts();
+            let (head, body) = self.client.send(request).await?.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };

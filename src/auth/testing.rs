@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
+use std::sync::{Arc, LazyLock};
 
 use axum::extract::{Form, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -12,6 +12,7 @@ use axum::Router;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use base64::Engine;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::key::v1::Key;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{json, Value};
@@ -138,7 +139,7 @@ impl Provider {
     }
 
     pub fn behavior(&self) -> MutexGuard<'_, Behavior> {
-        self.behavior.lock().expect("no panic while held")
+        self.behavior.lock()
     }
 
     /// Returns settings with its keys, in which the group `operators` administers the cluster.

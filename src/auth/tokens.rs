@@ -1,11 +1,12 @@
 //! Tokens (JWT) that another server has signed.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{decode, decode_header, Algorithm, Validation};
+use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
@@ -78,7 +79,7 @@ impl Tokens {
     pub(super) fn check(&self, token: &str, purpose: Purpose, now: i64) -> Result<Arc<Caller>, Refusal> {
         check_size(token)?;
         let (entry, keys) = ((Sha256::digest(token).into(), purpose), self.keys.version());
-        let known = self.verified.lock().expect("no panic while held").get(&entry).cloned();
+        let known = self.verified.lock().get(&entry).cloned();
         if let Some(known) = known.filter(|known| now < known.expires && known.keys == keys) {
             return Ok(known.caller);
         }
@@ -86,7 +87,7 @@ impl Tokens {
         self.check_audience(&claims, purpose)?;
         let caller = Arc::new(claims.identity(&self.settings)?.caller(&self.settings));
         let expires = claims.0.get("exp").and_then(Value::as_i64).unwrap_or_default();
-        let mut verified = self.verified.lock().expect("no panic while held");
+        let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }

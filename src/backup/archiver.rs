@@ -1,8 +1,9 @@
 //! Keeps a backup up to date while the cluster runs. Every node runs this, and the leader of the system shard does the work.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
 use tokio::sync::Notify;
@@ -69,7 +70,7 @@ pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, ro
 
 impl Archiver {
     async fn run(&self) {
-        *self.failures.lock().expect("no panic while held") = Default::default();
+        *self.failures.lock() = Default::default();
         let copies = loop {
             match Copies::open(&self.storage, &self.source, self.settings.bytes_per_second).await {
                 Ok(copies) => break copies,
@@ -191,7 +192,7 @@ impl Archiver {
 
     /// Counts and logs a failure, and its end. Returns the error of any part that fails.
     fn note_outcome(&self, part: Part, outcome: anyhow::Result<()>) -> String {
-        let mut failures = self.failures.lock().expect("no panic while held");
+        let mut failures = self.failures.lock();
         let before = failures[part as usize].take();
         match outcome {
             Ok(()) if before.is_some() => tracing::info!(?part, "the backup works again"),

@@ -1,19 +1,20 @@
 //! Copies a whole cluster. Its logs are copied independently of its snapshots, so that a slow snapshot holds no log up.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use statemachine::time::{MILLISECOND, SECOND};
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
 use super::objects::{Description, Missing, Progress, ShardObjects, FORMAT, PROGRESS};
-use super::pace::Pace;
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
+use crate::rate_limit::Pacer;
 
 /// While `create` copies snapshots, it copies the logs this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,7 +34,7 @@ pub struct Gap {
 pub struct Copies {
     pub(super) storage: Arc<Storage>,
     pub(super) source: SourceCluster,
-    pub(super) pace: Pace,
+    pub(super) pacer: Pacer,
     known: Mutex<Known>,
     /// By shard; `None` before the first round and after a failed one. Locked for a round, and while the storage is listed.
     pub(super) logs: tokio::sync::Mutex<Vec<Option<LogCopy>>>,
@@ -66,7 +67,7 @@ impl Copies {
         let copies = Self {
             storage: storage.clone(),
             source,
-            pace: Pace::new(bytes_per_second),
+            pacer: Pacer::per_second(bytes_per_second.max(1) as f64),
             known: Mutex::new(Known { stored, changed: vec![0; shards], gaps: Vec::new() }),
             logs: tokio::sync::Mutex::new((0..shards).map(|_| None).collect()),
             checks: tokio::sync::Mutex::new(FileChecks::new(bytes_per_second)),
@@ -106,7 +107,7 @@ impl Copies {
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no panic while held")
+        self.known.lock()
     }
 
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.

@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector as Tcp;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
     HttpService,
@@ -15,7 +11,8 @@ use object_store::client::{
 use object_store::ClientOptions;
 use tokio::time::timeout;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::http_client::{self, HttpClientError};
+
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Slowest upload that is waited for.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
@@ -24,18 +21,11 @@ const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 pub(super) struct Connector;
 
 #[derive(Debug)]
-struct Service(Client<HttpsConnector<Tcp>, HttpRequestBody>);
+struct Service(http_client::HttpClient<HttpRequestBody>);
 
 impl HttpConnector for Connector {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let mut tcp = Tcp::new();
-        tcp.enforce_http(false);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        tcp.set_keepalive(Some(SILENCE_MAX));
-        let roots = HttpsConnectorBuilder::new().with_native_roots();
-        let roots = roots.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
-        let connector = roots.https_or_http().enable_http1().wrap_connector(tcp);
-        Ok(HttpClient::new(Service(Client::builder(TokioExecutor::new()).build(connector))))
+        Ok(HttpClient::new(Service(http_client::HttpClient::direct())))
     }
 }
 
@@ -43,7 +33,7 @@ impl HttpConnector for Connector {
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let sending = Duration::from_secs(request.body().content_length() as u64 / BYTES_PER_SECOND_MIN);
-        let answer = timeout(SILENCE_MAX + sending, self.0.request(request)).await.map_err(|_| silence())?;
+        let answer = timeout(SILENCE_MAX + sending, self.0.send(request)).await.map_err(|_| silence())?;
         let (parts, body) = answer.map_err(|error| HttpError::new(kind(&error), error))?.into_parts();
         let frames = stream::try_unfold(body, |mut body| async move {
             let frame = timeout(SILENCE_MAX, body.frame()).await.map_err(|_| silence())?.transpose();
@@ -59,7 +49,7 @@ fn silence() -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(why))
 }
 
-fn kind(error: &hyper_util::client::legacy::Error) -> HttpErrorKind {
+fn kind(error: &HttpClientError) -> HttpErrorKind {
     if error.is_connect() {
         HttpErrorKind::Connect
     } else {

@@ -4,9 +4,9 @@ use anyhow::{bail, Context};
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
 use tonic::{Code, Streaming};
 
-use super::checks::read_piece;
+use super::checks::read_segment;
 use super::copies::{Copies, Round};
-use super::log_piece::PieceWriter;
+use super::log_segment::SegmentWriter;
 use super::objects::{LogName, Missing, Progress};
 use super::source::{in_time, refused, Replica};
 use crate::storage::blocking;
@@ -19,12 +19,12 @@ const WENT_BACK: &str =
 /// The end of a shard's log in a backup, with the entries that are fetched but not stored yet.
 pub(super) struct LogCopy {
     shard: usize,
-    piece: PieceWriter,
+    segment: SegmentWriter,
     /// False until it is known where the log begins.
     has_begun: bool,
     /// False until a node has shown the last stored entry.
     is_compared: bool,
-    /// The piece has an entry that changes something.
+    /// The segment has an entry that changes something.
     has_changes: bool,
     /// All entries up to this time are fetched.
     until: i64,
@@ -52,12 +52,19 @@ impl LogCopy {
     }
 
     fn at(shard: usize, first: u64) -> Self {
-        Self { shard, piece: PieceWriter::new(first), has_begun: true, is_compared: true, has_changes: false, until: 0 }
+        Self {
+            shard,
+            segment: SegmentWriter::new(first),
+            has_begun: true,
+            is_compared: true,
+            has_changes: false,
+            until: 0,
+        }
     }
 
     /// Returns how far the shard is copied, once `store` has succeeded.
     pub(super) fn progress(&self) -> Progress {
-        Progress { last: self.piece.first() - 1, until: self.until }
+        Progress { last: self.segment.first() - 1, until: self.until }
     }
 
     /// Fetches everything that was committed before the call. If no replica has the next entry, goes on after a gap.
@@ -69,8 +76,8 @@ impl LogCopy {
         if self.has_begun && self.fetch_up_to(copies, u64::MAX).await? == Fetched::All {
             return Ok(());
         }
-        self.write_piece(copies).await?;
-        let (missing, first) = (self.piece.first(), copies.source.first_entry_after_snapshot(self.shard).await?);
+        self.write_segment(copies).await?;
+        let (missing, first) = (self.segment.first(), copies.source.first_entry_after_snapshot(self.shard).await?);
         if self.has_begun && missing < first {
             self.keep_idle_time(copies).await?;
             copies.record_gap(self.shard, Missing { first: missing, last: first - 1 }).await?;
@@ -85,9 +92,9 @@ impl LogCopy {
     /// Fails if the cluster has another entry than the last stored one. Nodes that were put back to a copy of their disks use the same
     /// indexes again, and a log with parts of both pasts would restore neither.
     async fn compare_last_entry(&self, copies: &Copies) -> anyhow::Result<()> {
-        let from = self.piece.first() - 1;
-        let Some(name) = self.last_piece(copies) else { return Ok(()) };
-        let stored = read_piece(&copies.storage, &copies.folder(self.shard), name).await?;
+        let from = self.segment.first() - 1;
+        let Some(name) = self.last_segment(copies) else { return Ok(()) };
+        let stored = read_segment(&copies.storage, &copies.folder(self.shard), name).await?;
         let Some(stored) = stored.and_then(|mut entries| entries.pop()) else { return Ok(()) };
         let mut failures = Vec::new();
         for mut replica in copies.source.replicas(self.shard).await? {
@@ -104,11 +111,11 @@ impl LogCopy {
         Err(Replica::all_failed(&failures))
     }
 
-    /// Stores the last piece again under the time up to which the shard was idle after it. Only the progress has that time, and is about to
+    /// Stores the last segment again under the time up to which the shard was idle after it. Only the progress has that time, and is about to
     /// move past a gap.
     async fn keep_idle_time(&self, copies: &Copies) -> anyhow::Result<()> {
         let progress = copies.known().stored.shards[self.shard].progress;
-        let Some((name, progress)) = self.last_piece(copies).zip(progress) else { return Ok(()) };
+        let Some((name, progress)) = self.last_segment(copies).zip(progress) else { return Ok(()) };
         if progress.last != name.last || progress.until <= name.time {
             return Ok(());
         }
@@ -119,8 +126,8 @@ impl LogCopy {
         copies.delete(self.shard, &name.path()).await
     }
 
-    fn last_piece(&self, copies: &Copies) -> Option<LogName> {
-        let last = self.piece.first() - 1;
+    fn last_segment(&self, copies: &Copies) -> Option<LogName> {
+        let last = self.segment.first() - 1;
         copies.known().stored.shards[self.shard].log.keys().rev().find(|name| name.last == last).copied()
     }
 
@@ -128,10 +135,10 @@ impl LogCopy {
     pub(super) async fn refill(copies: &Copies, shard: usize, entries: Missing) -> anyhow::Result<()> {
         let mut log = Self::at(shard, entries.first);
         let fetched = log.fetch_up_to(copies, entries.last).await?;
-        log.write_piece(copies).await?;
+        log.write_segment(copies).await?;
         match fetched {
             Fetched::All => Ok(()),
-            Fetched::Purged => copies.record_gap(shard, Missing { first: log.piece.first(), ..entries }).await,
+            Fetched::Purged => copies.record_gap(shard, Missing { first: log.segment.first(), ..entries }).await,
         }
     }
 
@@ -139,10 +146,10 @@ impl LogCopy {
     pub(super) async fn store(&mut self, copies: &Copies, round: Round) -> anyhow::Result<()> {
         let snapshot = copies.known().stored.shards[self.shard].snapshots.keys().next_back().map(|name| name.index);
         // The log reaches past every snapshot, so that an earlier one can stand in for it.
-        let is_before_snapshot = snapshot.is_some_and(|index| index >= self.piece.first());
-        self.has_changes |= self.piece.next() - self.piece.first() >= IDLE_ENTRIES_MAX;
+        let is_before_snapshot = snapshot.is_some_and(|index| index >= self.segment.first());
+        self.has_changes |= self.segment.next() - self.segment.first() >= IDLE_ENTRIES_MAX;
         match self.has_changes || is_before_snapshot || round == Round::Complete {
-            true => self.write_piece(copies).await,
+            true => self.write_segment(copies).await,
             false => Ok(()),
         }
     }
@@ -151,7 +158,7 @@ impl LogCopy {
     async fn fetch_up_to(&mut self, copies: &Copies, last: u64) -> anyhow::Result<Fetched> {
         let (mut failures, mut is_purged) = (Vec::new(), false);
         for mut replica in copies.source.replicas(self.shard).await? {
-            let request = CopyLogRequest { shard: replica.shard, from: self.piece.next() };
+            let request = CopyLogRequest { shard: replica.shard, from: self.segment.next() };
             let fetched = match in_time(replica.client.copy_log(request)).await {
                 Ok(parts) => self.receive(copies, parts.into_inner(), last).await?,
                 Err(error) => Err(error),
@@ -182,9 +189,9 @@ impl LogCopy {
                 Err(error) => return Ok(Err(error)),
             };
             part.entries.retain(|entry| entry.index <= last);
-            blocking::in_place(|| self.piece.add(&part.entries))?;
+            blocking::in_place(|| self.segment.add(&part.entries))?;
             self.has_changes |= !part.is_idle;
-            if self.piece.next() > last {
+            if self.segment.next() > last {
                 return Ok(Ok(Fetched::All));
             }
             if part.time > 0 {
@@ -192,19 +199,19 @@ impl LogCopy {
                 self.until = self.until.max(part.time - 1);
                 return Ok(Ok(Fetched::All));
             }
-            if self.piece.is_full() {
-                self.write_piece(copies).await?;
+            if self.segment.is_full() {
+                self.write_segment(copies).await?;
             }
         }
     }
 
-    async fn write_piece(&mut self, copies: &Copies) -> anyhow::Result<()> {
-        if self.piece.is_empty() {
+    async fn write_segment(&mut self, copies: &Copies) -> anyhow::Result<()> {
+        if self.segment.is_empty() {
             return Ok(());
         }
-        let next = PieceWriter::new(self.piece.next());
-        let piece = std::mem::replace(&mut self.piece, next);
-        let (first, last, data) = blocking::in_place(|| piece.finish())?;
+        let next = SegmentWriter::new(self.segment.next());
+        let segment = std::mem::replace(&mut self.segment, next);
+        let (first, last, data) = blocking::in_place(|| segment.finish())?;
         copies.write(self.shard, &LogName { first, last, time: self.until }.path(), data).await?;
         if std::mem::take(&mut self.has_changes) {
             let changed = &mut copies.known().changed[self.shard];

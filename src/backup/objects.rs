@@ -113,7 +113,7 @@ impl Missing {
 
 /// Returns the path of a snapshot's file.
 pub(super) fn file_path(file: &SnapshotFile) -> String {
-    format!("files/{}", statemachine::text::hex(&file.hash))
+    format!("files/{}", hex::encode(&file.hash))
 }
 
 /// Objects of one shard, in order.
@@ -121,7 +121,7 @@ pub(super) fn file_path(file: &SnapshotFile) -> String {
 pub struct ShardObjects {
     /// `None`: the manifest is damaged.
     pub snapshots: BTreeMap<SnapshotName, Option<SnapshotManifest>>,
-    /// With the size of each piece.
+    /// With the size of each segment.
     pub log: BTreeMap<LogName, u64>,
     pub gaps: Vec<Missing>,
     /// Sizes of the files, by path.
@@ -181,7 +181,7 @@ impl ShardObjects {
 
 #[cfg(test)]
 impl ShardObjects {
-    /// Returns objects with complete snapshots `(index, time)` and pieces of the log `(first, last, time)`.
+    /// Returns objects with complete snapshots `(index, time)` and segments of the log `(first, last, time)`.
     pub(super) fn example(snapshots: &[(u64, i64)], log: &[(u64, u64, i64)]) -> Self {
         let mut objects = Self::default();
         for &(index, time) in snapshots {

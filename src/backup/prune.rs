@@ -36,7 +36,7 @@ pub(super) async fn with_checks(
     checks: &mut FileChecks,
 ) -> anyhow::Result<Pruned> {
     let oldest = crate::cluster::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
-    let Some(kept) = whole_snapshots_to_keep(storage, &mut cluster, oldest, checks).await? else {
+    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, checks).await? else {
         return Ok(Pruned::default());
     };
     let (bytes, mut objects) = (cluster.bytes(), 0);
@@ -60,7 +60,7 @@ pub(super) async fn with_checks(
 }
 
 /// Returns the oldest snapshot of each shard that is to stay. Reads its files before anything older is given up for it.
-async fn whole_snapshots_to_keep(
+async fn intact_snapshots_to_keep(
     storage: &Storage,
     cluster: &mut StoredCluster,
     oldest: i64,
@@ -94,8 +94,11 @@ fn snapshots_to_keep(cluster: &StoredCluster, oldest: i64) -> Option<Vec<Snapsho
 /// Returns what comes before a snapshot, except log that is not old yet. Snapshots are first: without its log, one would look damaged.
 fn unused(objects: &ShardObjects, kept: SnapshotName, oldest: i64) -> Vec<String> {
     let snapshots = objects.snapshots.keys().filter(|snapshot| **snapshot < kept).map(SnapshotName::path);
-    let log =
-        objects.log.keys().filter(|piece| piece.last < kept.index && piece.time < oldest).map(|piece| piece.path());
+    let log = objects
+        .log
+        .keys()
+        .filter(|segment| segment.last < kept.index && segment.time < oldest)
+        .map(|segment| segment.path());
     let gaps = objects.gaps.iter().filter(|gap| gap.last <= kept.index).map(|gap| gap.path());
     snapshots.chain(log).chain(gaps).collect()
 }

@@ -33,15 +33,15 @@ pub fn format_time(time: i64) -> String {
 }
 
 impl ShardObjects {
-    /// Returns the stretches of the log without a gap, each as if it were one piece.
+    /// Returns the stretches of the log without a gap, each as if it were one segment.
     pub(super) fn stretches(&self) -> Vec<LogName> {
         let mut stretches: Vec<LogName> = Vec::new();
-        for piece in self.log.keys() {
+        for segment in self.log.keys() {
             match stretches.last_mut() {
-                Some(stretch) if piece.first.saturating_sub(1) <= stretch.last => {
-                    (stretch.last, stretch.time) = (stretch.last.max(piece.last), stretch.time.max(piece.time));
+                Some(stretch) if segment.first.saturating_sub(1) <= stretch.last => {
+                    (stretch.last, stretch.time) = (stretch.last.max(segment.last), stretch.time.max(segment.time));
                 }
-                _ => stretches.push(*piece),
+                _ => stretches.push(*segment),
             }
         }
         stretches
@@ -50,13 +50,13 @@ impl ShardObjects {
     /// Returns the log that follows an entry without a gap.
     pub fn log_after(&self, index: u64) -> Vec<LogName> {
         let mut found: Vec<LogName> = Vec::new();
-        for piece in self.log.keys() {
+        for segment in self.log.keys() {
             let Some(next) = found.last().map_or(index, |last| last.last).checked_add(1) else { break };
-            if piece.first > next {
+            if segment.first > next {
                 break;
             }
-            if piece.last >= next {
-                found.push(*piece);
+            if segment.last >= next {
+                found.push(*segment);
             }
         }
         found
@@ -88,7 +88,7 @@ impl ShardObjects {
 
     /// Returns the time up to which the shard was copied, whether or not everything before is still there.
     pub(super) fn copied_until(&self) -> Option<i64> {
-        self.log.keys().map(|piece| piece.time).chain(self.progress.map(|progress| progress.until)).max()
+        self.log.keys().map(|segment| segment.time).chain(self.progress.map(|progress| progress.until)).max()
     }
 
     /// Returns the entries that are missing between the first snapshot and the last entry that was copied, unless a copy has noted that
@@ -148,8 +148,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_without_its_manifest_or_a_file_restores_nothing() {
-        let whole = ShardObjects::example(&[(10, 100)], &[(11, 20, 150)]);
-        let (mut damaged, mut cut, mut lost) = (whole.clone(), whole.clone(), whole);
+        let intact = ShardObjects::example(&[(10, 100)], &[(11, 20, 150)]);
+        let (mut damaged, mut cut, mut lost) = (intact.clone(), intact.clone(), intact);
         damaged.snapshots.values_mut().for_each(|manifest| *manifest = None);
         cut.files.values_mut().for_each(|size| *size = 0);
         lost.files.clear();
@@ -175,10 +175,10 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_two_writers_may_overlap() {
+    fn segments_of_two_writers_may_overlap() {
         let shard = ShardObjects::example(&[(10, 100)], &[(11, 20, 150), (15, 18, 140), (15, 30, 200), (31, 31, 210)]);
         assert_eq!(ranges(&shard), [(100, 210)]);
-        assert_eq!(shard.log_after(10).iter().map(|piece| piece.last).collect::<Vec<_>>(), [20, 30, 31]);
+        assert_eq!(shard.log_after(10).iter().map(|segment| segment.last).collect::<Vec<_>>(), [20, 30, 31]);
     }
 
     #[test]

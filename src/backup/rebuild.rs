@@ -3,15 +3,15 @@
 use anyhow::Context;
 use futures::{stream, StreamExt, TryStreamExt};
 
-use super::checks::{read_file, read_piece};
+use super::checks::{read_file, read_segment};
 use super::objects::{file_path, SnapshotName};
-use super::pace::Pace;
 use super::{Storage, StoredCluster};
 use crate::raft::Rebuild;
+use crate::rate_limit::Pacer;
 use crate::storage::blocking;
 
-/// Pieces of the log that are read ahead. One may have 16 MiB.
-const PIECES_AHEAD: usize = 4;
+/// Segments of the log that are read ahead. One may have 16 MiB.
+const SEGMENTS_AHEAD: usize = 4;
 
 /// Installs a snapshot and applies the log up to the moment. Returns the path of an object that is damaged, if it meets one.
 pub(super) async fn rebuild(
@@ -33,17 +33,17 @@ pub(super) async fn rebuild(
                 written = receiver.write(data);
             }
         };
-        if !read_file(storage, folder, file, write, &Pace::new(u64::MAX)).await? {
+        if !read_file(storage, folder, file, write, &Pacer::unlimited()).await? {
             return Ok(Some(file_path(file)));
         }
         written?;
     }
     blocking::in_place(|| replica.install(&receiver.finish()?))?;
-    let read = |piece| async move { anyhow::Ok((piece, read_piece(storage, folder, piece).await?)) };
-    let mut pieces = stream::iter(objects.log_after(snapshot.index)).map(read).buffered(PIECES_AHEAD);
-    while let Some((piece, entries)) = pieces.try_next().await? {
-        let Some(entries) = entries else { return Ok(Some(piece.path())) };
-        if !blocking::in_place(|| replica.apply(entries, moment))? || piece.time >= moment {
+    let read = |segment| async move { anyhow::Ok((segment, read_segment(storage, folder, segment).await?)) };
+    let mut segments = stream::iter(objects.log_after(snapshot.index)).map(read).buffered(SEGMENTS_AHEAD);
+    while let Some((segment, entries)) = segments.try_next().await? {
+        let Some(entries) = entries else { return Ok(Some(segment.path())) };
+        if !blocking::in_place(|| replica.apply(entries, moment))? || segment.time >= moment {
             break;
         }
     }

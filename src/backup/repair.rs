@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::checks::read_piece;
+use super::checks::read_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
 use super::objects::{LogName, CLUSTER};
@@ -56,11 +56,11 @@ impl Copies {
 
     /// Reads the log after the newest snapshot, and copies all entries again that are lost, as far as a node still has them.
     pub(super) async fn repair_log(&self, shard: usize) -> anyhow::Result<()> {
-        let (folder, pieces) = (self.folder(shard), self.newest_log(shard));
-        for piece in pieces {
-            let read = || read_piece(&self.storage, &folder, piece);
+        let (folder, segments) = (self.folder(shard), self.newest_log(shard));
+        for segment in segments {
+            let read = || read_segment(&self.storage, &folder, segment);
             if read().await?.is_none() && read().await?.is_none() {
-                self.delete(shard, &piece.path()).await?;
+                self.delete(shard, &segment.path()).await?;
             }
         }
         let lost = self.known().stored.shards[shard].lost_entries();
@@ -79,7 +79,7 @@ impl Copies {
     fn newest_log(&self, shard: usize) -> Vec<LogName> {
         let objects = &self.known().stored.shards[shard];
         let snapshot = objects.complete_snapshots().next_back().map_or(u64::MAX, |(snapshot, _)| snapshot.index);
-        objects.log.keys().filter(|piece| piece.last > snapshot).copied().collect()
+        objects.log.keys().filter(|segment| segment.last > snapshot).copied().collect()
     }
 
     /// Deletes the manifests of snapshots that can never be restored again.

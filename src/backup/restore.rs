@@ -113,7 +113,7 @@ fn new_cluster(config: &Config, moment: i64, frozen: bool) -> Command {
         frozen,
     };
     let proposal = op::Proposal {
-        stamp: Some(op::Stamp { now: moment, seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
+        time_and_seed: Some(op::TimeAndSeed { now: moment, seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
         op: Some(op::Op { kind: Some(op::op::Kind::RestoreCluster(restore)) }),
         op_id: Bytes::copy_from_slice(&rand::random::<[u8; 8]>()),
         format: Format::NEWEST.number(),

@@ -101,7 +101,7 @@ impl Copies {
         let received = async {
             while left > 0 {
                 let data = read_data(parts, left).await.map_err(of_node)?;
-                self.pace.take(data.len()).await;
+                self.pacer.take(data.len() as f64).await;
                 left -= data.len() as u64;
                 hash.update(&data);
                 upload.write(data).await.map_err(Failure::Storage)?;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
+use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, ShardStatus};
 use proto::everstep::backup::v1::source_client::SourceClient;
@@ -158,7 +158,7 @@ impl SourceCluster {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("no panic while held")
+        self.seen.lock()
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{bail, ensure, Context};
 
-use super::checks::{read_piece, FileChecks};
+use super::checks::{read_segment, FileChecks};
 use super::objects::{ShardObjects, SnapshotName};
 use super::rebuild::rebuild;
 use super::{Problem, Storage, StoredCluster};
@@ -24,7 +24,7 @@ pub struct Verified {
 
 impl Verified {
     /// Returns whether something can be restored, and nothing is lost.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.problems.is_empty() && self.cluster.latest().is_some()
     }
 }
@@ -60,9 +60,9 @@ async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects
     for manifest in objects.snapshots.values().flatten() {
         damaged.extend(checks.damaged(storage, folder, manifest).await?);
     }
-    for &piece in objects.log.keys() {
-        if read_piece(storage, folder, piece).await?.is_none() {
-            damaged.insert(piece.path());
+    for &segment in objects.log.keys() {
+        if read_segment(storage, folder, segment).await?.is_none() {
+            damaged.insert(segment.path());
         }
     }
     Ok(damaged)

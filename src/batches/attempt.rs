@@ -11,9 +11,9 @@ use statemachine::reject::{code, Stop};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::pace::Pace;
 use super::{operation, reset, Batches};
 use crate::cluster::Target;
+use crate::rate_limit::Pacer;
 
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub(super) struct Shared {
     /// The job's UUID.
     pub(super) run_id: String,
     /// Rate that the request asks for.
-    pub(super) pace: Pace,
+    pub(super) pacer: Pacer,
     pub(super) stopped: CancellationToken,
 }
 
@@ -45,8 +45,8 @@ pub(super) enum Outcome {
 impl Shared {
     pub(super) async fn attempt(&self, target: &BatchTarget) -> Outcome {
         let turn = async {
-            self.pace.wait(1.0).await;
-            self.batches.pace.wait(self.batches.throttle.slowdown()).await;
+            self.pacer.take(1.0).await;
+            self.batches.pacer.take(self.batches.throttle.slowdown()).await;
         };
         tokio::select! {
             biased;
@@ -103,7 +103,7 @@ impl Shared {
     }
 
     fn route<'t>(&'t self, target: &'t BatchTarget) -> Target<'t> {
-        let namespace_id = self.start.namespace.as_ref().map(|facts| facts.id.as_str()).unwrap_or_default();
+        let namespace_id = self.start.namespace.as_ref().map(|metadata| metadata.id.as_str()).unwrap_or_default();
         Target::Workflow { namespace_id, workflow_id: &target.workflow_id }
     }
 }

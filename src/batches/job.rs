@@ -18,10 +18,10 @@ use tokio::time::{sleep, sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::{Outcome, Shared};
-use super::pace::Pace;
 use super::targets::{Page, ReadError};
 use super::Batches;
 use crate::cluster::Target;
+use crate::rate_limit::Pacer;
 
 /// Maximum number of targets in a page. The next page is read when fewer than this wait.
 const PAGE_MAX: usize = 100;
@@ -107,7 +107,7 @@ impl Job {
             batches: batches.clone(),
             start: Arc::new(start),
             run_id: row.run_id.clone(),
-            pace: Pace::per_second(rate.into()),
+            pacer: Pacer::per_second(rate.into()),
             stopped: stopped.clone(),
         };
         Ok(Some(Self {
@@ -327,6 +327,6 @@ impl Batches {
 
 /// Counts processed or failed targets of a job's namespace.
 fn count(name: &'static str, start: &Start, more: u64) {
-    let namespace = start.namespace.as_ref().map(|facts| facts.name.clone()).unwrap_or_default();
+    let namespace = start.namespace.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default();
     metrics::counter!(name, "operation" => "batcher", "namespace" => namespace).increment(more);
 }

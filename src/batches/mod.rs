@@ -17,7 +17,6 @@
 mod attempt;
 mod job;
 mod operation;
-mod pace;
 mod reset;
 mod targets;
 mod throttle;
@@ -36,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Router;
 use crate::config;
-use pace::Pace;
-pub use targets::{list, query};
+use crate::rate_limit::Pacer;
+pub use targets::{list, only_running, query};
 use throttle::Throttle;
 
 /// Maximum number of jobs of a shard that are processed at the same time, the oldest first.
@@ -51,7 +50,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Batches {
     router: Arc<Router>,
     settings: config::Batches,
-    pace: Pace,
+    pacer: Pacer,
     throttle: Throttle,
     searches: Arc<Semaphore>,
     /// The latest time at which a shard has applied an operation of a job.
@@ -60,11 +59,11 @@ pub struct Batches {
 
 impl Batches {
     pub fn new(router: Arc<Router>, settings: config::Batches) -> Arc<Self> {
-        let pace = Pace::per_second(settings.operations_per_second.into());
+        let pacer = Pacer::per_second(settings.operations_per_second.into());
         Arc::new(Self {
             router,
             settings,
-            pace,
+            pacer,
             throttle: Throttle::new(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             applied_at: AtomicI64::new(0),

@@ -24,7 +24,7 @@ pub(super) fn op(
     operation: &BatchOperationReset,
     target: &Target,
 ) -> Decided<Kind> {
-    let namespace_id = start.namespace.as_ref().map(|facts| facts.id.as_str()).unwrap_or_default();
+    let namespace_id = start.namespace.as_ref().map(|metadata| metadata.id.as_str()).unwrap_or_default();
     let (workflow_id, run_id) = (&target.workflow_id, &target.run_id);
     let base = run::find(rows, namespace_id, workflow_id, run_id)?.ok_or_else(|| run::missing(workflow_id, run_id))?;
     let (run_id, event_id) = point(rows, &base, operation)?;

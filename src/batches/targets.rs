@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::operation::is_for_activities;
 use super::Batches;
 use crate::cluster::{RouteError, Target};
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 use crate::reads::visibility::{self, PageRequest};
 
 /// Timeout of the read barriers before a search.
@@ -82,8 +82,13 @@ pub fn query(request: &StartBatchOperationRequest) -> String {
             Operation::DeletionOperation(_) | Operation::ResetOperation(_) | Operation::DeleteActivitiesOperation(_),
         ) => format!("({query})"),
         _ if list(request) == List::Activities => format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')"),
-        _ => format!("({query}) AND ExecutionStatus = 'Running'"),
+        _ => only_running(query),
     }
+}
+
+/// Narrows a query to the workflows that a signal, a cancellation or a termination affects.
+pub fn only_running(query: &str) -> String {
+    format!("({query}) AND ExecutionStatus = 'Running'")
 }
 
 /// Returns the list that has the targets of a request.
@@ -163,14 +168,14 @@ impl Batches {
     /// means the latest run; of a workflow, also a later one of the same chain.
     fn named_page(
         &self,
-        shards: &BTreeMap<u32, Snapshot>,
+        shards: &BTreeMap<u32, ReadView>,
         start: &Start,
         request: &StartBatchOperationRequest,
         position: &[u8],
         size: usize,
     ) -> Result<Page, ReadError> {
         let named = named(request);
-        let namespace_id = start.namespace.as_ref().map(|facts| facts.id.as_str()).unwrap_or_default();
+        let namespace_id = start.namespace.as_ref().map(|metadata| metadata.id.as_str()).unwrap_or_default();
         let first = position.try_into().map_or(0, u64::from_be_bytes) as usize;
         let end = named.len().min(first.saturating_add(size));
         let mut targets = Vec::with_capacity(size);
@@ -195,7 +200,7 @@ impl Batches {
     }
 
     /// Returns a linearizable snapshot of each data shard.
-    async fn read_all(&self) -> Result<BTreeMap<u32, Snapshot>, ReadError> {
+    async fn read_all(&self) -> Result<BTreeMap<u32, ReadView>, ReadError> {
         let deadline = Instant::now() + READ_TIMEOUT;
         let reads = self.router.directory.data_shards().into_iter().map(|shard| async move {
             let rows = self.router.read(Target::Shard(shard), deadline).await?;
@@ -222,12 +227,12 @@ impl Batches {
     }
 }
 
-fn rows_of(shards: &BTreeMap<u32, Snapshot>) -> Vec<&dyn Kv> {
+fn rows_of(shards: &BTreeMap<u32, ReadView>) -> Vec<&dyn Kv> {
     shards.values().map(|rows| rows as &dyn Kv).collect()
 }
 
 /// Returns what searches need of the namespace, as it was when the job was started: the query keeps its meaning.
 fn namespace(start: &Start) -> state::Namespace {
-    let facts = start.namespace.clone().unwrap_or_default();
-    state::Namespace { id: facts.id, search_attributes: facts.search_attributes, ..Default::default() }
+    let metadata = start.namespace.clone().unwrap_or_default();
+    state::Namespace { id: metadata.id, search_attributes: metadata.search_attributes, ..Default::default() }
 }

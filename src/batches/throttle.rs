@@ -1,9 +1,9 @@
 //! Slows batch operations down while they delay other work. The latency of the operations themselves shows the load of the cluster,
 //! as in the congestion control of TCP Vegas.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Time over which latencies are averaged, and minimum number of them.
@@ -49,12 +49,12 @@ impl Throttle {
     }
 
     pub(super) fn slowdown(&self) -> f64 {
-        self.state.lock().expect("no panic while held").slowdown
+        self.state.lock().slowdown
     }
 
     /// Records the latency of an operation.
     pub(super) fn record(&self, latency: Duration, now: Instant) {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state.lock();
         state.operations += 1;
         state.latencies += latency;
         if now < state.period_start + PERIOD || state.operations < PERIOD_OPERATIONS_MIN {

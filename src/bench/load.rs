@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::workflowservice::v1::{
@@ -121,7 +122,7 @@ impl Bench {
 
     /// Records that the server has acknowledged the completion of a workflow.
     pub(super) fn completed(&self, workflow_id: &str) {
-        let known = self.running.lock().expect("nothing panics while it is held").remove(workflow_id);
+        let known = self.running.lock().remove(workflow_id);
         self.recorder.completed(known.as_ref().map(|known| known.due));
         // No starter waits for the workflows of the backlog.
         let Some(known) = known else { return };
@@ -135,21 +136,20 @@ impl Bench {
         let workflow_id = format!("{}-{number}", self.plan.queue);
         let (sender, completed) = oneshot::channel();
         let running = Running { due, completed: sender };
-        self.running.lock().expect("nothing panics while it is held").insert(workflow_id.clone(), running);
+        self.running.lock().insert(workflow_id.clone(), running);
         let done = self.start(&workflow_id, scenario::WORKFLOW, &self.queue(number as usize), due).await
             && self.signal(&workflow_id).await
             && self.update(&workflow_id).await
             && self.await_completion(&workflow_id, completed).await;
         if !done {
-            self.running.lock().expect("nothing panics while it is held").remove(&workflow_id);
+            self.running.lock().remove(&workflow_id);
         }
         done
     }
 
     /// Returns whether the client that has started this workflow asks the server for its result, and records it then.
     pub(super) fn awaits_result(&self, workflow_id: &str) -> bool {
-        self.options.is_like_sdk()
-            && self.running.lock().expect("nothing panics while it is held").contains_key(workflow_id)
+        self.options.is_like_sdk() && self.running.lock().contains_key(workflow_id)
     }
 
     async fn await_result(&self, workflow_id: &str) {

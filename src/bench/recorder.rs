@@ -1,9 +1,9 @@
 //! Records what the benchmark measures, in consecutive periods.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::histogram::Histogram;
@@ -65,7 +65,7 @@ impl Recorder {
     }
 
     fn with(&self, change: impl FnOnce(&mut Counts)) {
-        change(&mut self.counts.lock().expect("nothing panics while it is held"));
+        change(&mut self.counts.lock());
     }
 
     /// Records a started workflow. `due` is the time at which it should have started.
@@ -116,13 +116,13 @@ impl Recorder {
 
     /// Returns the completions and errors of the current period.
     pub(super) fn peek(&self) -> (u64, u64) {
-        let counts = self.counts.lock().expect("nothing panics while it is held");
+        let counts = self.counts.lock();
         (counts.completed, counts.errors_total())
     }
 
     /// Ends the current period and starts the next. Returns the results of the one that ended.
     pub(super) fn take(&self) -> Counts {
-        let mut counts = self.counts.lock().expect("nothing panics while it is held");
+        let mut counts = self.counts.lock();
         let mut taken = std::mem::replace(&mut *counts, Counts::new());
         taken.seconds = taken.since.elapsed().as_secs_f64();
         taken.longest_gap = taken.longest_gap.max(taken.last_completion.elapsed());

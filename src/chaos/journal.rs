@@ -1,7 +1,8 @@
 //! Journal of everything that clients have seen: each operation from its first attempt to its final answer.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Maximum operations of a run, more than a day's. Beyond it, the run fails.
 const ENTRIES_MAX: usize = 5_000_000;
@@ -54,17 +55,17 @@ pub struct Journal(Mutex<Vec<Entry>>);
 
 impl Journal {
     pub fn record(&self, entry: Entry) {
-        let mut entries = self.0.lock().expect("no panic while held");
+        let mut entries = self.0.lock();
         if entries.len() < ENTRIES_MAX {
             entries.push(entry);
         }
     }
 
     pub fn is_full(&self) -> bool {
-        self.0.lock().expect("no panic while held").len() >= ENTRIES_MAX
+        self.0.lock().len() >= ENTRIES_MAX
     }
 
     pub fn take(&self) -> Vec<Entry> {
-        std::mem::take(&mut *self.0.lock().expect("no panic while held"))
+        std::mem::take(&mut *self.0.lock())
     }
 }

@@ -15,8 +15,8 @@ use Takes::{Nothing, Value};
 const CLIENT: &str = "it configures clients";
 const FLAGS: [(&str, Takes, &str); 16] = [
     ("sqlite-pragma", Value, "there is no SQLite"),
-    ("ui-asset-path", Value, "the web pages are built in"),
-    ("ui-disable-news-fetch", Nothing, "the web pages show no news"),
+    ("ui-asset-path", Value, "the web UI is built in"),
+    ("ui-disable-news-fetch", Nothing, "the web UI shows no news"),
     ("log-config", Nothing, "see `everstep config docs` instead"),
     ("output", Value, "the output is text"),
     ("color", Value, "the log is coloured only in a terminal"),

@@ -147,7 +147,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             }
             Command::Version(output) => {
                 let json = json!({ "version": version::VERSION, "commit": version::COMMIT, "formats": version::own_formats() });
-                output.print(&format!("{}\n", version(&program())), &json)
+                output.print(&format!("{}\n", version(&binary())), &json)
             }
             Command::Chaos(args) => {
                 return Ok(crate::chaos::run(*args, stop::on_signals(stop::Hangup::Stops)?).await);
@@ -161,19 +161,19 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 fn complete(shell: Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), program(), &mut script);
+    clap_complete::generate(shell, &mut Cli::command(), binary(), &mut script);
     print(&String::from_utf8(script)?)
 }
 
 /// Returns the name by which this program was called.
-fn program() -> String {
+fn binary() -> String {
     let path = std::env::args_os().next().map(std::path::PathBuf::from).unwrap_or_default();
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-fn version(program: &str) -> String {
+fn version(binary: &str) -> String {
     let own = version::VERSION;
-    if program.starts_with("temporal") {
+    if binary.starts_with("temporal") {
         format!("temporal version {TEMPORAL_CLI} (Server {TEMPORAL_SERVER}, Everstep {own})")
     } else {
         let (commit, formats) = (version::COMMIT, version::own_formats());

@@ -14,14 +14,14 @@ use crate::tls::{date, CreatedFiles, Folder, Issued};
 const RENEWED: &str =
     "Copy the new files to the nodes and clients. Nodes use them within 10 seconds, SDKs after a restart.\n";
 const EXTENDED: &str =
-    "The authority has ten more years. Copy ca.pem to all nodes and clients too, before their copy expires.\n";
+    "The CA has ten more years. Copy ca.pem to all nodes and clients too, before their copy expires.\n";
 const ROTATED: &str = "\
-ca.pem now has the new authority and the former one. In this order:
+ca.pem now has the new CA and the former one. In this order:
 1. Copy ca.pem to all nodes and clients. Restart the clients: SDKs read their files only once.
 2. Copy the new certificates and keys, and restart the clients again.
 3. Run this command with --finish, and copy ca.pem again.
 ";
-const FINISHED: &str = "Copy ca.pem to all nodes and clients. They then refuse certificates of the former authority.\n";
+const FINISHED: &str = "Copy ca.pem to all nodes and clients. They then refuse certificates of the former CA.\n";
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -31,7 +31,7 @@ pub(super) struct Args {
 
 #[derive(clap::Args)]
 struct Common {
-    /// Folder with the authority and the certificates.
+    /// Folder with the CA and the certificates.
     folder: PathBuf,
     #[command(flatten)]
     output: Output,
@@ -39,7 +39,7 @@ struct Common {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create an authority, a certificate for each node, and one for clients, in a new folder.
+    /// Create a CA, a certificate for each node, and one for clients, in a new folder.
     Create {
         #[command(flatten)]
         common: Common,
@@ -65,24 +65,24 @@ enum Command {
         #[arg(long = "host", value_name = "HOST", conflicts_with = "client")]
         hosts: Vec<String>,
     },
-    /// Replace all certificates by new ones of the same authority. Running nodes and clients go on.
+    /// Replace all certificates by new ones of the same CA. Running nodes and clients go on.
     ///
-    /// An authority that would expire before them gets ten more years.
+    /// A CA that would expire before them gets ten more years.
     Renew {
         #[command(flatten)]
         common: Common,
     },
-    /// Replace the authority and all certificates, for example after a key has leaked.
+    /// Replace the CA and all certificates, for example after a key has leaked.
     ///
     /// No node may read its files from this folder: it would use its new certificate before the clients trust it.
     Rotate {
         #[command(flatten)]
         common: Common,
-        /// Stop trusting the former authority, once all nodes and clients have their new certificates.
+        /// Stop trusting the former CA, once all nodes and clients have their new certificates.
         #[arg(long)]
         finish: bool,
     },
-    /// Show when the authority and the certificates expire.
+    /// Show when the CA and the certificates expire.
     List {
         #[command(flatten)]
         common: Common,
@@ -113,18 +113,18 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
         Command::Rotate { finish: true, .. } => folder.finish_rotation().map(|()| FINISHED.into())?,
         Command::List { .. } => String::new(),
     };
-    let (authorities, mut issued) = (folder.authorities()?, folder.issued()?);
+    let (cas, mut issued) = (folder.cas()?, folder.issued()?);
     issued.retain(|issued| added.as_ref().is_none_or(|name| issued.name == *name));
     let text = match (common.output.is_json(), advice.is_empty()) {
-        (true, _) => format!("{:#}\n", to_json(&folder, &authorities, &issued)),
-        (false, true) => to_table(&authorities, &issued),
-        (false, false) => format!("{}\n{advice}", to_table(&authorities, &issued)),
+        (true, _) => format!("{:#}\n", to_json(&folder, &cas, &issued)),
+        (false, true) => to_table(&cas, &issued),
+        (false, false) => format!("{}\n{advice}", to_table(&cas, &issued)),
     };
     super::print(&text)
 }
 
 fn instructions(folder: &Path, files: &CreatedFiles) -> String {
-    let ca = &files.authority;
+    let ca = &files.ca;
     let mut text = String::from("Add this to the configuration of node 1, and likewise for the others:\n\n");
     let (certificate, key) = &files.nodes[0];
     for section in ["tls", "peer_tls"] {
@@ -135,15 +135,15 @@ fn instructions(folder: &Path, files: &CreatedFiles) -> String {
     text + &format!("Keep {} in a safe place: whoever has it can join the cluster.\n", ca_key.display())
 }
 
-fn to_table(authorities: &[(String, i64)], issued: &[Issued]) -> String {
+fn to_table(cas: &[(String, i64)], issued: &[Issued]) -> String {
     let mut rows = vec![["NAME", "EXPIRES", "HOSTS"].map(String::from).to_vec()];
-    rows.extend(authorities.iter().map(|(name, expires)| vec![name.clone(), date(*expires), String::new()]));
+    rows.extend(cas.iter().map(|(name, expires)| vec![name.clone(), date(*expires), String::new()]));
     rows.extend(issued.iter().map(|issued| vec![issued.name.clone(), date(issued.expires), issued.hosts.join(" ")]));
     table(&rows)
 }
 
-fn to_json(folder: &Folder, authorities: &[(String, i64)], issued: &[Issued]) -> Value {
-    let authority = |(name, expires): &(String, i64)| json!({ "name": name, "expires": date(*expires) });
+fn to_json(folder: &Folder, cas: &[(String, i64)], issued: &[Issued]) -> Value {
+    let ca = |(name, expires): &(String, i64)| json!({ "name": name, "expires": date(*expires) });
     let certificate = |issued: &Issued| {
         json!({
             "name": issued.name,
@@ -154,8 +154,8 @@ fn to_json(folder: &Folder, authorities: &[(String, i64)], issued: &[Issued]) ->
         })
     };
     json!({
-        "ca": folder.authority_file().to_string_lossy(),
-        "authorities": authorities.iter().map(authority).collect::<Value>(),
+        "ca": folder.ca_file().to_string_lossy(),
+        "authorities": cas.iter().map(ca).collect::<Value>(),
         "certificates": issued.iter().map(certificate).collect::<Value>(),
     })
 }

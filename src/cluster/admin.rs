@@ -199,7 +199,7 @@ impl AdminService {
             incarnation: member.map(|member| member.incarnation.clone()).unwrap_or_default(),
             time: super::clock::wall(),
             node_id: self.router.directory.this_node(),
-            started: self.router.facts.started,
+            started: self.router.metadata.started,
             origin: origin.to_string(),
         })
     }
@@ -373,7 +373,7 @@ impl AdminService {
     }
 
     async fn cut_off(&self, request: admin::CutOffRequest) -> Result<admin::CutOffResponse, Status> {
-        if !self.router.facts.chaos {
+        if !self.router.metadata.chaos {
             return Err(refused(
                 "fault injection is disabled on this node; enable it with `chaos = true` in the configuration".into(),
             ));

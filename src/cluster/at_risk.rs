@@ -74,7 +74,7 @@ impl Router {
         let has_all_deadlines = match last_tick {
             // A shard's time may be a little ahead of its leader's.
             Some(now) => {
-                deadline::visit_due(&group.snapshot(), now.saturating_add(time::SECOND), DEADLINES_MAX, |subject| {
+                deadline::visit_due(&group.read_view(), now.saturating_add(time::SECOND), DEADLINES_MAX, |subject| {
                     self.add_to(list, &subject)
                 })?
             }
@@ -94,5 +94,5 @@ impl Router {
 
 fn time_of_tick(proposal: &Proposal) -> Option<i64> {
     let is_tick = matches!(proposal.op.as_ref()?.kind, Some(Kind::Tick(_)));
-    proposal.stamp.as_ref().filter(|_| is_tick).map(|stamp| stamp.now)
+    proposal.time_and_seed.as_ref().filter(|_| is_tick).map(|given| given.now)
 }

@@ -10,13 +10,13 @@ impl Router {
     /// Makes this node keep log entries for backups. Must be called before its shards start.
     pub fn hold_logs(&self, options: LogHoldOptions) {
         self.groups.hold_logs(options);
-        *self.backup.lock().expect("no panic while held") = options.is_continuous.then(BackupStatus::default);
+        *self.backup.lock() = options.is_continuous.then(BackupStatus::default);
     }
 
     /// Publishes how far this node has brought the backup.
     pub fn note_backup(&self, status: BackupStatus) {
         self.release_logs(&status);
-        *self.backup.lock().expect("no panic while held") = Some(status);
+        *self.backup.lock() = Some(status);
     }
 
     /// Returns whether the log of a shard should be copied before it is due, because it would not be kept until then.
@@ -25,7 +25,7 @@ impl Router {
     }
 
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
-        self.backup.lock().expect("no panic while held").clone()
+        self.backup.lock().clone()
     }
 
     /// Lets the entries be purged that are in the backup.

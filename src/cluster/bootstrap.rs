@@ -111,7 +111,7 @@ async fn check_admission(router: &Router, plan: &Bootstrap) -> Result<Bootstrap,
     let is_new = !router.groups.has_data(SYSTEM_SHARD);
     let earlier = origin::load(router, plan).await?;
     // A node may still run at the earlier address if this one was started with a copy of its data.
-    let earlier = earlier.filter(|address| *address != router.facts.node.peer_address);
+    let earlier = earlier.filter(|address| *address != router.metadata.node.peer_address);
     let addresses: Vec<String> = other_addresses(router, plan).into_iter().chain(earlier).collect();
     let greet = || members::greet(router, &plan.cluster_id, &addresses);
     // Clocks are compared before this node leads a shard with data, as it then determines the shard's time.
@@ -274,7 +274,7 @@ fn init_cluster(router: &Router, plan: &Bootstrap, format: Format) -> op::Op {
         first_format: Format::NEWEST.number(),
         ..Default::default()
     };
-    let own = router.facts.node.clone();
+    let own = router.metadata.node.clone();
     let others = router.directory.peers.nodes().into_iter().filter(|node| node.node_id != own.node_id);
     let nodes = std::iter::once(own.clone()).chain(others).collect();
     let slots = SlotMap::even_ranges(plan.data_shards);
@@ -294,17 +294,17 @@ fn first_namespaces(plan: &Bootstrap) -> Vec<RegisterNamespaceRequest> {
 
 /// Stores this node's addresses in the system shard if they have changed.
 async fn put_node(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    let own = &router.facts.node;
+    let own = &router.metadata.node;
     loop {
         let rows = router.directory.local(SYSTEM_SHARD).expect("the system shard was started above");
         let member = tables::member(&rows, own.node_id)?.unwrap_or_default();
-        if !member.incarnation.is_empty() && member.incarnation != router.facts.incarnation {
+        if !member.incarnation.is_empty() && member.incarnation != router.metadata.incarnation {
             return Err(BootstrapError::Refused(members::other_directory(own.node_id)));
         }
         if tables::nodes(&rows)?.contains(own) && !member.incarnation.is_empty() {
             return Ok(());
         }
-        let put = op::PutNode { node: Some(own.clone()), incarnation: router.facts.incarnation.clone() };
+        let put = op::PutNode { node: Some(own.clone()), incarnation: router.metadata.incarnation.clone() };
         commit(router, op::Op { kind: Some(op::op::Kind::PutNode(put)) }).await;
         check_admission_again(router, plan).await?;
     }

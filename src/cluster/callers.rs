@@ -2,7 +2,8 @@
 //! need no forwarding, can start tasks for the polls that wait there, and only that replica has to apply each entry at once.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+
+use parking_lot::Mutex;
 
 /// Number of calls to a shard in one round of balancing below which the place of its leader does not matter.
 const CALLS_MIN: u64 = 20;
@@ -19,16 +20,12 @@ impl Calls {
     /// `node`: 0 if no client has caused the call.
     pub(super) fn count(&self, shard: u32, node: u64) {
         if node != 0 {
-            *self.lock().entry(shard).or_default().entry(node).or_default() += 1;
+            *self.0.lock().entry(shard).or_default().entry(node).or_default() += 1;
         }
     }
 
     pub(super) fn take(&self) -> BTreeMap<u32, BTreeMap<u64, u64>> {
-        std::mem::take(&mut self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, BTreeMap<u64, u64>>> {
-        self.0.lock().expect("no panic while held")
+        std::mem::take(&mut self.0.lock())
     }
 }
 

@@ -7,8 +7,9 @@
 //! has nothing to compare with and follows every lasting jump. A shard's time never goes back and never stops: if its
 //! leader's clock is behind, it continues from the last entry (`in_shard`).
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 use crate::raft::Group;
 
@@ -23,7 +24,7 @@ static CLOCK: Mutex<Clock> = Mutex::new(Clock::new());
 
 /// Returns the corrected time in nanoseconds since the epoch.
 pub fn now() -> i64 {
-    CLOCK.lock().expect("nothing panics while holding the clock").read(wall(), moment())
+    CLOCK.lock().read(wall(), moment())
 }
 
 /// A reading of the wall clock, for comparison with other clocks.
@@ -47,7 +48,7 @@ impl Reading {
 /// Compares the wall clock with those of the nodes that answered. `ahead` has their differences; `nodes` is the size of
 /// the cluster, including this node and those that did not answer.
 pub(super) fn compare(own: Reading, ahead: &[i64], nodes: usize) {
-    CLOCK.lock().expect("nothing panics while holding the clock").compare(own, ahead, nodes);
+    CLOCK.lock().compare(own, ahead, nodes);
 }
 
 /// Returns the time that a majority of the nodes agrees on, as the difference to the local clock. `None` if they don't
@@ -108,12 +109,12 @@ pub(super) fn in_shard(group: &Group) -> i64 {
 /// Returns whether the clock has been compared with a majority since the start, or has to be trusted without that
 /// because too much time has passed.
 pub(super) fn is_trusted() -> bool {
-    CLOCK.lock().expect("nothing panics while holding the clock").is_trusted(moment())
+    CLOCK.lock().is_trusted(moment())
 }
 
 /// Returns whether a comparison is due: there was none yet, or the wall clock has jumped since the last one.
 pub(super) fn needs_comparison() -> bool {
-    let mut clock = CLOCK.lock().expect("nothing panics while holding the clock");
+    let mut clock = CLOCK.lock();
     let at = moment();
     clock.read(wall(), at);
     clock.needs_comparison(at)

@@ -63,7 +63,7 @@ impl Source for CopyService {
         let group = self.group(shard)?;
         self.router.wait_applied(shard, first.at_least, Instant::now() + REQUEST_TIMEOUT).await.map_err(unavailable)?;
         let checkpoint = group.snapshot_with(first.at_least).await.map_err(internal)?;
-        let time = tables::shard_time(&group.snapshot()).map_err(internal)?;
+        let time = tables::shard_time(&group.read_view()).map_err(internal)?;
         let start = SnapshotStart { manifest: Some(checkpoint.manifest().clone()), time };
         if let Some(record) = record {
             record.end(Code::Ok);
@@ -98,7 +98,7 @@ impl Source for CopyService {
             _ => true,
         };
         self.router.wait_applied(shard, ticked.index, deadline).await.map_err(unavailable)?;
-        let rows = group.snapshot();
+        let rows = group.read_view();
         let (last, time) = (rows.applied().map_err(internal)?, tables::shard_time(&rows).map_err(internal)?);
         let end = last.map_or(0, |last| last.index) + 1;
         let is_idle = !fired && from == ticked.index && end == from + 1;

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::Router;
-use crate::raft::{Group, Snapshot};
+use crate::raft::{Group, ReadView};
 use crate::storage::blocking;
 
 /// Maximum time until a replica has applied the entry after which it is compared.
@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) async fn current(router: &Router) -> Result<Vec<ShardDigest>, Status> {
     let mut digests = Vec::new();
     for group in router.groups.groups() {
-        digests.push(digest(group.shard(), group.snapshot()).await?);
+        digests.push(digest(group.shard(), group.read_view()).await?);
     }
     Ok(digests)
 }
@@ -31,7 +31,7 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
     let group = group.ok_or_else(|| Status::failed_precondition(format!("shard {shard} is not on this node")))?;
     let reached = timeout(REACHED_WITHIN, async {
         tokio::select! {
-            rows = group.snapshot_at(index) => rows,
+            rows = group.read_view_at(index) => rows,
             never = lengthen(router, &group, index) => match never {},
         }
     });
@@ -43,7 +43,7 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
 /// Adds entries without effect to the shard's log while this node leads it, until the replica has applied `index`.
 async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     loop {
-        let applied = group.snapshot().applied().ok().flatten().map_or(0, |last| last.index);
+        let applied = group.read_view().applied().ok().flatten().map_or(0, |last| last.index);
         let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
         if !group.is_leader() || applied >= index || router.propose_locally(group.shard(), tick).await.is_err() {
             sleep(RETRY_DELAY).await;
@@ -51,7 +51,7 @@ async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     }
 }
 
-async fn digest(shard: u32, rows: Snapshot) -> Result<ShardDigest, Status> {
+async fn digest(shard: u32, rows: ReadView) -> Result<ShardDigest, Status> {
     let read = blocking::spawn(move || Ok((rows.applied()?, rows.digest()?))).await;
     let internal = |error: anyhow::Error| Status::internal(error.to_string());
     let (applied, digest) = read.map_err(anyhow::Error::from).and_then(|read| read).map_err(internal)?;

@@ -2,15 +2,16 @@
 //! rows of local replicas. Never proposes anything, so the parts of a node that the proposer needs can be built with it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use statemachine::{state, tables, Format, Kv, Rule};
 use tokio::sync::watch;
 
 use super::members::Rows;
-use super::{Lane, Peer, Peers, RowVersions, SlotMap, Standstill, Target, SYSTEM_SHARD};
-use crate::raft::{Group, Leadership, Reader, Snapshot};
+use super::{Peer, Peers, RowVersions, SlotMap, Standstill, Target, Traffic, SYSTEM_SHARD};
+use crate::raft::{Group, Leadership, ReadView, Reader};
 
 /// Longest wait for the time of another shard. Nodes keep their clocks closer than this (docs/internals/adr/0007-clocks.md).
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
@@ -60,11 +61,11 @@ impl Directory {
         if group.shard() == SYSTEM_SHARD {
             self.system_reader.get_or_init(|| group.add_reader());
         }
-        self.groups.write().expect("no panic while held").insert(group.shard(), Arc::downgrade(group)).is_none()
+        self.groups.write().insert(group.shard(), Arc::downgrade(group)).is_none()
     }
 
     fn group(&self, shard: u32) -> Option<Arc<Group>> {
-        self.groups.read().expect("no panic while held").get(&shard)?.upgrade()
+        self.groups.read().get(&shard)?.upgrade()
     }
 
     pub fn this_node(&self) -> u64 {
@@ -145,13 +146,13 @@ impl Directory {
         self.peers.note_answer(node, answered);
     }
 
-    pub fn connection(&self, node: u64, lane: Lane) -> Result<Peer, tonic::Status> {
-        self.peers.connection(node, lane)
+    pub fn connection(&self, node: u64, traffic: Traffic) -> Result<Peer, tonic::Status> {
+        self.peers.connection(node, traffic)
     }
 
     /// Returns the leadership of each shard that has a replica on this node.
     pub fn leaderships(&self) -> Vec<watch::Receiver<Leadership>> {
-        let groups = self.groups.read().expect("no panic while held");
+        let groups = self.groups.read();
         groups.values().filter_map(Weak::upgrade).map(|group| group.leadership()).collect()
     }
 
@@ -182,8 +183,8 @@ impl Directory {
     }
 
     /// Returns the rows of the local replica without a read barrier: they may be stale.
-    pub fn local(&self, shard: u32) -> Option<Snapshot> {
-        self.group(shard).map(|group| group.snapshot())
+    pub fn local(&self, shard: u32) -> Option<ReadView> {
+        self.group(shard).map(|group| group.read_view())
     }
 
     /// Keeps the rows of the local replica as new as possible while the result lives.
@@ -193,7 +194,7 @@ impl Directory {
 
     fn map(&self) -> Arc<ClusterMap> {
         let version = self.row_versions.cluster_version();
-        let map = self.map.read().expect("no panic while held").clone();
+        let map = self.map.read().clone();
         if map.version == version {
             return map;
         }
@@ -209,7 +210,7 @@ impl Directory {
         if map.format().has(Rule::OriginRequired) {
             self.peers.identity().require_origins();
         }
-        *self.map.write().expect("no panic while held") = map.clone();
+        *self.map.write() = map.clone();
         Some(map)
     }
 }

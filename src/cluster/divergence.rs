@@ -12,7 +12,7 @@ impl Router {
     /// Ends this node if an operator has had other replicas refuse an entry that it has applied, or the other way round.
     pub(super) fn end_if_diverged(&self, others: &[NodeStatus]) {
         for group in self.groups.groups() {
-            let (shard, rows) = (group.shard(), group.snapshot());
+            let (shard, rows) = (group.shard(), group.read_view());
             let (Ok(Some(applied)), Ok(own)) = (rows.applied(), tables::quarantine_totals(&rows)) else { continue };
             let own = Refusals { applied: applied.index, count: own.refused_entries, last: own.last_refused };
             let of_node = |node: &NodeStatus| {

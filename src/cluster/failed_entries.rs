@@ -2,10 +2,11 @@
 //! at such an entry asks all members what became of it there, and acts on the `verdict`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::NodeStatus;
 use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
@@ -40,7 +41,7 @@ impl Undecided {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, String>> {
-        self.0.lock().expect("no panic while held")
+        self.0.lock()
     }
 }
 
@@ -263,7 +264,7 @@ impl Router {
                 failure: Some(failed.failure),
             }));
         }
-        let rows = group.snapshot();
+        let rows = group.read_view();
         if rows.applied().map_err(internal)?.is_none_or(|last| last.index < index) {
             return Ok(State::Behind(Empty {}));
         }

@@ -11,7 +11,7 @@ use proto::everstep::peer::v1::{ProposeRequest, RunRef, TaskHints};
 use proto::temporal::api::query::v1::WorkflowQuery;
 use rand::RngCore;
 use statemachine::limits::Limits;
-use statemachine::op_facts::{self, Purpose};
+use statemachine::op_metadata::{self, Purpose};
 use statemachine::{op, Format, Rule};
 
 use super::callers::Calls;
@@ -53,7 +53,7 @@ pub trait Reservations: Send + Sync + 'static {
 #[derive(Clone, PartialEq, Message)]
 struct EncodedProposal {
     #[prost(message, optional, tag = "1")]
-    stamp: Option<op::Stamp>,
+    time_and_seed: Option<op::TimeAndSeed>,
     #[prost(bytes = "bytes", tag = "2")]
     op: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
@@ -89,13 +89,13 @@ impl EncodedOp {
     pub(super) fn new(shard: u32, op: &op::Op, query_results: QueryResults, format: Format) -> Self {
         let mut op_id = [0; 8];
         rand::rng().fill_bytes(&mut op_id);
-        let (run, hints) = (op_facts::completed_run(op), op_facts::task_hints(op));
-        let work = match op_facts::purpose(op) {
+        let (run, hints) = (op_metadata::completed_run(op), op_metadata::task_hints(op));
+        let work = match op_metadata::purpose(op) {
             Purpose::New => Work::New,
             Purpose::Running => Work::Running,
             Purpose::Upkeep => Work::Upkeep,
         };
-        let format = op_facts::switched_format(op).unwrap_or(format);
+        let format = op_metadata::switched_format(op).unwrap_or(format);
         let op = proto::buffer::encode(op);
         Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work, caller: 0 }
     }
@@ -162,7 +162,10 @@ impl Proposer {
         let ids: Vec<u64> = reservations.iter().map(|reserved| reserved.id).collect();
         let proposal = EncodedProposal {
             format: if call.format.has(Rule::FormatIsStored) { call.format.number() } else { 0 },
-            stamp: Some(op::Stamp { now: super::clock::in_shard(group), seed: Bytes::copy_from_slice(&seed) }),
+            time_and_seed: Some(op::TimeAndSeed {
+                now: super::clock::in_shard(group),
+                seed: Bytes::copy_from_slice(&seed),
+            }),
             op: call.op.clone(),
             op_id: call.op_id.clone(),
             limits: self.limits,
@@ -210,7 +213,7 @@ impl Proposer {
             }
             _ => None,
         };
-        started.map(|task| self.hooks.task_started(&op_facts::run_of_task(task))).unwrap_or_default()
+        started.map(|task| self.hooks.task_started(&op_metadata::run_of_task(task))).unwrap_or_default()
     }
 }
 
@@ -239,10 +242,10 @@ mod tests {
     fn an_encoded_proposal_reads_as_a_proposal() {
         let op = op::Op { kind: Some(op::op::Kind::Tick(op::Tick { max: 7 })) };
         let call = EncodedOp::new(1, &op, QueryResults::new(), Format::V2);
-        let stamp = op::Stamp { now: 5, seed: Bytes::from_static(b"seed") };
+        let time_and_seed = op::TimeAndSeed { now: 5, seed: Bytes::from_static(b"seed") };
         let limits = Limits { signals: 3, ..Limits::default() }.to_proposal();
         let encoded = EncodedProposal {
-            stamp: Some(stamp.clone()),
+            time_and_seed: Some(time_and_seed.clone()),
             op: call.op.clone(),
             op_id: call.op_id.clone(),
             limits: Some(limits),
@@ -251,7 +254,7 @@ mod tests {
         };
         let read = op::Proposal::decode(encoded.encode_to_vec().as_slice()).expect("it is a proposal");
         let expected = op::Proposal {
-            stamp: Some(stamp),
+            time_and_seed: Some(time_and_seed),
             op: Some(op),
             op_id: call.op_id,
             limits: Some(limits),

@@ -1,7 +1,7 @@
 //! Locates everything in the cluster (nodes, the slot map, shard leaders) and routes operations and reads there.
 //!
 //! ```text
-//!   api, effects ─► Router ──propose──► leader here:  Stamp + Limits + Op ─► raft::Group
+//!   api, effects ─► Router ──propose──► leader here:  TimeAndSeed + Limits + Op ─► raft::Group
 //!                     │                 elsewhere:    peer stream `Proposals` ─► that node's ClusterService
 //!                     ├────read────► barrier (ReadIndex, coalesced) ─► wait applied here ─► local Snapshot
 //!                     ▼
@@ -16,7 +16,7 @@
 //! ```
 //!
 //! This folder never decides the outcome of an op, and never reads one that another folder created: the core's
-//! `op_facts` says what routing needs to know. It never holds state that cannot be read again from the system shard,
+//! `op_metadata` says what routing needs to know. It never holds state that cannot be read again from the system shard,
 //! which every node replicates. A call is retried with the same op id until its deadline: the caller sees an election as
 //! latency, not as an error.
 
@@ -75,7 +75,7 @@ pub use health::{watch_health, Troubles};
 pub use leader::{LeaderHooks, Reservations};
 pub use members::{keep_members, says_removed};
 pub use namespaces::{NamespaceError, Namespaces};
-pub use peers::{Lane, Peer, Peers};
+pub use peers::{Peer, Peers, Traffic};
 pub use problems::{problems, NodeState};
 pub use recover::Recovery;
 pub use router::{Router, RouterOptions};
@@ -83,5 +83,5 @@ pub use row_versions::RowVersions;
 pub use service::ClusterService;
 pub use slots::SlotMap;
 pub use standstill::Standstill;
-pub use status::NodeFacts;
+pub use status::NodeMetadata;
 pub use target::{Buffered, Committed, Queries, QueryResults, Target, SYSTEM_SHARD};

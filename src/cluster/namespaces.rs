@@ -1,9 +1,10 @@
 //! Finds namespaces by name or id in the local replica of the system shard, with a cache.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use statemachine::{state, tables, Fault, Kv};
 use tokio::sync::watch;
 use tokio::time::{timeout_at, Instant};
@@ -79,7 +80,7 @@ impl Namespaces {
     /// Reads the cache, then the local replica.
     fn find_locally(&self, key: Key<'_>) -> Result<Option<Arc<state::Namespace>>, RouteError> {
         let version = self.router.directory.row_versions.namespaces_version();
-        if let Some(cached) = self.cache.lock().expect("no panic while held").get(version, key) {
+        if let Some(cached) = self.cache.lock().get(version, key) {
             return Ok(Some(cached));
         }
         let Some(rows) = self.router.directory.local(SYSTEM_SHARD) else {
@@ -87,7 +88,7 @@ impl Namespaces {
         };
         let found = key.read(&rows).map_err(|fault| RouteError::unavailable(fault.to_string()))?.map(Arc::new);
         if let Some(found) = &found {
-            self.cache.lock().expect("no panic while held").insert(version, found);
+            self.cache.lock().insert(version, found);
         }
         Ok(found)
     }

@@ -1,9 +1,10 @@
 //! The other nodes: their addresses, the connections to them, and the check of their calls to this node.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use statemachine::state;
 use tonic::metadata::errors::InvalidMetadataValue;
@@ -25,7 +26,7 @@ const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
 /// Kind of connection. Long polls have their own, so that they never delay a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
+pub enum Traffic {
     Calls,
     Polls,
 }
@@ -39,7 +40,7 @@ pub struct Peers {
     /// Known nodes, with the peer addresses currently in use.
     nodes: RwLock<BTreeMap<u64, state::Node>>,
     addresses: Mutex<NodeAddresses>,
-    channels: Mutex<HashMap<(u64, Lane), (String, Channel)>>,
+    channels: Mutex<HashMap<(u64, Traffic), (String, Channel)>>,
     /// Nodes whose last call failed, with its time.
     suspects: Mutex<HashMap<u64, Instant>>,
     pub(super) test_partition: Arc<TestPartition>,
@@ -86,11 +87,11 @@ impl Peers {
 
     /// Returns all known nodes, including this one, ordered by id.
     pub fn nodes(&self) -> Vec<state::Node> {
-        self.nodes.read().expect("no panic while held").values().cloned().collect()
+        self.nodes.read().values().cloned().collect()
     }
 
     pub fn node(&self, id: u64) -> Option<state::Node> {
-        self.nodes.read().expect("no panic while held").get(&id).cloned()
+        self.nodes.read().get(&id).cloned()
     }
 
     /// Updates the directory from the rows of the system shard. Nodes without a row were removed. Ignores this node's
@@ -98,7 +99,7 @@ impl Peers {
     pub(super) fn update(&self, rows: Vec<state::Node>) {
         let this_node = self.this_node();
         let mut addresses = self.addresses();
-        let mut nodes = self.nodes.write().expect("no panic while held");
+        let mut nodes = self.nodes.write();
         if !rows.is_empty() {
             let is_member = |id| rows.iter().any(|row| row.node_id == id);
             nodes.retain(|id, _| *id == this_node || is_member(*id));
@@ -115,7 +116,7 @@ impl Peers {
 
     /// Adds nodes that this node learned of when it joined, before it has the system shard.
     pub(super) fn learn(&self, learned: Vec<(u64, String)>) {
-        let mut nodes = self.nodes.write().expect("no panic while held");
+        let mut nodes = self.nodes.write();
         for (node_id, peer_address) in learned {
             if node_id != self.this_node() {
                 let node = state::Node { node_id, peer_address, ..Default::default() };
@@ -126,13 +127,13 @@ impl Peers {
 
     /// Returns all possible addresses of the nodes.
     pub(super) fn addresses(&self) -> MutexGuard<'_, NodeAddresses> {
-        self.addresses.lock().expect("no panic while held")
+        self.addresses.lock()
     }
 
     /// Notes the address at which a node answered.
     pub(super) fn found(&self, node: u64, address: &str) {
         self.addresses().set_found(node, address);
-        let mut nodes = self.nodes.write().expect("no panic while held");
+        let mut nodes = self.nodes.write();
         if let Some(known) = nodes.get_mut(&node).filter(|known| known.peer_address != address) {
             tracing::info!(node, from = known.peer_address, to = address, "a node has moved to another address");
             address.clone_into(&mut known.peer_address);
@@ -140,7 +141,7 @@ impl Peers {
     }
 
     pub(super) fn note_answer(&self, node: u64, answered: bool) {
-        let mut suspects = self.suspects.lock().expect("no panic while held");
+        let mut suspects = self.suspects.lock();
         match answered {
             true => suspects.remove(&node),
             false => suspects.insert(node, Instant::now()),
@@ -148,36 +149,36 @@ impl Peers {
     }
 
     pub(super) fn is_suspect(&self, node: u64) -> bool {
-        let suspects = self.suspects.lock().expect("no panic while held");
+        let suspects = self.suspects.lock();
         suspects.get(&node).is_some_and(|since| since.elapsed() < SUSPECT_FOR)
     }
 
     /// Returns a connection to the node. It connects when first used and reconnects when it breaks.
-    pub fn connection(&self, node: u64, lane: Lane) -> Result<Peer, Status> {
+    pub fn connection(&self, node: u64, traffic: Traffic) -> Result<Peer, Status> {
         if self.test_partition.is_cut(node) {
             return Err(Status::unavailable(format!("test partition: cut off from node {node}")));
         }
         let address = self.address(node);
         let address = address.ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
-        let channel = self.channel(node, lane, address)?;
+        let channel = self.channel(node, traffic, address)?;
         Ok(InterceptedService::new(channel, self.headers(node)))
     }
 
     pub(super) fn client(&self, node: u64) -> Result<ClusterClient<Peer>, Status> {
-        let client = ClusterClient::new(self.connection(node, Lane::Calls)?);
+        let client = ClusterClient::new(self.connection(node, Traffic::Calls)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    fn channel(&self, node: u64, lane: Lane, address: String) -> Result<Channel, Status> {
-        let mut channels = self.channels.lock().expect("no panic while held");
-        if let Some((connected_to, channel)) = channels.get(&(node, lane)) {
+    fn channel(&self, node: u64, traffic: Traffic, address: String) -> Result<Channel, Status> {
+        let mut channels = self.channels.lock();
+        if let Some((connected_to, channel)) = channels.get(&(node, traffic)) {
             if *connected_to == address {
                 return Ok(channel.clone());
             }
         }
         let channel = transport::channel(&address, SETTINGS, self.connector.opener());
         let channel = channel.map_err(|error| Status::unavailable(format!("node {node}: {error}")))?;
-        channels.insert((node, lane), (address, channel.clone()));
+        channels.insert((node, traffic), (address, channel.clone()));
         Ok(channel)
     }
 
@@ -254,9 +255,9 @@ mod tests {
         let peers = Peers::new("blue", 1, []).expect("a plain id");
         for address in ["127.0.0.1:1", "127.0.0.1:2"] {
             peers.update(vec![node(2, address)]);
-            peers.connection(2, Lane::Calls).expect("known");
-            let channels = peers.channels.lock().expect("not poisoned");
-            assert_eq!(channels[&(2, Lane::Calls)].0, address);
+            peers.connection(2, Traffic::Calls).expect("known");
+            let channels = peers.channels.lock();
+            assert_eq!(channels[&(2, Traffic::Calls)].0, address);
         }
     }
 

@@ -186,7 +186,7 @@ mod tests {
     }
 
     /// Returns a cluster whose node 1 leads a shard of which all nodes are voters, and up to date.
-    fn whole(nodes: u64) -> ClusterStatusResponse {
+    fn healthy(nodes: u64) -> ClusterStatusResponse {
         let follower = |node_id| FollowerStatus { node_id, matching: 9000, ..Default::default() };
         let led =
             ReplicaStatus { committed: 9000, followers: (2..=nodes).map(follower).collect(), ..Default::default() };
@@ -200,17 +200,17 @@ mod tests {
 
     #[test]
     fn what_operators_want_is_no_problem() {
-        let mut status = whole(3);
+        let mut status = healthy(3);
         (status.nodes[1].member, status.nodes[2].kept_drained) = ("joining".into(), true);
         let states: Vec<_> = status.nodes.iter().map(|node| NodeState::of(node).name()).collect();
         assert_eq!(states, ["up", "joining", "drained"]);
-        assert_eq!([problems(&status), problems(&whole(1))], [[""; 0]; 2]);
+        assert_eq!([problems(&status), problems(&healthy(1))], [[""; 0]; 2]);
     }
 
     #[test]
     fn a_cluster_that_needs_every_node_has_a_problem() {
         let after = |nodes, change: fn(&mut ClusterStatusResponse)| {
-            let mut status = whole(nodes);
+            let mut status = healthy(nodes);
             change(&mut status);
             problems(&status).join("; ")
         };
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn two_followers_that_do_not_reach_each_other_are_a_problem() {
-        let mut status = whole(3);
+        let mut status = healthy(3);
         let to = |node_id| RoundTrip { node_id, micros: 100 };
         let restarted = NodeStatus { commit: "abc".into(), started: 1, heartbeat_micros: 180_000, ..node(2) };
         status.nodes[1] = NodeStatus { round_trips: vec![to(1)], ..restarted };

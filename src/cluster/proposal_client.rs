@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
@@ -96,7 +97,7 @@ impl ProposalClient {
     }
 
     fn stream(&self, node: u64, client: ClusterClient<Peer>) -> Arc<PeerStream> {
-        let mut streams = self.streams.lock().expect("nothing panics while it is held");
+        let mut streams = self.streams.lock();
         if let Some(stream) = streams.open.get(&node).filter(|stream| stream.is_open()) {
             return stream.clone();
         }
@@ -142,8 +143,8 @@ impl PeerStream {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<Answered>>>> {
-        self.waiting.lock().expect("nothing panics while it is held")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<Answered>>>> {
+        self.waiting.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Read barriers, coalesced: at most one runs per shard, and callers that arrive meanwhile share the next one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout_at, Instant};
 
@@ -46,7 +47,7 @@ impl Barriers {
     }
 
     fn queue(&self, router: &Arc<Router>, shard: u32) -> mpsc::Sender<Waiter> {
-        let mut shards = self.shards.lock().expect("no panic while held");
+        let mut shards = self.shards.lock();
         let queue = shards.entry(shard).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(WAITING_MAX);
             self.tasks.spawn("read barrier", serve(Arc::downgrade(router), shard, receiver));

@@ -82,7 +82,10 @@ impl Recovery {
 /// Returns the entry of an op. It uses the newest format, as no older node is left.
 fn command(kind: op::op::Kind) -> Command {
     let proposal = op::Proposal {
-        stamp: Some(op::Stamp { now: super::now(), seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
+        time_and_seed: Some(op::TimeAndSeed {
+            now: super::now(),
+            seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()),
+        }),
         op: Some(op::Op { kind: Some(kind) }),
         op_id: Bytes::copy_from_slice(&rand::random::<[u8; 8]>()),
         format: Format::NEWEST.number(),

@@ -3,8 +3,9 @@
 //! A leader takes an answer to a heartbeat only until the next one is due. So `raft.heartbeat` must be longer than a round trip.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// A round trip is the shortest of so many latest calls, because a busy node only ever makes a call longer.
 const SAMPLES: usize = 5;
@@ -16,7 +17,7 @@ pub(super) struct RoundTrips(Mutex<BTreeMap<u64, VecDeque<Duration>>>);
 
 impl RoundTrips {
     pub(super) fn note(&self, node: u64, took: Duration) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let samples = all.entry(node).or_default();
         samples.push_front(took);
         samples.truncate(SAMPLES);
@@ -24,15 +25,11 @@ impl RoundTrips {
 
     /// Makes the round trip to a node unknown, because it no longer answers.
     pub(super) fn forget(&self, node: u64) {
-        self.lock().remove(&node);
+        self.0.lock().remove(&node);
     }
 
     pub(super) fn to(&self, node: u64) -> Option<Duration> {
-        self.lock().get(&node).filter(|samples| samples.len() >= SAMPLES_MIN)?.iter().min().copied()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, VecDeque<Duration>>> {
-        self.0.lock().expect("no panic while held")
+        self.0.lock().get(&node).filter(|samples| samples.len() >= SAMPLES_MIN)?.iter().min().copied()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Routes ops and reads to the leader of their shard. Retries across elections until the caller's deadline.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
+use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
@@ -19,12 +20,12 @@ use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
 use super::round_trips::RoundTrips;
-use super::status::NodeFacts;
+use super::status::NodeMetadata;
 use super::tasks::Tasks;
 use super::{
     Buffered, Committed, Directory, Draining, LeaderHooks, QueryResults, Reservations, RouteError, Target, SYSTEM_SHARD,
 };
-use crate::raft::{Group, Groups, Leadership, OpenError, ProposeError, ReadError, Snapshot, Work};
+use crate::raft::{Group, Groups, Leadership, OpenError, ProposeError, ReadError, ReadView, Work};
 use crate::telemetry::traces;
 
 /// Maximum delay between two tries; it grows from `RETRY_DELAY_MIN` and is randomized.
@@ -41,7 +42,7 @@ pub struct RouterOptions {
     pub hooks: Arc<dyn LeaderHooks>,
     /// Reserves the pollers that wait on this node.
     pub reservations: Arc<dyn Reservations>,
-    pub facts: NodeFacts,
+    pub metadata: NodeMetadata,
 }
 
 pub struct Router {
@@ -49,7 +50,7 @@ pub struct Router {
     pub(super) groups: Arc<Groups>,
     pub(super) proposer: Proposer,
     pub(super) draining: Draining,
-    pub(super) facts: NodeFacts,
+    pub(super) metadata: NodeMetadata,
     proposal_client: ProposalClient,
     barriers: Barriers,
     pub(super) troubles: watch::Sender<Troubles>,
@@ -81,7 +82,7 @@ impl Router {
             directory: options.directory,
             groups: options.groups,
             draining: Draining::default(),
-            facts: options.facts,
+            metadata: options.metadata,
             troubles: watch::Sender::default(),
             undecided: Undecided::default(),
             round_trips: RoundTrips::default(),
@@ -255,7 +256,7 @@ impl Router {
     }
 
     /// Returns a consistent view of the target's shard that includes every write acknowledged before the call.
-    pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<Snapshot, RouteError> {
+    pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
         self.check_ready(target)?;
         let shard = self.directory.shard_of(target);
         let attributes = || vec![KeyValue::new("everstep.shard", i64::from(shard))];

@@ -3,8 +3,8 @@
 //! to its caller.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::Status;
 
@@ -40,7 +40,7 @@ pub(super) struct Sessions(Mutex<BTreeMap<u64, Session>>);
 impl Sessions {
     /// Registers a new stream. Fails if a newer one of the same process is known. A restarted process starts anew.
     pub(super) fn open(&self, node: u64, session: Session) -> Result<(), Status> {
-        let mut newest = self.0.lock().expect("nothing panics while holding the sessions");
+        let mut newest = self.0.lock();
         let known = newest.get(&node).filter(|known| known.incarnation == session.incarnation);
         if known.is_some_and(|known| known.number >= session.number) {
             return Err(Status::failed_precondition("a newer stream of this node has been opened"));
@@ -50,7 +50,7 @@ impl Sessions {
     }
 
     pub(super) fn is_newest(&self, node: u64, session: Session) -> bool {
-        self.0.lock().expect("nothing panics while holding the sessions").get(&node) == Some(&session)
+        self.0.lock().get(&node) == Some(&session)
     }
 }
 

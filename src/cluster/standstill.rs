@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use statemachine::{op, op_facts, state, Reject};
+use statemachine::{op, op_metadata, state, Reject};
 
 use super::members::{self, Rows};
 use super::{Directory, RouteError, Router};
@@ -67,7 +67,7 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 impl Directory {
     /// Returns why the op must not be proposed now.
     pub(super) fn standstill_for(&self, op: &op::Op) -> Option<Standstill> {
-        self.standstill().filter(|_| !op_facts::is_about_cluster(op))
+        self.standstill().filter(|_| !op_metadata::is_about_cluster(op))
     }
 
     /// Waits until the cluster does not stand still.

@@ -25,7 +25,7 @@ const QUARANTINED_MAX: usize = 20;
 
 /// Facts about this node that do not change while it runs.
 #[derive(Debug, Clone, Default)]
-pub struct NodeFacts {
+pub struct NodeMetadata {
     /// Random id of the data directory. Reveals that a node was started with another one.
     pub incarnation: Bytes,
     /// Allows tests to inject faults.
@@ -40,32 +40,32 @@ pub struct NodeFacts {
 impl Router {
     /// Returns the status of this node and its replicas.
     pub fn node_status(&self) -> admin::NodeStatus {
-        let facts = &self.facts;
+        let metadata = &self.metadata;
         let round_trip = |state::Node { node_id, .. }| {
             Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
         };
         admin::NodeStatus {
-            node_id: facts.node.node_id,
-            peer_address: facts.node.peer_address.clone(),
-            api_address: facts.node.api_address.clone(),
-            web_address: facts.node.web_address.clone(),
+            node_id: metadata.node.node_id,
+            peer_address: metadata.node.peer_address.clone(),
+            api_address: metadata.node.api_address.clone(),
+            web_address: metadata.node.web_address.clone(),
             up: true,
             version: version::VERSION.into(),
             commit: version::COMMIT.into(),
-            started: facts.started,
+            started: metadata.started,
             replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
             draining: self.draining.is_set(),
-            disk_full: self.groups.disk() != DiskState::Room,
+            disk_full: self.groups.disk() != DiskState::Enough,
             member: String::new(),
             kept_drained: false,
             pid: std::process::id(),
-            chaos: facts.chaos,
+            chaos: metadata.chaos,
             format: Format::NEWEST.number(),
             disk_free_bytes: self.groups.disk_free_bytes(),
             log_sync_micros: micros(self.groups.log_sync_time()),
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),
-            configured_nodes: facts.configured_nodes,
+            configured_nodes: metadata.configured_nodes,
             heartbeat_micros: micros(self.groups.config().heartbeat),
         }
     }
@@ -133,7 +133,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
-    let (status, totals) = (group.status(), tables::quarantine_totals(&group.snapshot()).unwrap_or_default());
+    let (status, totals) = (group.status(), tables::quarantine_totals(&group.read_view()).unwrap_or_default());
     admin::ReplicaStatus {
         refused_entries: totals.refused_entries,
         last_refused: totals.last_refused,

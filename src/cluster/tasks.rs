@@ -3,10 +3,11 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -100,7 +101,7 @@ impl Tasks {
     /// Waits until a task has panicked or failed. Returns the reason.
     pub async fn failed(&self) -> String {
         self.inner.failed.cancelled().await;
-        self.inner.failure.lock().expect("no panic while held").clone().unwrap_or_default()
+        self.inner.failure.lock().clone().unwrap_or_default()
     }
 
     /// Stops all tasks and waits for them, at most for `time_limit`.
@@ -116,7 +117,7 @@ impl Tasks {
 impl Inner {
     fn fail(&self, why: String) {
         tracing::error!("this node ends: {why}");
-        self.failure.lock().expect("no panic while held").get_or_insert(why);
+        self.failure.lock().get_or_insert(why);
         self.failed.cancel();
     }
 }

@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 #[derive(Default)]
 pub(super) struct TestPartition {
@@ -15,7 +16,7 @@ pub(super) struct TestPartition {
 
 impl TestPartition {
     pub(super) fn start(&self, nodes: &[u64], time: Duration) {
-        let mut until = self.until.lock().expect("no panic while held");
+        let mut until = self.until.lock();
         let end = Instant::now() + time;
         until.extend(nodes.iter().map(|&node| (node, end)));
         self.any.store(!until.is_empty(), Ordering::Release);
@@ -25,7 +26,7 @@ impl TestPartition {
         if !self.any.load(Ordering::Acquire) {
             return false;
         }
-        let mut until = self.until.lock().expect("no panic while held");
+        let mut until = self.until.lock();
         until.retain(|_, end| Instant::now() < *end);
         self.any.store(!until.is_empty(), Ordering::Release);
         until.contains_key(&node)

@@ -37,7 +37,7 @@ setting::section! {
 
 impl Auth {
     /// Refuses settings that have no effect without another one. `has_authorities`: client certificates are checked.
-    pub(super) fn check(&self, has_authorities: bool) -> anyhow::Result<()> {
+    pub(super) fn check(&self, has_ca: bool) -> anyhow::Result<()> {
         let with_tokens = [
             ("token_issuer", self.token_issuer.is_some()),
             ("token_audience", self.token_audience.is_some()),
@@ -51,7 +51,7 @@ impl Auth {
         for (key, _) in with_tokens.iter().filter(|(_, set)| *set) {
             ensure!(!self.token_keys.is_empty(), "auth.{key}: has no effect without auth.token_keys");
         }
-        ensure!(self.certificates.is_empty() || has_authorities, "auth.certificates: has no effect without tls.ca");
+        ensure!(self.certificates.is_empty() || has_ca, "auth.certificates: has no effect without tls.ca");
         for source in self.token_keys.iter().filter(|source| source.contains("://")) {
             ensure!(Self::is_safe_url(source), "auth.token_keys: {source} must begin with https://");
         }

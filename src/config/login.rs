@@ -21,7 +21,7 @@ const OWN_PARAMETERS: [&str; 8] = [
 ];
 
 setting::section! {
-    /// Login to the web pages at an identity provider, by OpenID Connect ([security](security.md#web-pages)).
+    /// Login to the web pages at an identity provider, by OpenID Connect ([security](security.md#web-ui)).
     pub struct Login: "login." {
         /// Issuer of the provider, such as `https://login.example.com`. `auth.token_keys` must have its keys. Absent: users log in with an
         /// API key or a token.

@@ -9,12 +9,12 @@ use crate::tls::Files;
 setting::section! {
     /// Encryption of the ports for clients: API, web pages, HTTP and metrics ([security](security.md)).
     pub struct Tls: "tls." {
-        /// Certificate of this node, with those of intermediate authorities (PEM). Absent: no encryption. A changed file is used at
+        /// Certificate of this node, with those of intermediate CAs (PEM). Absent: no encryption. A changed file is used at
         /// once for new connections.
         certificate: Option<PathBuf> = None;
         /// Private key of the certificate (PEM).
         key: Option<PathBuf> = None;
-        /// Authorities of the clients' certificates (PEM). Absent: clients need none.
+        /// CAs of the clients' certificates (PEM). Absent: clients need none.
         ca: Option<PathBuf> = None;
         /// Refuse clients without a certificate from `ca`. With `false`, an API key or a token is enough, see `[auth]`.
         client_certificates: bool = true;
@@ -30,7 +30,7 @@ setting::section! {
         certificate: Option<PathBuf> = None;
         /// Private key of the certificate (PEM).
         key: Option<PathBuf> = None;
-        /// Authorities of the nodes' certificates (PEM).
+        /// CAs of the nodes' certificates (PEM).
         ca: Option<PathBuf> = None;
         /// DNS name in the certificates of all nodes. A certificate without it opens no peer port.
         name: String = "everstep-node".into();
@@ -61,7 +61,7 @@ fn files(section: &'static str, paths: [&Option<PathBuf>; 3]) -> anyhow::Result<
             section,
             certificate: certificate.clone(),
             key: key.clone(),
-            authorities: ca.map(|path| ("ca", path.clone())),
+            cas: ca.map(|path| ("ca", path.clone())),
         })),
         [None, None, None] => Ok(None),
         [None, ..] => bail!("{section}.certificate: required with the other files of [{section}]"),

@@ -18,7 +18,7 @@ setting::section! {
         /// Path under which a proxy serves the pages, such as `/everstep`. Absent: `/`.
         public_path: Option<String> = None;
         /// Names under which browsers reach the pages, if these are public and users need no login. Other sites could otherwise
-        /// change workflows ([security](security.md#web-pages)).
+        /// change workflows ([security](security.md#web-ui)).
         hosts: Vec<String> = Vec::new();
     }
 }

@@ -1,8 +1,9 @@
 //! Receives effects from the apply threads and dispatches them without waiting.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::ReservationAnswer;
 use statemachine::{state, tables, Effect, QueueKey, TaskType};
@@ -155,7 +156,7 @@ fn queue_and_config(row: state::QueueConfig) -> Option<(QueueKey, TaskQueueConfi
 
 impl EffectSink for EffectDispatcher {
     fn applied(&self, shard: u32, _is_leader: bool, effects: Vec<Effect>) {
-        let leaders = self.shard_leaders.lock().expect("no panic while held");
+        let leaders = self.shard_leaders.lock();
         let leader = leaders.get(&shard);
         for effect in effects {
             self.dispatch(shard, effect, leader);
@@ -163,7 +164,7 @@ impl EffectSink for EffectDispatcher {
     }
 
     fn leadership(&self, shard: u32, term: Option<u64>) {
-        let mut leaders = self.shard_leaders.lock().expect("no panic while held");
+        let mut leaders = self.shard_leaders.lock();
         // The tasks of an earlier term are stopped before new ones start.
         let before = leaders.remove(&shard);
         match term {

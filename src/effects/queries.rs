@@ -2,10 +2,11 @@
 //! next workflow task takes them to a worker. The completion of that task contains the answers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::RunRef;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::{self, RunKey};
@@ -82,8 +83,8 @@ impl QueryRegistry {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     fn add(
@@ -134,7 +135,7 @@ impl State {
 
 impl Ticket {
     fn answering(&self) -> bool {
-        let state = self.state.lock().expect("no panic while held");
+        let state = self.state.lock();
         let of_run = state.runs.get(&self.run_id).map(Vec::as_slice).unwrap_or_default();
         of_run.iter().any(|waiting| waiting.id == self.id && waiting.answering)
     }
@@ -142,7 +143,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state.lock();
         state.answer(&self.run_id, |waiting| (waiting.id == self.id).then_some(Some(Buffered::Dispatch)));
     }
 }

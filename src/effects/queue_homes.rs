@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, FutureExt};
 use statemachine::QueueKey;
 
 use crate::cluster::tasks::Tasks;
-use crate::cluster::{Directory, Lane};
+use crate::cluster::{Directory, Traffic};
 use crate::matching::{send, Call, Matching, Reply, Topology};
 
 pub struct QueueHomes {
@@ -73,8 +73,8 @@ impl Topology for QueueHomes {
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
         let lane = match call {
-            Call::PollTask(_) => Lane::Polls,
-            _ => Lane::Calls,
+            Call::PollTask(_) => Traffic::Polls,
+            _ => Traffic::Calls,
         };
         let directory = self.directory.clone();
         async move {

@@ -1,11 +1,12 @@
 //! Proposes the ops that matching needs: tasks that leave a sticky queue, and started tasks whose poller has left.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::QueryTask;
-use statemachine::op::{op, NamespaceFacts, Op, ResetSticky, ReturnTask, TaskRef, UnqueueTask};
+use statemachine::op::{op, NamespaceMetadata, Op, ResetSticky, ReturnTask, TaskRef, UnqueueTask};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, Instant};
 
@@ -55,7 +56,7 @@ impl TaskProposer {
     fn unqueue(&self, task: Task) {
         let key = task.key();
         {
-            let mut moving = self.moving.lock().expect("no panic while held");
+            let mut moving = self.moving.lock();
             if moving.len() >= MOVING_MAX || !moving.insert(key.clone()) {
                 return;
             }
@@ -68,7 +69,7 @@ impl TaskProposer {
             if let Err(error) = router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {
                 tracing::debug!(%error, "cannot move a task out of its unpolled sticky queue yet");
             }
-            moving.lock().expect("no panic while held").remove(&key);
+            moving.lock().remove(&key);
         });
     }
 
@@ -76,8 +77,8 @@ impl TaskProposer {
         let router = self.router.clone();
         self.tasks.spawn("leave a sticky queue", async move {
             let QueryTask { namespace_id, namespace, workflow_id, run_id, .. } = query;
-            let facts = NamespaceFacts { id: namespace_id.clone(), name: namespace, ..Default::default() };
-            let reset = ResetSticky { namespace: Some(facts), workflow_id: workflow_id.clone(), run_id };
+            let metadata = NamespaceMetadata { id: namespace_id.clone(), name: namespace, ..Default::default() };
+            let reset = ResetSticky { namespace: Some(metadata), workflow_id: workflow_id.clone(), run_id };
             let target = Target::Workflow { namespace_id: &namespace_id, workflow_id: &workflow_id };
             let op = Op { kind: Some(op::Kind::ResetSticky(reset)) };
             if let Err(error) = router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {

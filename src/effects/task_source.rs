@@ -15,7 +15,7 @@ use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;
 use crate::cluster::Directory;
 use crate::matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 
 /// Maximum number of rows counted per shard for a backlog.
 const COUNTED_MAX: usize = 1_000_000;
@@ -30,7 +30,7 @@ impl ReadyTaskSource {
         Self { directory, requests }
     }
 
-    fn led_shards(&self) -> Vec<(u32, Snapshot)> {
+    fn led_shards(&self) -> Vec<(u32, ReadView)> {
         let shards = self.directory.data_shards().into_iter().filter(|&shard| self.directory.leads(shard));
         shards.filter_map(|shard| Some((shard, self.directory.local(shard)?))).collect()
     }

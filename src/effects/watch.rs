@@ -1,9 +1,10 @@
 //! Notifies long polls of histories and results when their run changes.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -36,7 +37,7 @@ struct Watched {
 impl Watchers {
     /// Starts to watch a run, with a `reader` of its shard. Callers must read the run after this call, so that they miss no change.
     pub fn watch(self: &Arc<Self>, run_id: &str, reader: Option<Reader>) -> Watch {
-        let mut runs = self.runs.lock().expect("no panic while held");
+        let mut runs = self.runs.lock();
         if !runs.contains_key(run_id) && runs.len() >= WATCHED_MAX {
             return Watch { registered: None };
         }
@@ -56,14 +57,14 @@ impl Watchers {
     }
 
     pub(super) fn changed(&self, run_id: &str, progress: Progress) {
-        if let Some(watched) = self.runs.lock().expect("no panic while held").get(run_id) {
+        if let Some(watched) = self.runs.lock().get(run_id) {
             watched.progress.send_replace(progress);
         }
     }
 
     /// Wakes all watches, after the replica has installed a snapshot and so skipped entries with their Effects.
     pub(super) fn wake_all(&self) {
-        for watched in self.runs.lock().expect("no panic while held").values() {
+        for watched in self.runs.lock().values() {
             watched.progress.send_modify(|_| {});
         }
     }
@@ -98,7 +99,7 @@ impl Watch {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        let mut runs = self.watchers.runs.lock().expect("no panic while held");
+        let mut runs = self.watchers.runs.lock();
         if let Some(watched) = runs.get_mut(&self.run_id) {
             watched.watches -= 1;
             if watched.watches == 0 {
@@ -123,7 +124,7 @@ mod tests {
         two.changed().await;
         assert_eq!((one.progress(), two.progress()), (progress, progress));
         drop((one, two));
-        assert!(watchers.runs.lock().expect("not poisoned").is_empty());
+        assert!(watchers.runs.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

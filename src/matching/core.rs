@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use statemachine::{op, QueueKey, TaskType};
 
-use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome};
+use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome};
 use super::namespace_usage::NamespaceUsage;
 use super::queue::{Listing, Queue};
 use super::rate_limits::Settings;
@@ -18,7 +18,7 @@ pub(super) const SHARE_MIN: usize = 16;
 #[derive(Debug)]
 pub(super) struct ParkedPoller {
     pub(super) queue: QueueKey,
-    pub(super) origin: Origin,
+    pub(super) source: PollSource,
     pub(super) poller: op::Poller,
     pub(super) reservation: Option<u64>,
     pub(super) since: i64,
@@ -112,7 +112,7 @@ impl Core {
     // ---- pollers ----
 
     pub(super) fn poll(&mut self, now: i64, poll: Poll) -> Result<Polled, Exhausted> {
-        let goes = self.draining && poll.origin == Origin::Local;
+        let goes = self.draining && poll.source == PollSource::Local;
         if goes || self.is_shut_down(now, &poll.queue.namespace_id, &poll.poller) {
             return Ok(Polled::Empty);
         }
@@ -133,7 +133,7 @@ impl Core {
         if poll.queue.task_type == TaskType::Activity {
             queue.rate_limits.request(now, poll.rate);
         }
-        let is_local = poll.origin == Origin::Local;
+        let is_local = poll.source == PollSource::Local;
         let held = is_local.then(|| queue.expected_polls.take_held(&poll.poller)).flatten();
         let served = match held {
             Some(started) => Some(Polled::Started(Box::new(started))),
@@ -157,11 +157,11 @@ impl Core {
         }
         let id = PollerId(self.number());
         let queue = self.queues.get_mut(&poll.queue).expect("made above");
-        queue.park(poll.origin, id);
+        queue.park(poll.source, id);
         let key = poll.queue.clone();
         let parked = ParkedPoller {
             queue: poll.queue,
-            origin: poll.origin,
+            source: poll.source,
             poller: poll.poller,
             reservation: None,
             since: now,
@@ -263,7 +263,7 @@ impl Core {
     /// Removes a poller whose client left. Does nothing if the poller was served already.
     pub(super) fn leave(&mut self, now: i64, poller: PollerId) {
         let Some(parked) = self.remove_poller(now, poller) else { return };
-        if let (Origin::Local, Some(queue)) = (parked.origin, self.queues.get_mut(&parked.queue)) {
+        if let (PollSource::Local, Some(queue)) = (parked.source, self.queues.get_mut(&parked.queue)) {
             queue.expected_polls.poll_cancelled(&parked.poller);
         }
     }
@@ -445,7 +445,7 @@ impl Core {
     }
 
     pub(super) fn serve(&mut self, now: i64, poller: PollerId, delivery: Delivery) {
-        let served = self.remove_poller(now, poller).filter(|parked| parked.origin == Origin::Local);
+        let served = self.remove_poller(now, poller).filter(|parked| parked.source == PollSource::Local);
         if let (Some(parked), Delivery::Task(task)) = (served, &delivery) {
             if let Some(queue) = self.queues.get_mut(&parked.queue) {
                 let waited = task.ready_time - self.skew - parked.since;

@@ -8,9 +8,9 @@ use super::types::{Started, Task};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PollerId(pub(super) u64);
 
-/// Origin of a poller.
+/// Where a poll comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum PollSource {
     /// Its worker called this node.
     Local,
     /// Another node registered it here.
@@ -29,7 +29,7 @@ pub(super) enum QueueHome {
 pub(super) struct Poll {
     pub(super) queue: QueueKey,
     pub(super) home: QueueHome,
-    pub(super) origin: Origin,
+    pub(super) source: PollSource,
     /// Set for a worker's own sticky queue. Always `false` for polls registered by another node.
     pub(super) sticky: bool,
     pub(super) poller: op::Poller,

@@ -1,8 +1,8 @@
 //! Offers ready tasks to pollers of this node or to the queue's home.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
 use tokio::sync::mpsc;
@@ -53,7 +53,7 @@ impl Matching {
         if self.shared.stopped.is_cancelled() {
             return;
         }
-        let (sender, receiver) = self.shared.outboxes.get(node);
+        let (sender, receiver) = self.shared.send_queues.get(node);
         if let Some(receiver) = receiver {
             tokio::spawn(self.clone().run_outbox(node, receiver));
         }
@@ -125,12 +125,12 @@ pub(super) enum Outgoing {
 }
 
 /// Bounded queues of outgoing messages, one per peer, created when first needed.
-pub(super) struct Outboxes {
+pub(super) struct SendQueues {
     capacity: usize,
     senders: Mutex<HashMap<u64, mpsc::Sender<Outgoing>>>,
 }
 
-impl Outboxes {
+impl SendQueues {
     pub(super) fn new(capacity: usize) -> Self {
         Self { capacity, senders: Mutex::default() }
     }
@@ -138,7 +138,7 @@ impl Outboxes {
     /// Returns the sender of a peer's queue. If the queue is new, also returns the receiver, which needs a task to read
     /// it.
     fn get(&self, node: u64) -> (mpsc::Sender<Outgoing>, Option<mpsc::Receiver<Outgoing>>) {
-        let mut senders = self.senders.lock().expect("nothing panics while it is held");
+        let mut senders = self.senders.lock();
         if let Some(sender) = senders.get(&node) {
             return (sender.clone(), None);
         }

@@ -7,7 +7,7 @@ use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::messages::{Delivery, Offered, Origin, Poll, QueueHome, Reason};
+use super::messages::{Delivery, Offered, Poll, PollSource, QueueHome, Reason};
 use super::service::{Matching, Registered};
 use super::topology::Lanes;
 use super::wire;
@@ -130,7 +130,7 @@ impl Matching {
         let poll = Poll {
             queue,
             home: QueueHome::Here,
-            origin: Origin::Remote,
+            source: PollSource::Remote,
             sticky: false,
             poller: request.poller.unwrap_or_default(),
             rate: request.max_tasks_per_second,

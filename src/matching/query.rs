@@ -1,9 +1,9 @@
 //! Queries: tasks that exist in memory only. The worker's answer is sent to the node where the caller waits.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
@@ -230,7 +230,7 @@ impl Queries {
         Self { limit, inner: Mutex::new(Waiting { next: first, waiting: HashMap::new() }) }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.inner.lock().expect("nothing panics while it is held")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Waiting> {
+        self.inner.lock()
     }
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use super::backlog::{Backlog, Page};
 use super::expected_polls::ExpectedPolls;
-use super::messages::{Origin, PollerId, QueueHome};
+use super::messages::{PollSource, PollerId, QueueHome};
 use super::poller_history::PollerHistory;
 use super::rate_limits::RateLimits;
-use super::rate_meter::{PriorityRates, TokenBucket};
+use super::rate_meter::PriorityRates;
 use super::recent_tasks::RecentTasks;
 use super::types::{span, LaneKey, Place, Started, Task, DEFAULT_PRIORITY};
+use crate::rate_limit::{Limit, TokenBucket};
 
 /// A worker is advised to add pollers if tasks wait longer than this, ns.
 const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;
@@ -45,7 +46,7 @@ pub(super) struct Queue {
     pub(super) dispatched: PriorityRates,
     pub(super) rate_limits: RateLimits,
     /// Limits how often workers are advised to add pollers.
-    advice: Option<TokenBucket>,
+    advice: Option<TokenBucket<i64>>,
     /// Parked pollers of this node, and those that other nodes registered here. They are served in this order, each set in order of
     /// arrival.
     local: BTreeSet<PollerId>,
@@ -118,10 +119,10 @@ impl Queue {
         self.worker_gone = true;
     }
 
-    pub(super) fn park(&mut self, origin: Origin, poller: PollerId) {
-        match origin {
-            Origin::Local => self.local.insert(poller),
-            Origin::Remote => self.remote.insert(poller),
+    pub(super) fn park(&mut self, source: PollSource, poller: PollerId) {
+        match source {
+            PollSource::Local => self.local.insert(poller),
+            PollSource::Remote => self.remote.insert(poller),
         };
     }
 
@@ -211,12 +212,8 @@ impl Queue {
         if !behind && (self.parked() > 0 || self.added.rate(now) <= self.dispatched.rate(now) * 1.2) {
             return false;
         }
-        let advice = self.advice.get_or_insert_with(|| TokenBucket::new(now, ADVICE_RATE));
-        let given = advice.ready(now);
-        if given {
-            advice.take(1.0);
-        }
-        given
+        let advice = self.advice.get_or_insert_with(|| TokenBucket::full(now, Limit::per_second(ADVICE_RATE)));
+        advice.try_take(now)
     }
 
     /// Returns the time at which the rate limits allow the next task, if they hold it back.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
 
-use super::rate_meter::TokenBucket;
 use super::types::{LaneKey, Task};
+use crate::rate_limit::{Limit, TokenBucket};
 
 /// The rate that stands for no limit. Workers of the Go SDK send it by default.
 pub const RATE_UNLIMITED: f64 = 100_000.0;
@@ -48,8 +48,8 @@ pub(super) struct RateLimits {
     settings: Settings,
     /// `max_tasks_per_second` of the latest poll.
     requested: Option<f64>,
-    queue: Option<TokenBucket>,
-    keys: HashMap<String, TokenBucket>,
+    queue: Option<TokenBucket<i64>>,
+    keys: HashMap<String, TokenBucket<i64>>,
 }
 
 impl RateLimits {
@@ -76,8 +76,8 @@ impl RateLimits {
     fn update_bucket(&mut self, now: i64) {
         let requested = self.requested.filter(|rate| *rate < RATE_UNLIMITED);
         match (self.settings.rate.or(requested), &mut self.queue) {
-            (Some(rate), Some(bucket)) => bucket.set_rate(now, rate),
-            (Some(rate), none) => *none = Some(TokenBucket::new(now, rate)),
+            (Some(rate), Some(bucket)) => bucket.set_limit(now, Limit::per_second(rate)),
+            (Some(rate), none) => *none = Some(TokenBucket::full(now, Limit::per_second(rate))),
             (None, queue) => *queue = None,
         }
     }
@@ -95,12 +95,13 @@ impl RateLimits {
 
     /// Returns whether the limit of the queue allows a task now.
     pub(super) fn allows(&mut self, now: i64) -> bool {
-        self.queue.as_mut().is_none_or(|bucket| bucket.ready(now))
+        self.queue.as_mut().is_none_or(|bucket| bucket.has_token(now))
     }
 
     /// Returns whether the limit of the fairness key allows a task of this lane now. Queries are never delayed.
     pub(super) fn allows_lane(&mut self, now: i64, lane: &LaneKey, weight: f32) -> bool {
-        *lane == LaneKey::QUERIES || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.ready(now))
+        *lane == LaneKey::QUERIES
+            || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.has_token(now))
     }
 
     /// Counts a task against the limits: 1 when it is dispatched, and -1 if it turns out not to exist.
@@ -111,20 +112,20 @@ impl RateLimits {
         }
     }
 
-    fn key(&mut self, now: i64, key: &str, weight: f32) -> Option<&mut TokenBucket> {
+    fn key(&mut self, now: i64, key: &str, weight: f32) -> Option<&mut TokenBucket<i64>> {
         let rate = self.settings.key_rate? * f64::from(weight);
         if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(key) {
             self.keys.clear();
         }
-        let bucket = self.keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::new(now, rate));
-        bucket.set_rate(now, rate);
+        let bucket = self.keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::full(now, Limit::per_second(rate)));
+        bucket.set_limit(now, Limit::per_second(rate));
         Some(bucket)
     }
 
     /// Returns the time at which the limits allow a task of one of these fairness keys.
     pub(super) fn next<'k>(&self, now: i64, waiting: impl Iterator<Item = &'k String>) -> Option<i64> {
         let queue = match &self.queue {
-            Some(bucket) => Some(bucket.next(now)?),
+            Some(bucket) => Some(bucket.next_token(now)?),
             None => None,
         };
         let keys = match self.settings.key_rate {

@@ -108,7 +108,7 @@ impl Core {
         let Some((key, id)) = self.unreserve(now, reservation) else { return };
         let queue = self.queues.get_mut(&key).expect("the queue of a reserved poller is known");
         let parked = &self.pollers[&id];
-        queue.park(parked.origin, id);
+        queue.park(parked.source, id);
         if parked.stopped {
             self.end(now, id, Delivery::Empty);
         } else if let Some(started) = queue.expected_polls.take_held(&parked.poller) {

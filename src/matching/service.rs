@@ -2,10 +2,11 @@
 //! core's.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::TaskRef;
@@ -17,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::Call;
 use super::core::Core;
-use super::messages::{Delivery, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
-use super::offers::Outboxes;
+use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
+use super::offers::SendQueues;
 use super::query::Queries;
 use super::task_guards::UnstartedTask;
 use super::topology::{TaskSource, Topology};
@@ -43,7 +44,7 @@ pub(super) struct Shared {
     pub(super) topology: Arc<dyn Topology>,
     pub(super) source: Arc<dyn TaskSource>,
     inner: Mutex<Inner>,
-    pub(super) outboxes: Outboxes,
+    pub(super) send_queues: SendQueues,
     pub(super) queries: Queries,
     pub(super) workers: Workers,
     clock: Clock,
@@ -93,7 +94,7 @@ impl Matching {
             topology,
             source,
             inner: Mutex::new(inner),
-            outboxes: Outboxes::new(limits.offers_per_peer),
+            send_queues: SendQueues::new(limits.offers_per_peer),
             queries: Queries::new(limits.queries, clock.now() as u64),
             workers: Workers::default(),
             clock,
@@ -157,7 +158,7 @@ impl Matching {
         let poll = Poll {
             home: self.home_of(&request.queue),
             queue: request.queue,
-            origin: Origin::Local,
+            source: PollSource::Local,
             sticky: request.sticky,
             poller: request.poller,
             rate: request.max_tasks_per_second,
@@ -345,7 +346,7 @@ impl Matching {
 
     /// Runs one step of the core and executes its outputs.
     pub(super) fn with_inner<R>(&self, step: impl FnOnce(&mut Inner, i64) -> R) -> R {
-        let mut inner = self.shared.inner.lock().expect("no step of the core panics");
+        let mut inner = self.shared.inner.lock();
         let now = self.now();
         inner.core.skew = self.time() - now;
         let result = step(&mut inner, now);

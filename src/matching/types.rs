@@ -83,7 +83,7 @@ impl Task {
     pub fn key(&self) -> TaskKey {
         let op::TaskRef { scheduled_event_id, stamp, attempt, .. } = self.task;
         match &self.query {
-            Some(query) => TaskKey::Query { origin: query.origin_node, id: query.id },
+            Some(query) => TaskKey::Query { source: query.origin_node, id: query.id },
             None => TaskKey::Stored { run_id: self.task.run_id.clone(), scheduled_event_id, stamp, attempt },
         }
     }
@@ -119,7 +119,7 @@ impl Place {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TaskKey {
     Stored { run_id: String, scheduled_event_id: i64, stamp: u64, attempt: i32 },
-    Query { origin: u64, id: u64 },
+    Query { source: u64, id: u64 },
 }
 
 /// One long poll of a worker.

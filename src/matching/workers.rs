@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::find_workers_response::Seen as WireSeen;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
@@ -44,7 +44,7 @@ pub struct WorkerPage {
 
 impl Workers {
     fn record(&self, now: i64, namespace_id: &str, heartbeats: Vec<WorkerHeartbeat>) {
-        let mut seen = self.seen.lock().expect("no panic while held");
+        let mut seen = self.seen.lock();
         for heartbeat in heartbeats {
             let key = (namespace_id.to_owned(), heartbeat.worker_instance_key.clone());
             seen.insert(key, Seen { heartbeat, at: now });
@@ -61,7 +61,7 @@ impl Workers {
             only => (Included(key(only)), Included(key(only))),
         };
         let max = (request.max as usize).clamp(1, PAGE_MAX);
-        let seen = self.seen.lock().expect("no panic while held");
+        let seen = self.seen.lock();
         let of_namespace = seen.range(range).take_while(|((id, _), _)| *id == request.namespace_id);
         of_namespace.map(|(_, seen)| seen).filter(|seen| seen.is_fresh(now)).take(max).cloned().collect()
     }

@@ -6,7 +6,7 @@ use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
 /// Minimum limit; the default of many systems.
 const FILES_MIN: u64 = 1024;
-/// Files kept free for journals, manifests, locks, outgoing connections and snapshots.
+/// Files kept free for WALs, manifests, locks, outgoing connections and snapshots.
 const OTHER_FILES: u64 = 128;
 const CLIENTS_MAX: u64 = 10_000;
 const PEERS_MAX: u64 = 1024;

@@ -7,20 +7,21 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::storage::{ApplyResponder, EntryResponder};
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use prost::Message;
 use statemachine::budget::Cost;
 use statemachine::quarantine::{About, Refusal};
 use statemachine::{op, tables, Effect, Fault, Outcome, Txn};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::binary::{op_name, Binary, Cause};
 use super::failed_entry::Stage;
-use super::program::{op_name, Cause, Program};
 use super::recent_rows::{CurrentRows, RecentRows};
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftStoredMembership, Response, TypeConfig};
@@ -103,7 +104,7 @@ pub struct Context {
     pub sink: Arc<dyn EffectSink>,
     pub is_leader: Arc<AtomicBool>,
     pub time: Arc<ShardTime>,
-    pub program: Program,
+    pub binary: Binary,
 }
 
 impl Applier {
@@ -116,7 +117,7 @@ impl Applier {
         let written = recent.clone();
         let (shard, sink, time) = (context.shard, context.sink.clone(), context.time.clone());
         blocking::thread(format!("apply-{shard}"), queue, move |job: Job| {
-            let mut written = written.lock().expect("no panic while held");
+            let mut written = written.lock();
             let result = context.apply(job.batch, &mut written, &publish);
             drop(written);
             job.done.send(result).ok();
@@ -134,7 +135,7 @@ impl Applier {
 
     /// Announces that a snapshot has replaced the shard's rows, any of which may have changed.
     pub fn installed(&self, applied: Option<LogId>, time: i64) {
-        self.recent.lock().expect("no panic while held").clear();
+        self.recent.lock().clear();
         self.time.applied(time);
         self.sink.applied(self.shard, false, vec![Effect::ClusterChanged]);
         self.applied.send_replace(applied);
@@ -168,7 +169,7 @@ impl Context {
         publish: &watch::Sender<Option<LogId>>,
     ) -> io::Result<Rest> {
         let started = Instant::now();
-        let stored = self.store.snapshot();
+        let stored = self.store.read_view();
         let rows = CurrentRows { recent, stored: &stored };
         let (mut entries, mut failure) = (batch.entries.as_slice(), None);
         let (txn, results) = loop {
@@ -185,7 +186,7 @@ impl Context {
         let failure = failure.map(|(mut failed, about)| {
             failed.refusal.subject = about.map(|about| about.subject(&txn)).transpose()?.or(failed.refusal.subject);
             if let (Stage::Failed, Some((entry, _))) = (failed.stage, batch.entries.get(entries.len())) {
-                failed.refusal.others = failing_deadlines::find(&self.program, &txn, entry, &failed.refusal)?;
+                failed.refusal.others = failing_deadlines::find(&self.binary, &txn, entry, &failed.refusal)?;
             }
             Ok::<_, Fault>(*failed)
         });
@@ -271,7 +272,7 @@ impl Context {
         if let Some(promise) = proposal.promise {
             return Err(Halt::Failure(Box::new(Failure { refusal: *promise, stage: Stage::Promised }), None));
         }
-        let reason = match self.program.try_apply(txn, &proposal) {
+        let reason = match self.binary.try_apply(txn, &proposal) {
             Ok(outcome) => {
                 self.report_if_slow(index, &proposal, started.elapsed(), outcome.spent);
                 return Ok(outcome);

@@ -20,11 +20,11 @@ async fn three_nodes_agree_and_survive_their_leader() {
     let node = &cluster.nodes[&leader];
     let read = node.group.read_index().await.expect("a quorum answers");
     node.group.wait_applied(read).await.expect("the group runs");
-    assert!(node.group.snapshot().applied().expect("rows can be read").is_some_and(|applied| applied.index >= read));
+    assert!(node.group.read_view().applied().expect("rows can be read").is_some_and(|applied| applied.index >= read));
     let status = node.group.status();
     assert_eq!((status.leader, status.voters.len(), status.followers.len()), (Some(leader), 3, 2));
-    assert_eq!(node.sink.terms.lock().expect("no panic").last(), Some(&Some(status.term)));
-    assert!(*node.sink.effects.lock().expect("no panic") >= 20);
+    assert_eq!(node.sink.terms.lock().last(), Some(&Some(status.term)));
+    assert!(*node.sink.effects.lock() >= 20);
 
     cluster.stop(leader).await;
     let started = Instant::now();
@@ -40,12 +40,13 @@ async fn three_nodes_agree_and_survive_their_leader() {
 async fn a_shards_time_goes_on_on_every_node_and_after_a_restart() {
     const SECOND: i64 = 1_000_000_000;
     let mut cluster = Cluster::start(3, RaftConfig::default()).await;
-    let mut stamped = op::Proposal::decode(proposal("ahead")).expect("it was just encoded");
-    stamped.stamp = stamped.stamp.map(|stamp| op::Stamp { now: 5000 * SECOND, ..stamp });
-    let stamped = Bytes::from(stamped.encode_to_vec());
+    let mut proposed = op::Proposal::decode(proposal("ahead")).expect("it was just encoded");
+    proposed.time_and_seed =
+        proposed.time_and_seed.map(|time_and_seed| op::TimeAndSeed { now: 5000 * SECOND, ..time_and_seed });
+    let proposed = Bytes::from(proposed.encode_to_vec());
     let (leader, applied) = loop {
         let leader = cluster.leader().await;
-        match cluster.nodes[&leader].group.propose(stamped.clone()).await {
+        match cluster.nodes[&leader].group.propose(proposed.clone()).await {
             Ok(applied) => break (leader, applied),
             Err(ProposeError::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             Err(error) => panic!("{error}"),
@@ -166,11 +167,11 @@ async fn every_replica_refuses_an_entry_that_cannot_be_read() {
     cluster.all_equal_at(first).await;
     let leader = cluster.leader().await;
     let group = &cluster.nodes[&leader].group;
-    let before = group.snapshot().digest().expect("rows can be read");
+    let before = group.read_view().digest().expect("rows can be read");
     let refused = group.propose(Bytes::from_static(&[0xff; 9])).await.expect("it is answered");
     let Some(op::answer::Kind::Reject(reject)) = refused.answer.kind else { panic!("{refused:?}") };
     assert_eq!(reject.code, statemachine::reject::code::INVALID_ARGUMENT);
-    assert_eq!(group.snapshot().digest().expect("rows can be read"), before, "it wrote nothing");
+    assert_eq!(group.read_view().digest().expect("rows can be read"), before, "it wrote nothing");
     cluster.all_equal_at(refused.index).await;
     cluster.stop(leader).await;
     cluster.restart(leader).await;
@@ -222,11 +223,11 @@ async fn a_proposal_for_another_term_is_not_taken() {
 async fn a_single_node_restarts_with_everything() {
     let mut cluster = Cluster::start(1, RaftConfig::default()).await;
     let last = cluster.propose("one").await;
-    let digest = cluster.nodes[&1].group.snapshot().digest().expect("rows can be read");
+    let digest = cluster.nodes[&1].group.read_view().digest().expect("rows can be read");
     cluster.stop(1).await;
     cluster.restart(1).await;
     cluster.nodes[&1].group.wait_applied(last).await.expect("the group runs");
-    assert_eq!(cluster.nodes[&1].group.snapshot().digest().expect("rows can be read"), digest);
+    assert_eq!(cluster.nodes[&1].group.read_view().digest().expect("rows can be read"), digest);
     let leader = cluster.leader().await;
     let read = cluster.nodes[&leader].group.read_index().await.expect("it is its own quorum");
     assert!(read >= last);

@@ -46,7 +46,7 @@ pub async fn open(directory: &Path) -> Arc<Groups> {
         data_dir: directory.to_path_buf(),
         raft,
         storage: StorageConfig { disk_reserve_bytes: 0, ..StorageConfig::default() },
-        program: Default::default(),
+        binary: Default::default(),
     };
     let groups = Groups::open(options, Arc::new(Alone), Arc::new(Alone)).await.expect("the stores open");
     for shard in SHARDS {
@@ -133,7 +133,7 @@ fn acknowledged(output: &Output) -> Vec<(String, u64)> {
 /// Returns all rows of a shard as one sequence of bytes.
 fn rows(group: &Group) -> Vec<u8> {
     let mut all = Vec::new();
-    let scanned = group.snapshot().scan(&[], &[0xff; 4], &mut |key, value| {
+    let scanned = group.read_view().scan(&[], &[0xff; 4], &mut |key, value| {
         all.extend_from_slice(key);
         all.extend_from_slice(value);
         true
@@ -229,7 +229,7 @@ fn rows_and_what_is_applied_are_written_as_one() {
     let output = run_child(directory.path(), "half_a_batch_child", "apply.before_write=delay(1500)");
     assert!(!output.status.success(), "it was not killed\n{}", String::from_utf8_lossy(&output.stderr));
     let store = store(&directory.path().join("a"));
-    let has = |name: &str| store.snapshot().get(name.as_bytes()).expect("rows can be read").is_some();
+    let has = |name: &str| store.read_view().get(name.as_bytes()).expect("rows can be read").is_some();
     assert_eq!(store.progress().applied, Some(id(1)), "the second batch was never written");
     assert!(has("first") && !has("second"));
 }
@@ -255,7 +255,7 @@ fn an_installation_is_all_or_nothing() {
         let output = run_child(directory.path(), "install_child", &format!("{point}=abort"));
         assert!(!output.status.success(), "{point}: it was not killed");
         let store = store(&directory.path().join("b"));
-        let has = |name: &str| store.snapshot().get(name.as_bytes()).expect("rows can be read").is_some();
+        let has = |name: &str| store.read_view().get(name.as_bytes()).expect("rows can be read").is_some();
         let expected = match *point {
             "install.after_marker" => (id(9), false, true),
             _ => (id(5), true, false),

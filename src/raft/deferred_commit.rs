@@ -3,10 +3,11 @@
 //! The follower stores and acknowledges entries at once, but keeps the leader's commit index from openraft for a moment. To Raft, this is
 //! a message that arrives late.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::types::{RaftLogId, RaftVote, TypeConfig};
@@ -71,7 +72,7 @@ impl DeferredCommit {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while holding the commit index")
+        self.0.lock()
     }
 }
 

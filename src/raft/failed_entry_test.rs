@@ -81,7 +81,7 @@ async fn a_follower_that_was_away_gets_the_entry_as_refused() {
     cluster.restart(away).await;
     let last = cluster.propose("three").await;
     cluster.all_equal_at(last).await;
-    let found = tables::refused_entry(&cluster.nodes[&away].group.snapshot(), refusal.index).expect("readable");
+    let found = tables::refused_entry(&cluster.nodes[&away].group.read_view(), refusal.index).expect("readable");
     assert_eq!(found, Some(refusal));
 }
 

@@ -12,7 +12,7 @@ use statemachine::quarantine::{FailedDeadline, Refusal};
 use statemachine::tables::{self, DeadlineKey};
 use statemachine::{shard_row_for, Fault, Kv, Txn};
 
-use super::program::{Cause, Program};
+use super::binary::{Binary, Cause};
 use super::types::RaftEntry;
 
 /// Maximum number of deadlines that are tried, and time after which no further one is. Replicas may find different ones: they agree
@@ -25,19 +25,19 @@ const BYTES_MAX: usize = 32 << 10;
 /// Fires each deadline that is due at a failed Tick by itself, and keeps nothing of that. Returns one failure for each subject besides
 /// that of `first`; none if the entry is no Tick.
 pub(super) fn find(
-    program: &Program,
+    binary: &Binary,
     rows: &dyn Kv,
     entry: &RaftEntry,
     first: &Refusal,
 ) -> Result<Vec<FailedDeadline>, Fault> {
     match tick_of_one(entry).filter(|_| first.subject.is_some()) {
-        Some(proposal) => try_each(program, rows, &proposal, first, TIME_MAX),
+        Some(proposal) => try_each(binary, rows, &proposal, first, TIME_MAX),
         None => Ok(Vec::new()),
     }
 }
 
 fn try_each(
-    program: &Program,
+    binary: &Binary,
     rows: &dyn Kv,
     proposal: &Proposal,
     first: &Refusal,
@@ -50,7 +50,7 @@ fn try_each(
         if began.elapsed() > time_max || bytes > BYTES_MAX {
             break;
         }
-        let failure = try_first(program, &untried, proposal)?;
+        let failure = try_first(binary, &untried, proposal)?;
         key.delete(&mut untried);
         let is_new = |failure: &FailedDeadline| {
             failure.subject != first.subject && found.iter().all(|known| known.subject != failure.subject)
@@ -73,9 +73,9 @@ fn tick_of_one(entry: &RaftEntry) -> Option<Proposal> {
 }
 
 /// Returns the failure of the first due deadline, if it fails on a subject.
-fn try_first(program: &Program, rows: &dyn Kv, proposal: &Proposal) -> Result<Option<FailedDeadline>, Fault> {
+fn try_first(binary: &Binary, rows: &dyn Kv, proposal: &Proposal) -> Result<Option<FailedDeadline>, Fault> {
     let mut txn = Txn::new(rows);
-    let reason = match program.try_apply(&mut txn, proposal) {
+    let reason = match binary.try_apply(&mut txn, proposal) {
         Ok(_) => return Ok(None),
         Err(Cause::Node(fault)) => return Err(fault),
         Err(Cause::Entry(reason)) => reason,
@@ -106,8 +106,8 @@ mod tests {
         let proposal = later.proposal(Kind::Tick(Tick { max: 1 }));
         let subject = Subject { namespace_id: later.namespace.id.clone(), id: "bad1".into(), ..Default::default() };
         let first = Refusal { subject: Some(subject), ..Default::default() };
-        let program = Program::with_panics("test", "Tick:bad*");
-        let found = try_each(&program, &rows, &proposal, &first, Duration::MAX).expect("no fault");
+        let binary = Binary::with_panics("test", "Tick:bad*");
+        let found = try_each(&binary, &rows, &proposal, &first, Duration::MAX).expect("no fault");
         let mut ids: Vec<_> = found.into_iter().filter_map(|failure| Some(failure.subject?.id)).collect();
         ids.sort();
         assert_eq!(ids, ["bad2", "bad3"]);

@@ -2,8 +2,9 @@
 //! than the network then slows down the sender instead of filling this node's memory.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -57,8 +58,8 @@ impl Drop for Releaser {
 }
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<OwnedSemaphorePermit>> {
-        self.reserved.lock().expect("nothing panics while holding the permits")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, VecDeque<OwnedSemaphorePermit>> {
+        self.reserved.lock()
     }
 }
 

@@ -22,8 +22,8 @@ use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::shard_time::ShardTime;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
-use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, Snapshot};
-use crate::storage::{DiskWatch, LogId, LogMark, ShardLog, StateStore, Work};
+use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, ReadView};
+use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
 
 /// Time for which a proposal waits while this replica waits at an entry that it cannot apply.
 const FAILED_ENTRY_WAIT: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ pub struct Group {
     pub(super) raft: RaftHandle,
     pub(super) log: Arc<ShardLog>,
     /// Notes on disk how far the log has come, so that a later start notices lost entries.
-    pub(super) log_mark: LogMark,
+    pub(super) log_watermark: LogWatermark,
     /// The shard's rows and snapshots.
     pub(super) store: Arc<StateStore>,
     /// The last entry whose rows can be read.
@@ -232,12 +232,12 @@ impl Group {
     }
 
     /// Returns a consistent view of this replica's rows as of its last applied batch.
-    pub fn snapshot(&self) -> Snapshot {
-        self.store.snapshot()
+    pub fn read_view(&self) -> ReadView {
+        self.store.read_view()
     }
 
     /// Waits until this replica has applied `index`, and returns its rows as they are then. Returns `None` if it has already gone further.
-    pub async fn snapshot_at(&self, index: u64) -> Option<Snapshot> {
+    pub async fn read_view_at(&self, index: u64) -> Option<ReadView> {
         let snapshot = self.captures.request(index);
         let is_past = self.applied.borrow().is_some_and(|applied| applied.index >= index);
         // An entry that was applied just now may have sent it all the same.
@@ -356,13 +356,13 @@ impl Group {
     }
 
     /// Returns true if the log has grown beyond the position noted on disk.
-    pub(super) fn log_is_unnoted(&self) -> bool {
-        self.log_mark.is_behind(&self.log, self.store.progress().applied)
+    pub(super) fn watermark_is_behind(&self) -> bool {
+        self.log_watermark.is_behind(&self.log, self.store.progress().applied)
     }
 
     /// Notes on disk how far the log has come.
-    pub(super) fn note_log(&self) {
-        if let Err(error) = self.log_mark.note(&self.log, self.store.progress().applied) {
+    pub(super) fn advance_watermark(&self) {
+        if let Err(error) = self.log_watermark.advance(&self.log, self.store.progress().applied) {
             // Harmless: without the note, a later loss of entries is noticed by the leader only.
             tracing::debug!(shard = self.shard, %error, "cannot note the end of the log");
         }

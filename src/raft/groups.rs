@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::EmptyNode;
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::raft_server::{Raft, RaftServer};
 use statemachine::tables;
 use tokio::sync::watch;
@@ -25,18 +26,19 @@ use super::network::{Factory, Peers, Recipients, MESSAGE_BYTES_MAX};
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
-    group, heartbeats, maintenance, purge, reclaim, server, waiting_leader, EffectSink, Group, Identity, Leadership,
-    LogHoldOptions, OpenError, PeerDirectory, Program, RaftConfig, RaftOptions, Snapshot,
+    group, heartbeats, maintenance, purge, reclaim, server, waiting_leader, Binary, EffectSink, Group, Identity,
+    Leadership, LogHoldOptions, OpenError, PeerDirectory, RaftConfig, RaftOptions, ReadView,
 };
 use crate::storage::{
-    blocking, inherited, DiskState, DiskWatch, LogId, LogMark, LogStore, Resources, ShardLog, StateStore, StoreError,
+    blocking, inherited, DiskState, DiskWatch, LogId, LogStore, LogWatermark, Resources, ShardLog, StateStore,
+    StoreError,
 };
 
 /// This node's groups, and the resources that they share: the log store, connections to peers, caches and the disk's free space.
 pub struct Groups {
     identity: Arc<Identity>,
     config: RaftConfig,
-    program: Program,
+    binary: Binary,
     state_dir: PathBuf,
     resources: Resources,
     log: Arc<LogStore>,
@@ -58,7 +60,7 @@ pub struct Groups {
 struct Stores {
     log: Arc<ShardLog>,
     store: Arc<StateStore>,
-    log_mark: LogMark,
+    log_watermark: LogWatermark,
     /// The last entry that another program may have applied.
     inherited: Option<LogId>,
     bytes_since_snapshot: u64,
@@ -80,7 +82,7 @@ impl Groups {
             peers: Peers::new(identity.clone(), peers, group::answer_timeout(&options.raft)),
             identity,
             config: options.raft,
-            program: options.program,
+            binary: options.binary,
             state_dir: options.data_dir.join("state"),
             disk: DiskWatch::start(&options.data_dir, resources.config.disk_reserve_bytes),
             resources,
@@ -100,11 +102,11 @@ impl Groups {
 
     /// Keeps log entries for backups from now on.
     pub fn hold_logs(&self, options: LogHoldOptions) {
-        *self.log_hold.lock().expect("no panic while held") = options;
+        *self.log_hold.lock() = options;
     }
 
     pub(super) fn log_hold_options(&self) -> LogHoldOptions {
-        *self.log_hold.lock().expect("no panic while held")
+        *self.log_hold.lock()
     }
 
     /// Returns whether a shard has so much log that a backup should not wait any longer.
@@ -131,18 +133,18 @@ impl Groups {
     }
 
     /// Returns the rows on disk of a shard that is not started; its log may have newer entries. `None` if this node has no data of it.
-    pub async fn stored_rows(&self, shard: u32) -> Result<Option<Snapshot>, OpenError> {
+    pub async fn stored_rows(&self, shard: u32) -> Result<Option<ReadView>, OpenError> {
         if !self.has_data(shard) {
             return Ok(None);
         }
         let _starting = self.starting.lock().await;
-        if let Some(store) = self.lock_opened().get(&shard) {
-            return Ok(Some(store.snapshot()));
+        if let Some(store) = self.opened.lock().get(&shard) {
+            return Ok(Some(store.read_view()));
         }
         let (directory, resources) = (self.state_dir.join(shard.to_string()), self.resources.clone());
         let store = Arc::new(run_blocking(move || StateStore::open(&directory, &resources)).await?);
-        let rows = store.snapshot();
-        self.lock_opened().insert(shard, store);
+        let rows = store.read_view();
+        self.opened.lock().insert(shard, store);
         Ok(Some(rows))
     }
 
@@ -153,9 +155,9 @@ impl Groups {
         if let Some(group) = self.group(shard) {
             return Ok(group);
         }
-        let Stores { log, store, log_mark, inherited, bytes_since_snapshot } = self.open_stores(shard).await?;
+        let Stores { log, store, log_watermark, inherited, bytes_since_snapshot } = self.open_stores(shard).await?;
         let is_leader = Arc::new(AtomicBool::new(false));
-        let time = tables::shard_time(&store.snapshot()).map_err(|fault| OpenError::Raft(fault.to_string()))?;
+        let time = tables::shard_time(&store.read_view()).map_err(|fault| OpenError::Raft(fault.to_string()))?;
         let time = Arc::new(ShardTime::new(time));
         let context = applier::Context {
             shard,
@@ -163,7 +165,7 @@ impl Groups {
             sink: self.sink.clone(),
             is_leader: is_leader.clone(),
             time: time.clone(),
-            program: self.program.clone(),
+            binary: self.binary.clone(),
         };
         let captures = Arc::new(Captures::default());
         let recipients = Arc::new(Recipients::new(self.identity.node, log.vote()));
@@ -188,7 +190,7 @@ impl Groups {
             config: self.config.clone(),
             raft,
             log,
-            log_mark,
+            log_watermark,
             store,
             applied,
             leadership,
@@ -250,17 +252,17 @@ impl Groups {
     async fn open_stores(&self, shard: u32) -> Result<Stores, OpenError> {
         let (log, directory, resources) =
             (self.log.clone(), self.state_dir.join(shard.to_string()), self.resources.clone());
-        let (opened, program) = (self.lock_opened().remove(&shard), self.program.clone());
+        let (opened, binary) = (self.opened.lock().remove(&shard), self.binary.clone());
         let stores = run_blocking(move || {
             let store = opened.map_or_else(|| StateStore::open(&directory, &resources).map(Arc::new), Ok)?;
             let log = log.shard(shard)?;
             // Must come before `repair`, which may change the end of the log.
-            let log_mark = LogMark::open(&directory, &log)?;
+            let log_watermark = LogWatermark::open(&directory, &log)?;
             repair(&log, &store)?;
-            let inherited = inherited(&directory, &log, program.name())?;
+            let inherited = inherited(&directory, &log, binary.name())?;
             let snapshot = store.checkpoint().and_then(|checkpoint| checkpoint.last());
             let bytes_since_snapshot = log.estimate_bytes(snapshot.map_or(0, |last| last.index + 1))?;
-            Ok(Stores { log, store, log_mark, inherited, bytes_since_snapshot })
+            Ok(Stores { log, store, log_watermark, inherited, bytes_since_snapshot })
         })
         .await?;
         Ok(stores)
@@ -302,7 +304,7 @@ impl Groups {
 
     /// Adapts compactions to the free disk space: one at a time when it is short, none when it is critical. Blocks on the disk.
     pub(super) fn limit_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
-        self.resources.compact_one_at_a_time(disk != DiskState::Room)?;
+        self.resources.compact_one_at_a_time(disk != DiskState::Enough)?;
         self.log.allow_compactions(disk < DiskState::Critical)?;
         self.groups().iter().try_for_each(|group| group.store().adapt_compactions(disk))
     }
@@ -333,7 +335,7 @@ impl Groups {
 
     /// Stops every group and flushes all state. To avoid an interruption, callers transfer leaderships away first.
     pub async fn shutdown(&self) {
-        self.lock_opened().clear();
+        self.opened.lock().clear();
         let groups = std::mem::take(&mut *self.lock());
         for group in groups.values() {
             if let Err(error) = group.raft().shutdown().await {
@@ -347,7 +349,7 @@ impl Groups {
                 group.store().flush()?;
             }
             log.close();
-            groups.values().for_each(|group| group.note_log());
+            groups.values().for_each(|group| group.advance_watermark());
             Ok(())
         });
         if let Err(error) = closed.await {
@@ -355,12 +357,8 @@ impl Groups {
         }
     }
 
-    fn lock_opened(&self) -> std::sync::MutexGuard<'_, BTreeMap<u32, Arc<StateStore>>> {
-        self.opened.lock().expect("nothing panics while holding the opened stores")
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u32, Arc<Group>>> {
-        self.groups.lock().expect("nothing panics while holding the groups")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u32, Arc<Group>>> {
+        self.groups.lock()
     }
 }
 

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, RwLock};
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::Status;
@@ -104,18 +105,18 @@ impl Identity {
     }
 
     pub fn origin(&self) -> Arc<Origin> {
-        self.known.read().expect("nothing panics while holding the origin").origin.clone()
+        self.known.read().origin.clone()
     }
 
     pub fn set_origin(&self, origin: Origin) {
-        let mut known = self.known.write().expect("nothing panics while holding the origin");
+        let mut known = self.known.write();
         known.sent = origin.to_string().parse().ok().filter(|_| origin.is_known());
         known.origin = Arc::new(origin);
     }
 
     /// Refuses calls without an origin from now on.
     pub fn require_origins(&self) {
-        self.known.write().expect("nothing panics while holding the origin").origin_required = true;
+        self.known.write().origin_required = true;
     }
 
     /// Adds the caller, the target and the cluster to the metadata of a call.
@@ -123,7 +124,7 @@ impl Identity {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(FROM, self.node.into());
         metadata.insert(TO, to.into());
-        let known = self.known.read().expect("nothing panics while holding the origin");
+        let known = self.known.read();
         if let Some(origin) = &known.sent {
             metadata.insert(ORIGIN, origin.clone());
         }
@@ -150,7 +151,7 @@ impl Identity {
 
     fn check_origin(&self, from: u64, other: &Origin) -> Result<(), Status> {
         let (own, origin_required) = {
-            let known = self.known.read().expect("nothing panics while holding the origin");
+            let known = self.known.read();
             (known.origin.clone(), known.origin_required)
         };
         let is_taken = match (own.is_known(), other.is_known()) {
@@ -174,7 +175,7 @@ impl Identity {
     }
 
     fn log_refusal(&self, from: u64, own: &Origin, other: &Origin) {
-        let mut last_logged = self.last_logged.lock().expect("nothing panics while holding a time");
+        let mut last_logged = self.last_logged.lock();
         if last_logged.is_none_or(|last_logged| last_logged.elapsed() >= REFUSAL_LOG_INTERVAL) {
             *last_logged = Some(Instant::now());
             tracing::error!(node = from, %own, %other, "refusing calls from another cluster with the same name; see docs/membership.md");

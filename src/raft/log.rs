@@ -161,7 +161,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(self.log.truncate_after(last.as_ref().map(codec::log_id_to_store))?)
     }
 
-    /// Returns before the purge is on disk, because a leader's heartbeats would have to wait as well. That is safe: the journal keeps the
+    /// Returns before the purge is on disk, because a leader's heartbeats would have to wait as well. That is safe: the WAL keeps the
     /// order of writes, and a purge that is lost in a crash only leaves more log than needed.
     async fn purge(&mut self, id: RaftLogId) -> io::Result<()> {
         Ok(self.log.purge(codec::log_id_to_store(&id), Box::new(|| {}))?)

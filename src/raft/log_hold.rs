@@ -1,8 +1,8 @@
 //! Keeps the entries of a shard's log that a backup has not copied yet, or that a waiting replica needs, up to a limit.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Time for which a single copy keeps the log after its latest request.
@@ -40,40 +40,36 @@ struct Measured {
 
 impl LogHold {
     pub fn note_copied(&self, index: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.copied = state.copied.max(index);
     }
 
     /// Keeps the entries after `index` for a while.
     pub fn lease(&self, index: u64) {
-        self.lock().lease = Some((index, Instant::now()));
+        self.0.lock().lease = Some((index, Instant::now()));
     }
 
     /// Keeps the log for a while, because a replica waits at this failed entry. It cannot install a snapshot meanwhile, so it counts for
     /// the quorum only as long as it can get the entries.
     pub fn note_waiting(&self, index: u64) {
-        self.lock().waiting = Some((index.saturating_sub(1), Instant::now()));
+        self.0.lock().waiting = Some((index.saturating_sub(1), Instant::now()));
     }
 
     /// Returns the entry after which the log is wanted.
     pub(super) fn wanted_after(&self, options: LogHoldOptions) -> Option<u64> {
-        let state = self.lock();
+        let state = self.0.lock();
         let leased = [state.lease, state.waiting].into_iter().flatten().filter(|(_, at)| at.elapsed() < LEASE);
         leased.map(|(index, _)| index).chain(options.is_continuous.then_some(state.copied)).min()
     }
 
     /// Returns the size of the log after an entry, if it was measured. `appended` is `ShardLog::appended_bytes`.
     pub(super) fn bytes_after(&self, index: u64, appended: u64) -> Option<u64> {
-        let measured = self.lock().measured.filter(|measured| measured.after == index)?;
+        let measured = self.0.lock().measured.filter(|measured| measured.after == index)?;
         Some(measured.bytes + appended.saturating_sub(measured.appended))
     }
 
     pub(super) fn note_size(&self, after: u64, bytes: u64, appended: u64) {
-        self.lock().measured = Some(Measured { after, bytes, appended });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic while held")
+        self.0.lock().measured = Some(Measured { after, bytes, appended });
     }
 }
 

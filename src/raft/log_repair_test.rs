@@ -49,7 +49,7 @@ async fn starts_and_goes_on(directory: &Path, applied: LogId) {
     leads(&group).await;
     let next = group.propose(proposal("next")).await.expect("it goes on");
     assert!(next.index > applied.index);
-    assert!(group.snapshot().get(ROW).expect("rows can be read").is_some());
+    assert!(group.read_view().get(ROW).expect("rows can be read").is_some());
     groups.shutdown().await;
 }
 

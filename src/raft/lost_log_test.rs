@@ -1,4 +1,4 @@
-//! Tests nodes whose journal has lost its end, because the disk lost it or an older copy was restored. Such a node must not take part any
+//! Tests nodes whose WAL has lost its end, because the disk lost it or an older copy was restored. Such a node must not take part any
 //! more: its vote would count as if it still had everything that it acknowledged.
 //!
 //! The node that its leader stops is this test binary, run again with `CHILD` set, because it ends its process.
@@ -19,12 +19,12 @@ const CHILD: &str = "EVERSTEP_LOST_LOG_TEST_DIRECTORY";
 const OTHERS: &str = "EVERSTEP_LOST_LOG_TEST_OTHERS";
 const THIRD: u64 = 3;
 
-/// Removes the last quarter of the largest journal.
-fn cut_journal(data: &Path) {
-    let journals = fs_err::read_dir(data.join("log")).expect("the log's directory").map(|entry| entry.expect("a file"));
-    let journals = journals.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|kind| kind == "log"));
-    let journal = journals.max_by_key(|path| fs_err::metadata(path).expect("a file").len()).expect("a journal");
-    let file = fs_err::File::options().write(true).open(journal).expect("the node is down");
+/// Removes the last quarter of the largest WAL.
+fn cut_wal(data: &Path) {
+    let wals = fs_err::read_dir(data.join("log")).expect("the log's directory").map(|entry| entry.expect("a file"));
+    let wals = wals.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+    let wal = wals.max_by_key(|path| fs_err::metadata(path).expect("a file").len()).expect("a WAL");
+    let file = fs_err::File::options().write(true).open(wal).expect("the node is down");
     let length = file.metadata().expect("a file").len();
     assert!(length > 1000, "nothing to cut");
     file.set_len(length - length / 4).expect("cut");
@@ -52,7 +52,7 @@ async fn a_node_whose_log_ends_before_its_note_does_not_start() {
         }
     }
 
-    cut_journal(&data);
+    cut_wal(&data);
     let others = Arc::new(Others(BTreeMap::new()));
     let opened = Node::try_open(1, cluster.data.path(), others, RaftConfig::default(), 0).await;
     // As the program prints it.
@@ -170,7 +170,7 @@ async fn a_follower_that_lost_what_it_acknowledged_is_fenced_by_its_leader() {
 
     third.kill();
     let data = cluster.data.path().join(THIRD.to_string());
-    cut_journal(&data);
+    cut_wal(&data);
     // Without the note, the node cannot notice the loss by itself; its leader must.
     if note(&data).exists() {
         fs_err::remove_file(note(&data)).expect("removed");

@@ -72,7 +72,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
             self.apply_batch(batch).await?;
-            self.captures.applied(last, || self.store.snapshot());
+            self.captures.applied(last, || self.store.read_view());
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             // Either the old or the new rows may be live now; only a restart can find out.
             fatal::stop("installing a snapshot", error);
         }
-        let time = tables::shard_time(&self.store.snapshot()).map_err(io::Error::other)?;
+        let time = tables::shard_time(&self.store.read_view()).map_err(io::Error::other)?;
         self.applier.installed(self.store.progress().applied, time);
         Ok(())
     }

@@ -17,7 +17,7 @@ const ROUNDS_PER_SNAPSHOT: usize = 10;
 
 /// Runs until `stop` is cancelled or the groups are dropped.
 pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
-    let mut last_disk = DiskState::Room;
+    let mut last_disk = DiskState::Enough;
     for round in 0_usize.. {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -26,11 +26,11 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
         let Some(groups) = groups.upgrade() else { return };
         let (all, disk) = (groups.groups(), groups.disk());
         // Repeated while space is short, because a store may have been opened since.
-        if disk != DiskState::Room || last_disk != disk {
+        if disk != DiskState::Enough || last_disk != disk {
             limit_compactions(&groups, disk).await;
             last_disk = disk;
         }
-        let is_turn = disk != DiskState::Room && round.is_multiple_of(ROUNDS_PER_SNAPSHOT);
+        let is_turn = disk != DiskState::Enough && round.is_multiple_of(ROUNDS_PER_SNAPSHOT);
         let in_turn = if is_turn { all.get(round / ROUNDS_PER_SNAPSHOT % all.len().max(1)) } else { None };
         for group in &all {
             flush_if_due(group, &groups.resources().config).await;
@@ -38,14 +38,14 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
                 group.make_snapshot().await;
             }
             purge::purge(group, disk, groups.log_hold_options()).await;
-            if group.log_is_unnoted() {
+            if group.watermark_is_behind() {
                 let group = group.clone();
                 // Has no result. If it panicked, the next call panics as well.
-                let _noted = blocking::spawn(move || group.note_log()).await;
+                let _noted = blocking::spawn(move || group.advance_watermark()).await;
             }
         }
         update_gauges(&all);
-        metrics::gauge!(storage::metric::DISK_FULL).set(f64::from(u8::from(disk != DiskState::Room)));
+        metrics::gauge!(storage::metric::DISK_FULL).set(f64::from(u8::from(disk != DiskState::Enough)));
     }
 }
 

@@ -33,6 +33,7 @@
 //! Ops are opaque here; of the shard's rows, this folder reads only the shard's time (`shard_time`).
 
 mod applier;
+mod binary;
 mod captures;
 pub mod codec;
 mod copy;
@@ -55,7 +56,6 @@ mod maintenance;
 pub mod metric;
 mod network;
 mod options;
-mod program;
 mod purge;
 mod rebuild;
 mod recent_rows;
@@ -69,8 +69,9 @@ mod waiting_leader;
 
 use statemachine::Effect;
 
-pub use crate::storage::{DiskState, Snapshot, Work};
+pub use crate::storage::{DiskState, ReadView, Work};
 use crate::transport;
+pub use binary::Binary;
 pub use deferred_commit::Reader;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use failed_entry::{FailedEntry, Stage};
@@ -79,7 +80,6 @@ pub use groups::Groups;
 pub use identity::{Identity, Origin};
 pub use log_hold::{LogHold, LogHoldOptions};
 pub use options::{RaftConfig, RaftOptions};
-pub use program::Program;
 pub use rebuild::Rebuild;
 pub use recover::{Replica, StoppedNode};
 pub use status::{FollowerStatus, GroupStatus};

@@ -123,7 +123,7 @@ async fn a_snapshot_that_the_disk_has_no_room_for_is_refused_at_once() {
     assert_eq!(refused.message(), format!("no room on the disk for a snapshot of {} bytes", 1_u64 << 61));
     let node = &cluster.nodes[&2];
     assert_eq!(node.group.store().checkpoint().and_then(|snapshot| snapshot.last()), None);
-    assert_eq!(node.groups.disk(), crate::storage::DiskState::Room);
+    assert_eq!(node.groups.disk(), crate::storage::DiskState::Enough);
 }
 
 /// Everything beyond the stream's flow-control limit and the sockets' buffers stays with the sender.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Identity, Program};
+use super::{Binary, Identity};
 use crate::storage::StorageConfig;
 
 pub struct RaftOptions {
@@ -14,7 +14,7 @@ pub struct RaftOptions {
     pub data_dir: PathBuf,
     pub raft: RaftConfig,
     pub storage: StorageConfig,
-    pub program: Program,
+    pub binary: Binary,
 }
 
 setting::section! {

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openraft::storage::RaftLogStorage;
+use parking_lot::Mutex;
 
 use super::codec;
 use super::crash_test::{check, leads, open};
@@ -46,7 +47,7 @@ async fn propose(group: Arc<Group>, stop: Arc<AtomicBool>, acknowledged: Acknowl
     while !stop.load(Ordering::Relaxed) {
         let name = format!("s{}-{number:06}", group.shard());
         let applied = group.propose(proposal(&name)).await.expect("a lone node accepts");
-        acknowledged.lock().expect("no panic").push((name, applied.index));
+        acknowledged.lock().push((name, applied.index));
         number += 1;
     }
 }
@@ -79,7 +80,7 @@ async fn run(groups: &Groups, disk: &TestDisk, directory: &Path) -> Vec<Vec<(Str
     for _ in 0..3 {
         for group in groups.groups() {
             purge(&group).await;
-            let before = acknowledged.lock().expect("no panic").clone();
+            let before = acknowledged.lock().clone();
             disk.cut_power(&directory.join(format!("left-{}", cuts.len())));
             cuts.push(before);
         }

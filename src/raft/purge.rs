@@ -16,11 +16,11 @@ pub(super) async fn purge(group: &Group, disk: DiskState, hold: LogHoldOptions) 
     let purged = group.log.bounds().0.map_or(0, |id| id.index);
     // Estimated from the mean size of recent entries.
     let kept = group.config.log_entries_kept.min(LOG_BYTES_KEPT / group.log.mean_entry_bytes().max(1));
-    let kept = if disk == DiskState::Room { kept } else { kept.min(LOG_ENTRIES_KEPT_WHEN_SHORT) };
+    let kept = if disk == DiskState::Enough { kept } else { kept.min(LOG_ENTRIES_KEPT_WHEN_SHORT) };
     // In large steps, because each purge leaves a range tombstone in RocksDB.
     let excess = if snapshot.saturating_sub(purged) > kept + kept / 4 { snapshot - kept } else { 0 };
     let mut last = excess.max(group.unwanted_log.load(Ordering::Relaxed).min(snapshot));
-    if let Some(held) = held_after(group, hold).await.filter(|_| disk == DiskState::Room) {
+    if let Some(held) = held_after(group, hold).await.filter(|_| disk == DiskState::Enough) {
         last = last.min(held);
     }
     if last > purged {

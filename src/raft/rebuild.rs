@@ -17,7 +17,7 @@ use super::recent_rows::RecentRows;
 use super::recover::only_voter;
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry};
-use super::{codec, EffectSink, Program, Replica, Snapshot, StoppedNode};
+use super::{codec, Binary, EffectSink, ReadView, Replica, StoppedNode};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
 /// A replica that is being rebuilt.
@@ -50,7 +50,7 @@ impl StoppedNode {
             sink: Arc::new(NoEffects),
             is_leader: Arc::new(AtomicBool::new(false)),
             time: Arc::new(ShardTime::new(0)),
-            program: Program::default(),
+            binary: Binary::default(),
         };
         let (applied, reached) = (watch::Sender::new(None), ShardRow::default());
         Ok(Rebuild { node: self.node, log, context, recent: RecentRows::default(), applied, reached })
@@ -76,8 +76,8 @@ impl Rebuild {
         self.store().progress().applied.map_or(0, |applied| applied.index)
     }
 
-    pub fn rows(&self) -> Snapshot {
-        self.store().snapshot()
+    pub fn rows(&self) -> ReadView {
+        self.store().read_view()
     }
 
     /// Applies the entries that follow the last one, but none later than `until`. Returns false once there was a later one.

@@ -6,7 +6,7 @@ use statemachine::kv::Visit;
 use statemachine::tables::Table;
 use statemachine::{Fault, Kv};
 
-use crate::storage::Snapshot;
+use crate::storage::ReadView;
 
 /// Maximum size of a generation of rows.
 const BYTES_MAX: usize = 2 << 20;
@@ -56,7 +56,7 @@ impl RecentRows {
 /// The rows of the store, with the recent ones in front.
 pub(super) struct CurrentRows<'r> {
     pub(super) recent: &'r RecentRows,
-    pub(super) stored: &'r Snapshot,
+    pub(super) stored: &'r ReadView,
 }
 
 impl Kv for CurrentRows<'_> {

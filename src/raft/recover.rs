@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 
 use super::log_repair::repair;
 use super::types::{Command, RaftEntry, RaftMembership};
-use super::{codec, Snapshot};
+use super::{codec, ReadView};
 use crate::storage::{LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig, StoreError, Vote};
 
 /// The stores of a node that is not running. They stay locked, so that the node cannot start meanwhile.
@@ -62,8 +62,8 @@ impl Replica {
     }
 
     /// Returns the rows as they are on disk; the log may have newer entries.
-    pub fn rows(&self) -> Snapshot {
-        self.store.snapshot()
+    pub fn rows(&self) -> ReadView {
+        self.store.read_view()
     }
 
     /// Returns the index of the last log entry. Of several surviving nodes, the one with the highest has lost the least.

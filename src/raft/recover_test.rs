@@ -26,7 +26,7 @@ async fn a_node_that_is_left_leads_with_all_it_has() {
     let group = &cluster.nodes[&2].group;
     assert_eq!(group.status().voters, [2].into());
     for name in ["before", "recovered", "after"] {
-        let rows = group.snapshot();
+        let rows = group.read_view();
         assert!(statemachine::tables::namespace_by_name(&rows, name).expect("readable").is_some(), "{name}");
     }
 }

@@ -14,7 +14,7 @@ fn open(directory: &Path) -> StateStore {
 }
 
 fn apply(store: &StateStore, proposal: &Proposal, index: u64) {
-    let rows = store.snapshot();
+    let rows = store.read_view();
     let mut txn = Txn::new(&rows);
     statemachine::apply(&mut txn, proposal).expect("no fault");
     let id = LogId { term: 1, leader: 1, index };
@@ -23,7 +23,7 @@ fn apply(store: &StateStore, proposal: &Proposal, index: u64) {
 
 fn rows(store: &StateStore) -> MemoryKv {
     let mut all = MemoryKv::default();
-    let scanned = store.snapshot().scan(&[], &[0xff; 4], &mut |key, value| {
+    let scanned = store.read_view().scan(&[], &[0xff; 4], &mut |key, value| {
         all.rows.insert(key.to_vec(), value.to_vec());
         true
     });

@@ -48,7 +48,7 @@ impl Service {
 fn refuse_if_removed(groups: &Groups, from: u64) -> Result<(), Status> {
     let member = match groups.group(SYSTEM_SHARD) {
         Some(system) => {
-            tables::member(&system.snapshot(), from).map_err(|fault| Status::internal(fault.to_string()))?
+            tables::member(&system.read_view(), from).map_err(|fault| Status::internal(fault.to_string()))?
         }
         None if groups.has_data(SYSTEM_SHARD) => return Err(Status::unavailable("this node is starting")),
         None => None,

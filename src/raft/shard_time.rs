@@ -2,8 +2,9 @@
 //! advance even under a leader whose clock is behind, such as a machine that has just started and not yet synchronised its clock.
 //! Otherwise the shard's timers would stand still until that clock had caught up.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// A shard that is ahead of its leader's clock runs slower by an eighth, so that the clock catches up.
 const SLOWER_BY: u32 = 8;
@@ -25,12 +26,12 @@ impl ShardTime {
 
     /// Takes over the time of an entry that was just applied.
     pub fn applied(&self, time: i64) {
-        self.0.lock().expect("nothing panics while holding a shard's time").learn(time, Instant::now());
+        self.0.lock().learn(time, Instant::now());
     }
 
     /// Returns the earliest time that a new entry may have, in nanoseconds since the epoch.
     pub fn at_least(&self) -> i64 {
-        self.0.lock().expect("nothing panics while holding a shard's time").read(Instant::now())
+        self.0.lock().read(Instant::now())
     }
 }
 

@@ -41,7 +41,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
         let is_leader = Arc::new(AtomicBool::new(false));
         let time = Arc::new(ShardTime::new(0));
         let sink = Arc::new(Nobody);
-        let context = Context { shard: 1, store: store.clone(), sink, is_leader, time, program: Default::default() };
+        let context = Context { shard: 1, store: store.clone(), sink, is_leader, time, binary: Default::default() };
         let (applier, _) = Applier::start(context).expect("a thread starts");
         let log = logs.shard(1).expect("a log");
         let failed = Arc::new(FailedEntries::new(log.clone(), Arc::default(), None));

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use sha2::{Digest, Sha256};
@@ -26,7 +27,7 @@ pub fn proposal(name: &str) -> Bytes {
     let request = RegisterNamespaceRequest { namespace: name.to_owned(), ..Default::default() };
     let kind = op::op::Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request) });
     let proposal = op::Proposal {
-        stamp: Some(op::Stamp { now: 1, seed: Bytes::copy_from_slice(&Sha256::digest(name)[..16]) }),
+        time_and_seed: Some(op::TimeAndSeed { now: 1, seed: Bytes::copy_from_slice(&Sha256::digest(name)[..16]) }),
         op: Some(op::Op { kind: Some(kind) }),
         op_id: Bytes::copy_from_slice(name.as_bytes()),
         ..Default::default()
@@ -59,11 +60,11 @@ pub struct Sink {
 
 impl EffectSink for Sink {
     fn applied(&self, _shard: u32, _is_leader: bool, effects: Vec<Effect>) {
-        *self.effects.lock().expect("no panic") += effects.len();
+        *self.effects.lock() += effects.len();
     }
 
     fn leadership(&self, _shard: u32, term: Option<u64>) {
-        self.terms.lock().expect("no panic").push(term);
+        self.terms.lock().push(term);
     }
 }
 
@@ -251,7 +252,7 @@ impl Node {
             data_dir: data.join(id.to_string()),
             raft,
             storage: StorageConfig { disk_reserve_bytes, ..StorageConfig::default() },
-            program: Default::default(),
+            binary: Default::default(),
         };
         fs_err::create_dir_all(&options.data_dir).expect("a directory");
         let groups = Groups::open(options, sink.clone(), peers).await?;
@@ -345,7 +346,7 @@ impl Cluster {
         let mut digests = BTreeSet::new();
         for node in self.nodes.values() {
             applies(&node.group, index).await;
-            digests.insert(node.group.snapshot().digest().expect("rows can be read"));
+            digests.insert(node.group.read_view().digest().expect("rows can be read"));
         }
         assert_eq!(digests.len(), 1, "replicas differ");
     }

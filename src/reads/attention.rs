@@ -20,8 +20,9 @@ const RETRYING_ATTEMPT: i32 = 3;
 const WAIT_MIN: i64 = 5 * SECOND;
 /// A worker that has not polled for this long is gone or has no free slot. A poll lasts a minute.
 const POLL_AGE_MAX: i64 = 70 * SECOND;
+/// Maximum number of groups in one [`Usage`].
 const GROUPS_MAX: usize = 500;
-/// Number of runs that a group names, and that all groups name together. Further ones are only counted.
+/// Number of runs that a group names, and that the groups of one [`Usage`] name together. Further ones are only counted.
 const GROUP_RUNS_MAX: usize = 1000;
 const RUNS_MAX: usize = 10_000;
 const MESSAGE_BYTES_MAX: usize = 300;
@@ -70,7 +71,16 @@ pub struct Attention {
     pub groups: BTreeMap<Reason, Group>,
     /// True if there are more runs or reasons than could be looked at.
     pub is_partial: bool,
-    named: usize,
+    failing: Usage,
+    /// Waiting tasks count apart. Most of their queues turn out to have workers, and must not crowd out the failures.
+    waiting: Usage,
+}
+
+/// How much of the limits one kind of groups has taken.
+#[derive(Debug, Clone, Default)]
+struct Usage {
+    groups: usize,
+    runs: usize,
 }
 
 impl Attention {
@@ -79,15 +89,17 @@ impl Attention {
     }
 
     pub fn add(&mut self, reason: Reason, run: StuckRun) {
-        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&reason) {
+        let used = if matches!(reason, Reason::NoWorker { .. }) { &mut self.waiting } else { &mut self.failing };
+        if used.groups >= GROUPS_MAX && !self.groups.contains_key(&reason) {
             self.is_partial = true;
             return;
         }
         let group = self.groups.entry(reason).or_default();
+        used.groups += usize::from(group.count == 0);
         group.count += 1;
-        if group.runs.is_empty() || group.runs.len() < GROUP_RUNS_MAX && self.named < RUNS_MAX {
+        if group.runs.is_empty() || group.runs.len() < GROUP_RUNS_MAX && used.runs < RUNS_MAX {
             group.runs.push(run);
-            self.named += 1;
+            used.runs += 1;
         }
     }
 }
@@ -115,7 +127,7 @@ pub fn search(
     let running = running.map_err(Reject::from)?;
     let mut fault = None;
     let mut records = Records::new(rows, List::Workflows.id(&namespace.id), &running)?;
-    let is_whole = records.visit_all(in_time, &mut |place, info| {
+    let is_complete = records.visit_all(in_time, &mut |place, info| {
         if info.execution.as_ref().is_some_and(|execution| quarantined.contains(&execution.workflow_id)) {
             found.add(Reason::Quarantined, stuck(info, "", 0));
             return true;
@@ -127,7 +139,7 @@ pub fn search(
         }
         fault.is_none()
     })?;
-    found.is_partial |= !is_whole;
+    found.is_partial |= !is_complete;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
@@ -189,10 +201,21 @@ mod tests {
     fn groups_are_bounded_and_say_so() {
         let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
         (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
-        assert_eq!((found.count(), found.named, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
-        for queue in 0..GROUPS_MAX {
+        assert_eq!((found.count(), found.failing.runs, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
+        for queue in 0..=GROUPS_MAX {
             found.add(Reason::NoWorker { queue: queue.to_string(), task_type: TaskType::Activity }, run.clone());
         }
-        assert_eq!((found.groups.len(), found.is_partial), (GROUPS_MAX, true));
+        assert_eq!((found.groups.len(), found.is_partial), (1 + GROUPS_MAX, true));
+    }
+
+    #[test]
+    fn busy_queues_do_not_hide_failures() {
+        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
+        for number in 0..2 * RUNS_MAX {
+            let queue = (number % GROUPS_MAX).to_string();
+            found.add(Reason::NoWorker { queue, task_type: TaskType::Activity }, run.clone());
+        }
+        (0..3).for_each(|_| found.add(Reason::Quarantined, run.clone()));
+        assert_eq!(found.groups[&Reason::Quarantined].runs.len(), 3);
     }
 }

@@ -66,11 +66,11 @@ fn count_postings(rows: &dyn Kv, mut postings: Postings, in_time: &dyn Fn() -> b
 }
 
 fn count_records(mut records: Records<'_>, counts: &mut Counts, in_time: &dyn Fn() -> bool) -> Decided<()> {
-    let is_whole = records.visit_all(in_time, &mut |_, info| {
+    let is_complete = records.visit_all(in_time, &mut |_, info| {
         *counts.entry(info.status).or_default() += 1;
         true
     })?;
-    is_whole.then_some(()).ok_or_else(|| out_of_time().into())
+    is_complete.then_some(()).ok_or_else(|| out_of_time().into())
 }
 
 fn group((status, count): (i32, i64)) -> AggregationGroup {

@@ -53,7 +53,7 @@ impl Trend {
         let nanos = |time: Option<Timestamp>| time.as_ref().map_or(0, nanos_of_timestamp);
         let mut reached = i64::MAX;
         let mut records = Records::new(rows, List::Workflows.id(&namespace.id), &query)?;
-        let is_whole = records.visit_all(in_time, &mut |_, info| {
+        let is_complete = records.visit_all(in_time, &mut |_, info| {
             reached = nanos(info.close_time.or(info.start_time));
             if let Some(period) = self.period_of(nanos(info.start_time)) {
                 self.started[period] += 1;
@@ -64,7 +64,7 @@ impl Trend {
             }
             true
         })?;
-        if !is_whole {
+        if !is_complete {
             self.counted_from = self.counted_from.max(reached);
         }
         Ok(())

@@ -21,12 +21,12 @@ pub fn stored_bytes(shards: &[&dyn Kv], namespace: &state::Namespace, in_time: &
     let query = Query::for_count("", &namespace.search_attributes, List::Workflows).map_err(Reject::from)?;
     let mut bytes = 0;
     for rows in shards {
-        let is_whole =
+        let is_complete =
             Records::new(*rows, List::Workflows.id(&namespace.id), &query)?.visit_all(in_time, &mut |_, info| {
                 bytes += info.history_size_bytes;
                 true
             })?;
-        if !is_whole {
+        if !is_complete {
             return Err(out_of_time().into());
         }
     }

@@ -133,11 +133,11 @@ fn start_waiting_tasks(
 
 /// Returns the time and format by which a proposal is applied to a shard that has reached those of `shard`.
 pub fn shard_row_for(proposal: &Proposal, shard: tables::ShardRow) -> Result<tables::ShardRow, Fault> {
-    let stamped = proposal.stamp.as_ref().map(|stamp| stamp.now).unwrap_or_default();
+    let proposed = proposal.time_and_seed.as_ref().map(|given| given.now).unwrap_or_default();
     let format = Format::from_number(proposal.format)?.max(shard.format);
     // The replicas refuse an entry of an older format only if all of them know this rule.
     let format = if proposal.refusal.is_some() { format.max(Rule::Quarantine.since()) } else { format };
-    Ok(tables::ShardRow { time: outbox::not_before_sent(stamped.max(shard.time), format, proposal), format })
+    Ok(tables::ShardRow { time: outbox::not_before_sent(proposed.max(shard.time), format, proposal), format })
 }
 
 /// Refuses an op that this node's version or the shard's format does not know.

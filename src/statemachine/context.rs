@@ -37,7 +37,7 @@ pub struct Mark {
 
 impl<'a, 'b> Context<'a, 'b> {
     pub fn new(txn: &'a mut Txn<'b>, now: i64, format: Format, proposal: &op::Proposal) -> Self {
-        let seed = proposal.stamp.as_ref().map(|stamp| stamp.seed.as_ref()).unwrap_or_default();
+        let seed = proposal.time_and_seed.as_ref().map(|given| given.seed.as_ref()).unwrap_or_default();
         Self {
             txn,
             now,

@@ -61,6 +61,8 @@ rules! {
     // Workflows
     /// Cron schedules of workflows are parsed and searched as Temporal does it.
     CronAsInTemporal since V2;
+    /// The interval of a cron schedule `@every 4.1m` is computed without floating point.
+    CronIntervalIsExact since V3;
     /// Null fields of a new run's memo are not stored.
     NullMemoFieldsDropped since V2;
     /// The minimum gap between two runs counts from the end of the first one's start delay.

@@ -1,7 +1,7 @@
 //! The deterministic core: every replica applies each entry of its log with it.
 //!
 //! ```text
-//!   Proposal { Stamp, Op } ──► apply(&mut Txn) ──► Outcome { Answer, Effects }
+//!   Proposal { TimeAndSeed, Op } ──► apply(&mut Txn) ──► Outcome { Answer, Effects }
 //!                                   │
 //!                          decide: Op + rows ─► events | Reject
 //!                          evolve: event ─► rows, as soon as it is recorded
@@ -27,6 +27,7 @@ pub mod callback;
 pub mod child;
 pub mod context;
 pub mod deadline;
+pub mod duration;
 pub mod effect;
 pub mod external;
 pub mod failure;
@@ -36,7 +37,7 @@ pub mod kv;
 mod legacy;
 pub mod limits;
 pub mod namespace;
-pub mod op_facts;
+pub mod op_metadata;
 pub mod outbox;
 mod paging;
 pub mod quarantine;

@@ -1,4 +1,10 @@
-//! Parses times in RFC 3339 format.
+//! Parses times in RFC 3339 format, as Go does.
+//!
+//! chrono does the calendar arithmetic, but its parser accepts other texts than Go's: a space or a lower-case letter as separator,
+//! and leap seconds, but no comma before the fraction. The list index stores what this function returns, so the accepted texts are
+//! part of the released formats.
+
+use chrono::NaiveDate;
 
 use crate::time::SECOND;
 
@@ -13,21 +19,17 @@ pub fn nanos(text: &str) -> Option<i64> {
     if separators.iter().any(|&(at, separator)| bytes.get(at) != Some(&separator)) {
         return None;
     }
-    let year = digits(text.get(0..4)?)?;
-    let month = digits(text.get(5..7)?)?;
-    let day = digits(text.get(8..10)?)?;
-    let (hour, minute, second) = (digits(text.get(11..13)?)?, digits(text.get(14..16)?)?, digits(text.get(17..19)?)?);
-    if !(1..=12).contains(&month) || day < 1 || day > days_in(year, month) || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
+    let field = |from: usize, to: usize| u32::try_from(digits(text.get(from..to)?)?).ok();
+    let date = NaiveDate::from_ymd_opt(field(0, 4)? as i32, field(5, 7)?, field(8, 10)?)?;
+    let time = date.and_hms_opt(field(11, 13)?, field(14, 16)?, field(17, 19)?)?;
     let (fraction, zone) = fraction(text.get(19..)?)?;
-    let seconds = days_from_epoch(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - zone_seconds(zone)?;
+    let seconds = time.and_utc().timestamp() - zone_seconds(zone)?;
     let nanos = i128::from(seconds) * i128::from(SECOND) + i128::from(fraction);
     Some(nanos.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
 }
 
 /// Parses a number that consists of digits only.
-pub fn digits(text: &str) -> Option<i64> {
+fn digits(text: &str) -> Option<i64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
@@ -57,28 +59,6 @@ fn zone_seconds(zone: &str) -> Option<i64> {
     }
     let (hours, minutes) = (digits(zone.get(1..3)?)?, digits(zone.get(4..6)?)?);
     (hours <= 24 && minutes <= 60).then_some(sign * (hours * 3600 + minutes * 60))
-}
-
-fn is_leap(year: i64) -> bool {
-    year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
-}
-
-fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        4 | 6 | 9 | 11 => 30,
-        2 if is_leap(year) => 29,
-        2 => 28,
-        _ => 31,
-    }
-}
-
-/// Returns the days since 1970-01-01 in the Gregorian calendar, for years from 0.
-fn days_from_epoch(year: i64, month: i64, day: i64) -> i64 {
-    let months: i64 = (1..month).map(|before| days_in(year, before)).sum();
-    let past = year - 1;
-    let leap_days = past.div_euclid(4) - past.div_euclid(100) + past.div_euclid(400);
-    let leap_days_to_1970 = 477;
-    (year - 1970) * 365 + leap_days - leap_days_to_1970 + months + day - 1
 }
 
 #[cfg(test)]

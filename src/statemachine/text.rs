@@ -16,11 +16,6 @@ pub fn pascal_case(name: &str, prefix: &str) -> String {
         .collect()
 }
 
-/// Writes bytes as hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

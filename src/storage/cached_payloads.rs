@@ -4,8 +4,8 @@
 //! and each new file would need memory that the kernel has to find first (docs/performance.md).
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::SnapshotManifest;
 use rustix::fs::Advice;
 
@@ -29,7 +29,7 @@ impl CachedPayloads {
     fn take_old(&self, previous: Option<&SnapshotManifest>, newest: &SnapshotManifest) -> Vec<String> {
         let (before, now) = (previous.map(blob_files).unwrap_or_default(), blob_files(newest));
         let new = now.difference(&before).map(|&name| name.to_owned()).collect();
-        let mut old = std::mem::replace(&mut *self.0.lock().expect("nothing panics while holding the names"), new);
+        let mut old = std::mem::replace(&mut *self.0.lock(), new);
         old.retain(|name| now.contains(name.as_str()));
         old
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use prost::Message;
 use proto::everstep::peer::v1::{HashFunction, SnapshotFile, SnapshotManifest};
 
@@ -104,13 +104,13 @@ impl HashCache {
             let found = fs_err::metadata(checkpoint.directory().join(&file.name))?;
             hashes.insert(FileId::of(&file.name, &found), file.clone());
         }
-        *self.0.lock().expect("nothing panics while holding the hashes") = hashes;
+        *self.0.lock() = hashes;
         Ok(())
     }
 
     /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`.
     pub(super) fn list(&self, directory: &Path, function: HashFunction) -> std::io::Result<Vec<SnapshotFile>> {
-        let known = std::mem::take(&mut *self.0.lock().expect("nothing panics while holding the hashes"));
+        let known = std::mem::take(&mut *self.0.lock());
         let (mut files, mut hashes) = (Vec::new(), BTreeMap::new());
         for entry in fs_err::read_dir(directory)? {
             let entry = entry?;
@@ -130,7 +130,7 @@ impl HashCache {
             files.push(file);
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
-        *self.0.lock().expect("nothing panics while holding the hashes") = hashes;
+        *self.0.lock() = hashes;
         Ok(files)
     }
 }

@@ -35,7 +35,7 @@ impl DiskWatch {
 
     /// Returns true if the reserve stays free after writing another `bytes`. Blocks on the file system.
     pub fn has_room_for(&self, bytes: u64) -> bool {
-        state_of(free_bytes_on(&self.directory), self.reserve_bytes.saturating_add(bytes)) == DiskState::Room
+        state_of(free_bytes_on(&self.directory), self.reserve_bytes.saturating_add(bytes)) == DiskState::Enough
     }
 
     pub fn state(&self) -> DiskState {
@@ -61,10 +61,10 @@ async fn check(
     mut stopped: watch::Receiver<()>,
 ) {
     // The worst state logged since there was enough space.
-    let mut logged = DiskState::Room;
+    let mut logged = DiskState::Enough;
     loop {
         let now = *report.borrow();
-        if now > logged || (now == DiskState::Room && logged != now) {
+        if now > logged || (now == DiskState::Enough && logged != now) {
             log_change(&directory, reserve_bytes, now);
             logged = now;
         }
@@ -76,9 +76,9 @@ async fn check(
         free_bytes.store(free.unwrap_or(0), Ordering::Relaxed);
         // Ending the shortage takes an eighth more space than starting it, because compactions use and free space all the time.
         let wanted =
-            if now == DiskState::Room { reserve_bytes } else { reserve_bytes.saturating_add(reserve_bytes / 8) };
-        let room = state_of(free, wanted) == DiskState::Room;
-        let next = if room { DiskState::Room } else { state_of(free, reserve_bytes).max(DiskState::Low) };
+            if now == DiskState::Enough { reserve_bytes } else { reserve_bytes.saturating_add(reserve_bytes / 8) };
+        let room = state_of(free, wanted) == DiskState::Enough;
+        let next = if room { DiskState::Enough } else { state_of(free, reserve_bytes).max(DiskState::Low) };
         report.send_if_modified(|state| std::mem::replace(state, next) != next);
     }
 }
@@ -86,7 +86,7 @@ async fn check(
 fn log_change(directory: &Path, reserve_bytes: u64, now: DiskState) {
     let directory = directory.display();
     let what = match now {
-        DiskState::Room => return tracing::info!(%directory, "enough disk space again"),
+        DiskState::Enough => return tracing::info!(%directory, "enough disk space again"),
         DiskState::Low => "refusing new work",
         DiskState::Scarce => "workflows are paused; only deletions and timeouts continue",
         DiskState::Critical => "compactions are paused",
@@ -97,7 +97,7 @@ fn log_change(directory: &Path, reserve_bytes: u64, now: DiskState) {
 
 /// Decides by the free space. If it is unknown, nothing is refused.
 fn state_of(free_bytes: Option<u64>, reserve_bytes: u64) -> DiskState {
-    free_bytes.map_or(DiskState::Room, |free_bytes| DiskState::of(free_bytes, reserve_bytes))
+    free_bytes.map_or(DiskState::Enough, |free_bytes| DiskState::of(free_bytes, reserve_bytes))
 }
 
 fn free_bytes_on(directory: &Path) -> Option<u64> {

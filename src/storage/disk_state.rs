@@ -7,7 +7,7 @@
 pub enum DiskState {
     /// More than the reserve is free.
     #[default]
-    Room = 0,
+    Enough = 0,
     /// New work is refused.
     Low = 1,
     /// Running workflows are paused as well. Only [`Work::Upkeep`] is accepted.
@@ -34,7 +34,7 @@ pub enum Work {
 impl DiskState {
     pub fn of(free_bytes: u64, reserve_bytes: u64) -> Self {
         if free_bytes >= reserve_bytes {
-            return Self::Room;
+            return Self::Enough;
         }
         match free_bytes / (reserve_bytes / 4).max(1) {
             0 => Self::Full,
@@ -47,7 +47,7 @@ impl DiskState {
     /// Returns true if this kind of work is still accepted.
     pub fn accepts(self, work: Work) -> bool {
         match work {
-            Work::New => self == Self::Room,
+            Work::New => self == Self::Enough,
             Work::Running => self <= Self::Low,
             Work::Upkeep => self <= Self::Critical,
         }
@@ -60,7 +60,7 @@ impl DiskState {
     /// Decodes a state. Unknown ones, sent by a newer node, count as full.
     pub fn from_number(number: u32) -> Self {
         match number {
-            0 => Self::Room,
+            0 => Self::Enough,
             1 => Self::Low,
             2 => Self::Scarce,
             3 => Self::Critical,
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(taken(299), [false, false, true]);
         assert_eq!(taken(100), [false, false, true]);
         assert_eq!(taken(99), [false, false, false]);
-        assert_eq!(DiskState::of(0, 0), DiskState::Room, "no reserve is wanted");
+        assert_eq!(DiskState::of(0, 0), DiskState::Enough, "no reserve is wanted");
         assert_eq!(DiskState::of(u64::MAX / 8, u64::MAX), DiskState::Full);
     }
 }

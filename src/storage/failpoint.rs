@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 const VARIABLE: &str = "EVERSTEP_FAILPOINTS";
 const UNREAD: u8 = 0;
@@ -69,7 +71,7 @@ pub fn hit(name: &'static str) -> std::io::Result<()> {
 fn hit_slow(name: &'static str) -> std::io::Result<()> {
     let points = POINTS.get_or_init(|| Mutex::new(parse(&std::env::var(VARIABLE).unwrap_or_default())));
     let (action, number) = {
-        let mut points = points.lock().expect("no failpoint panics while holding the list");
+        let mut points = points.lock();
         STATE.store(if points.is_empty() { OFF } else { ON }, Ordering::Relaxed);
         let Some(point) = points.get_mut(name) else { return Ok(()) };
         point.hits += 1;

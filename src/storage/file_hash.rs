@@ -54,7 +54,6 @@ impl FileHash {
 
 #[cfg(test)]
 mod tests {
-    use statemachine::text::hex;
 
     use super::*;
 
@@ -64,7 +63,7 @@ mod tests {
             let mut hash = FileHash::new(function_for(format));
             hash.update(b"a");
             hash.update(b"bc");
-            hex(&hash.finish())
+            hex::encode(hash.finish())
         };
         assert_eq!(hash_of_abc(Format::V1), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
         assert_eq!(hash_of_abc(Format::V2), "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85");

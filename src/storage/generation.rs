@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rocksdb::{Options, DB};
 
 use super::database::Database;
@@ -32,7 +32,7 @@ impl Generation {
             db,
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
-            disk: Mutex::new(DiskState::Room),
+            disk: Mutex::new(DiskState::Enough),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
         }
@@ -53,10 +53,10 @@ impl Generation {
 
     /// Compacts after every flush while disk space is short, so that deletions free it at once, and not at all while it is critical.
     pub(super) fn adapt_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
-        let mut adapted_to = self.disk.lock().expect("nothing panics while setting an option");
+        let mut adapted_to = self.disk.lock();
         // RocksDB writes all options to a file whenever one is set.
         if *adapted_to != disk {
-            let flushes = if disk == DiskState::Room { FLUSHES_PER_COMPACTION } else { 1 }.to_string();
+            let flushes = if disk == DiskState::Enough { FLUSHES_PER_COMPACTION } else { 1 }.to_string();
             let is_disabled = (disk >= DiskState::Critical).to_string();
             self.db
                 .set_options(&[
@@ -75,7 +75,7 @@ impl Generation {
         let (garbage, all) = (bytes("rocksdb.live-blob-file-garbage-size")?, bytes("rocksdb.live-blob-file-size")?);
         let is_wanted = garbage * 100 > all * BLOB_GARBAGE_PERCENT_MAX;
         // Held for as long as `compact` runs, which flushes must not wait for.
-        let Ok(mut collects) = self.collects_blobs.try_lock() else { return Ok(()) };
+        let Some(mut collects) = self.collects_blobs.try_lock() else { return Ok(()) };
         if *collects != is_wanted {
             self.db.set_options(&[("enable_blob_garbage_collection", &is_wanted.to_string())])?;
             *collects = is_wanted;
@@ -85,7 +85,7 @@ impl Generation {
 
     /// Rewrites all tables and blob files without their deleted rows.
     pub(super) fn compact(&self) -> Result<(), rocksdb::Error> {
-        let collects = self.collects_blobs.lock().expect("nothing panics while setting an option");
+        let collects = self.collects_blobs.lock();
         let collect = |is_on: bool, share: f64| {
             let (is_on, share) = (is_on.to_string(), share.to_string());
             self.db.set_options(&[
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(uncompacted_after(&generation, 10, 10), 1);
         generation.adapt_compactions(DiskState::Low).expect("the options are set");
         assert_eq!(uncompacted_after(&generation, 10, 10), 0, "space is short");
-        generation.adapt_compactions(DiskState::Room).expect("the options are set");
+        generation.adapt_compactions(DiskState::Enough).expect("the options are set");
         assert_eq!(uncompacted_after(&generation, 10, 10), 1);
     }
 
@@ -217,7 +217,7 @@ mod tests {
             generation.db.flush().expect("flushed");
         }
         assert_eq!(tables(), Some(20));
-        generation.adapt_compactions(DiskState::Room).expect("they go on");
+        generation.adapt_compactions(DiskState::Enough).expect("they go on");
         generation.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacted");
         assert!(tables() < Some(8), "{:?}", tables());
     }

@@ -5,8 +5,6 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use statemachine::text::hex;
-
 use super::options::{create_dir, sync_dir};
 use super::restoring::check_finished;
 use super::StoreError;
@@ -30,7 +28,7 @@ pub fn identify(directory: &Path, node_id: u64, fresh: [u8; INCARNATION_BYTES]) 
     match note(directory, FILE)? {
         Some(text) => read(&text, node_id),
         None => {
-            write_note(directory, FILE, &format!("{node_id} {}", hex(&fresh)))?;
+            write_small_file(directory, FILE, &format!("{node_id} {}", hex::encode(fresh)))?;
             Ok(fresh.to_vec())
         }
     }
@@ -86,7 +84,7 @@ pub fn noted_cluster(directory: &Path) -> Result<Option<String>, StoreError> {
 pub fn note_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
     match noted_cluster(directory)?.as_deref() == Some(text) {
         true => Ok(()),
-        false => write_note(directory, CLUSTER, text),
+        false => write_small_file(directory, CLUSTER, text),
     }
 }
 
@@ -103,7 +101,7 @@ pub(super) fn note(directory: &Path, name: &str) -> Result<Option<String>, Store
 }
 
 /// Writes a file atomically. It is on disk when this returns.
-pub(super) fn write_note(directory: &Path, name: &str, text: &str) -> Result<(), StoreError> {
+pub(super) fn write_small_file(directory: &Path, name: &str, text: &str) -> Result<(), StoreError> {
     let temporary = directory.join(format!("{name}.tmp"));
     let mut file = fs_err::File::create(&temporary).map_err(failed)?;
     writeln!(file, "{text}").and_then(|()| file.sync_all()).map_err(failed)?;
@@ -113,7 +111,7 @@ pub(super) fn write_note(directory: &Path, name: &str, text: &str) -> Result<(),
 fn parse(text: &str) -> Result<(u64, Vec<u8>), StoreError> {
     let damaged = || StoreError::corrupt("data directory", "its file `identity` is damaged");
     let (owner, incarnation) = text.split_once(' ').ok_or_else(damaged)?;
-    let incarnation = unhex(incarnation).filter(|bytes| bytes.len() == INCARNATION_BYTES);
+    let incarnation = hex::decode(incarnation).ok().filter(|bytes| bytes.len() == INCARNATION_BYTES);
     owner.parse().ok().zip(incarnation).ok_or_else(damaged)
 }
 
@@ -126,12 +124,6 @@ pub fn read(text: &str, node_id: u64) -> Result<Vec<u8>, StoreError> {
         ));
     }
     Ok(incarnation)
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    digits.len().is_multiple_of(2).then(|| digits.chunks(2).map(byte).collect::<Option<Vec<u8>>>())?
 }
 
 #[cfg(test)]

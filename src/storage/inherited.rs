@@ -5,22 +5,22 @@
 
 use std::path::Path;
 
-use super::identity::{note, write_note};
+use super::identity::{note, write_small_file};
 use super::{LogId, ShardLog, StoreError};
 
 const FILE: &str = "PROGRAM";
 
 /// Returns the last log entry that another program than this one may have applied.
-pub fn inherited(directory: &Path, log: &ShardLog, program: &str) -> Result<Option<LogId>, StoreError> {
+pub fn inherited(directory: &Path, log: &ShardLog, binary: &str) -> Result<Option<LogId>, StoreError> {
     let noted = note(directory, FILE)?;
-    if let Some((last, _)) = noted.as_deref().and_then(decode).filter(|(_, noted)| *noted == program.trim()) {
+    if let Some((last, _)) = noted.as_deref().and_then(decode).filter(|(_, noted)| *noted == binary.trim()) {
         return Ok(last);
     }
     let last = log.bounds().1;
     let LogId { term, leader, index } = last.unwrap_or(NONE);
-    if let Err(error) = write_note(directory, FILE, &format!("{term} {leader} {index} {program}")) {
+    if let Err(error) = write_small_file(directory, FILE, &format!("{term} {leader} {index} {binary}")) {
         // Harmless: the next start assumes that the whole log is another program's.
-        tracing::debug!(shard = log.shard(), %error, "cannot note the program");
+        tracing::debug!(shard = log.shard(), %error, "cannot record the binary's version");
     }
     Ok(last)
 }

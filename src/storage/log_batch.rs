@@ -50,7 +50,7 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     if is_awaited {
         failpoint::hit("log.before_sync").map_err(io)?;
     }
-    // Even a write that nobody waits for is synced: only the journal's last write may be unfinished (`journal`).
+    // Even a write that nobody waits for is synced: only the WAL's last write may be unfinished (`WAL`).
     // Planted bug: a vote alone is not synced.
     let syncs = kinds.entries > 0 || kinds.purges || !cfg!(feature = "bug-vote-nosync");
     let started = Instant::now();

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
 
 use super::database::Database;
@@ -14,7 +15,7 @@ use super::large_entries::LargeEntries;
 use super::log_rows::{family, ENTRIES, META};
 use super::options::create_dir;
 use super::syncer::{self, Queue};
-use super::{fatal, journal, lost_log_marker, Resources, ShardLog, StoreError};
+use super::{fatal, lost_log_marker, wal, Resources, ShardLog, StoreError};
 
 /// The log of all shards of a node.
 pub struct LogStore {
@@ -56,7 +57,7 @@ impl LogStore {
 
     /// Returns the log of a shard, which is empty if the node never had one.
     pub fn shard(&self, shard: u32) -> Result<Arc<ShardLog>, StoreError> {
-        let mut shards = self.shards.lock().expect("nothing panics while holding the list of logs");
+        let mut shards = self.shards.lock();
         if let Some(log) = shards.get(&shard) {
             return Ok(log.clone());
         }
@@ -81,7 +82,7 @@ impl LogStore {
             .map_err(|error| StoreError::io("switching compactions", error))
     }
 
-    /// Removes the files of purged entries that share a table with others, and the journal that still has them.
+    /// Removes the files of purged entries that share a table with others, and the WAL that still has them.
     pub fn compact(&self) -> Result<(), StoreError> {
         let (entries, meta) = (family(&self.db, ENTRIES)?, family(&self.db, META)?);
         let flushed = self.db.flush_cf(entries).and_then(|()| self.db.flush_cf(meta));
@@ -94,7 +95,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Stops the process and marks the log, so that it is never opened again. This affects all shards, because they share the journal.
+    /// Stops the process and marks the log, so that it is never opened again. This affects all shards, because they share the WAL.
     pub fn forbid_reopening(&self, why: &str) -> ! {
         if let Err(error) = lost_log_marker::set(&self.directory, why) {
             fatal::stop("the log", format!("{why}; cannot mark the log as damaged: {error}"));
@@ -105,7 +106,7 @@ impl LogStore {
     /// Writes everything that is queued and ends the syncer thread. Later writes are refused.
     pub fn close(&self) {
         self.queue.stop();
-        let syncer = self.syncer.lock().expect("nothing panics while holding the thread").take();
+        let syncer = self.syncer.lock().take();
         if let Some(syncer) = syncer {
             if syncer.join().is_err() {
                 fatal::stop("the log thread", "it panicked");
@@ -127,8 +128,8 @@ fn open_database(directory: &Path, resources: &Resources) -> Result<DB, StoreErr
     };
     let opened = match open() {
         Err(error) if error.kind() == rocksdb::ErrorKind::Corruption => {
-            let is_cut = journal::cut_unfinished_write(directory)
-                .map_err(|error| StoreError::io("repairing the log's journal", error))?;
+            let is_cut = wal::cut_unfinished_write(directory)
+                .map_err(|error| StoreError::io("repairing the log's WAL", error))?;
             if is_cut {
                 open()
             } else {

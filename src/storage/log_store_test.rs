@@ -198,7 +198,7 @@ fn a_log_is_inherited_as_far_as_it_went_when_the_program_changed() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(&directory.path().join("log"));
     let log = store.shard(7).expect("a log");
-    let inherited_by = |program| super::inherited(directory.path(), &log, program).expect("readable");
+    let inherited_by = |binary| super::inherited(directory.path(), &log, binary).expect("readable");
     assert_eq!(inherited_by("0.3.0 abc "), None);
     append(&log, entries(1, 0..10));
     assert_eq!((inherited_by("0.3.0 abc "), inherited_by("0.4.0 def")), (None, Some(id(1, 9))));

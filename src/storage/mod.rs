@@ -16,7 +16,7 @@
 //! * **A failed write or fsync ends the process**, because the contents of the disk are then unknown (`fatal`).
 //! * **Rows and last-applied are written in one batch.** Rows that a crash takes are rebuilt by replaying the log.
 //! * **A log that has lost acknowledged entries is never opened again**: either it ends before the position noted beside the rows
-//!   (`log_mark`), or a leader has noticed the loss (`lost_log_marker`).
+//!   (`log_watermark`), or a leader has noticed the loss (`lost_log_marker`).
 
 pub mod blocking;
 mod cached_payloads;
@@ -33,26 +33,26 @@ mod file_hash;
 mod generation;
 pub mod identity;
 mod inherited;
-pub mod journal;
 mod large_entries;
 mod log_batch;
-pub mod log_mark;
 pub mod log_rows;
 mod log_store;
+pub mod log_watermark;
 mod lost_log_marker;
 pub mod metric;
 mod options;
 mod payload_files;
 mod queue_heads;
+mod read_view;
 mod receive;
 mod restoring;
 mod send;
 mod shard_log;
-mod snapshot;
 mod state_store;
 mod stopped;
 mod syncer;
 mod tail;
+pub mod wal;
 
 pub use checkpoint::Checkpoint;
 pub use database::OpenDatabases;
@@ -63,14 +63,14 @@ pub use error::StoreError;
 pub use file_hash::FileHash;
 pub use identity::{identify, note_cluster, noted_cluster};
 pub use inherited::inherited;
-pub use log_mark::LogMark;
 pub use log_store::LogStore;
+pub use log_watermark::LogWatermark;
 pub use options::{background_jobs, Resources, StorageConfig};
+pub use read_view::ReadView;
 pub use receive::SnapshotReceiver;
 pub use restoring::RestoringDirectory;
 pub use send::SnapshotReader;
 pub use shard_log::ShardLog;
-pub use snapshot::Snapshot;
 pub use state_store::{Progress, StateStore, UnfinishedCheckpoint};
 pub use stopped::{StoppedNode, StoredLog};
 pub use syncer::Done;

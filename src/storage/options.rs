@@ -13,7 +13,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::{OpenDatabases, StoreError};
 
-/// Space for everything that is still written after new work is refused: rows in memory (96 MiB), the log's journal and the tables
+/// Space for everything that is still written after new work is refused: rows in memory (96 MiB), the log's WAL and the tables
 /// made from it (2 × 96) and a compaction (512), plus a quarter for running workflows.
 const DISK_RESERVE_BYTES: u64 = ((96 + 2 * 96 + 512) * 5 / 4) << 20;
 

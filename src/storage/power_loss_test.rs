@@ -125,12 +125,12 @@ fn reach(acknowledged: &AtomicUsize, place: usize) {
     }
 }
 
-/// Returns the journal, the only file with everything written since the log was opened, and its length.
-fn journal(directory: &Path) -> (PathBuf, u64) {
+/// Returns the WAL, the only file with everything written since the log was opened, and its length.
+fn wal(directory: &Path) -> (PathBuf, u64) {
     let files = fs_err::read_dir(directory).expect("the log's directory").map(|entry| entry.expect("a file").path());
-    let journals = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+    let wals = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
     let length = |path: &PathBuf| fs_err::metadata(path).expect("a file").len();
-    journals.map(|path| (path.clone(), length(&path))).max_by_key(|(_, length)| *length).expect("a journal")
+    wals.map(|path| (path.clone(), length(&path))).max_by_key(|(_, length)| *length).expect("a WAL")
 }
 
 #[test]
@@ -162,16 +162,16 @@ fn an_acknowledged_vote_survives() {
 
 /// Votes, entries, truncations and purges reach the disk in the order of their calls, each completely or not at all.
 #[test]
-fn the_journal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
+fn the_wal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
     let directory = tempfile::tempdir().expect("a directory");
     let (live, left) = (directory.path().join("live"), directory.path().join("left"));
     let disk = TestDisk::watch(&live, &directory.path().join("kept"));
     let store = open(&live);
     let mut caller = Caller::new(&store, 7);
-    let mut acknowledged = vec![(journal(&live).1, 0)];
+    let mut acknowledged = vec![(wal(&live).1, 0)];
     let mut wait = |caller: &mut Caller| {
         caller.wait();
-        acknowledged.push((journal(&live).1, caller.seen.len() - 1));
+        acknowledged.push((wal(&live).1, caller.seen.len() - 1));
     };
     // Each call is written on its own, because the caller waits for it.
     caller.vote(1);
@@ -190,9 +190,9 @@ fn the_journal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
     wait(&mut caller);
 
     disk.cut_power(&left);
-    let (journal_left, length) = journal(&left);
+    let (wal_left, length) = wal(&left);
     assert_eq!(Some(length), acknowledged.last().map(|(length, _)| *length), "all is synced");
-    let file = fs_err::File::options().write(true).open(&journal_left).expect("a file");
+    let file = fs_err::File::options().write(true).open(&wal_left).expect("a file");
     let ends: Vec<u64> = acknowledged.iter().map(|(length, _)| *length).collect();
     let mut highest = caller.seen.len() - 1;
     // From the end, because removed bytes cannot be restored.
@@ -223,12 +223,12 @@ fn a_hole_in_the_last_write_takes_that_write_and_a_hole_before_it_is_damage() {
         let done = caller.done();
         caller.log.append(vec![entry], done).expect("the log takes entries");
         caller.wait();
-        (journal(&live).1, View::of(&caller.log))
+        (wal(&live).1, View::of(&caller.log))
     };
     let ((first_end, _), (end, acknowledged), (length, _)) = (append(0), append(1), append(2));
     let open_with_hole = |at: u64| {
         test_disk::copy(&live, &image);
-        let file = fs_err::File::options().write(true).open(journal(&image).0).expect("a file");
+        let file = fs_err::File::options().write(true).open(wal(&image).0).expect("a file");
         file.file().write_all_at(&[0; 4096], at).expect("a hole");
         LogStore::open(&image, &Resources::new(StorageConfig::default()))
     };

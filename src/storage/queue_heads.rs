@@ -5,8 +5,8 @@
 //! it adds. The next scan skips that range, up to the lowest key added to it since. Results never depend on what is noted here.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
 
+use parking_lot::Mutex;
 use statemachine::tables::{self, Table};
 
 /// Maximum bytes of added keys, and of empty ranges, for each table. Beyond them, scans begin at their own first key again.
@@ -39,7 +39,7 @@ impl QueueHeads {
     /// Notes a key of the batch that begins at `sequence`. Must be called before the batch is written.
     pub(super) fn add(&self, key: &[u8], sequence: Sequence) {
         let Some(table) = tables::queue_of_key(key) else { return };
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let queue = queues.entry(table).or_default();
         queue.added.push_back((sequence, key.to_vec()));
         queue.added_bytes += key.len();
@@ -53,7 +53,7 @@ impl QueueHeads {
     /// Notes that a snapshot has no row in `[from, end)`.
     pub(super) fn note_empty(&self, from: &[u8], end: &[u8], snapshot: Sequence) {
         let Some(table) = tables::queue_of_range(from, end) else { return };
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let queue = queues.entry(table).or_default();
         if queue.empty_bytes > BYTES_MAX {
             (queue.empty, queue.empty_bytes) = Default::default();
@@ -67,15 +67,11 @@ impl QueueHeads {
     /// Returns the key up to which a snapshot is known to have no rows, beginning at `from`.
     pub(super) fn empty_until(&self, from: &[u8], snapshot: Sequence) -> Option<Vec<u8>> {
         let table = tables::queue_of_key(from)?;
-        let queues = self.lock();
+        let queues = self.0.lock();
         let queue = queues.get(&table)?;
         let range = queue.empty.get(from).filter(|range| (queue.forgotten..=snapshot).contains(&range.seen_at))?;
         let added_since = queue.added.iter().rev().take_while(|(sequence, _)| *sequence > range.seen_at);
         let keys = added_since.map(|(_, key)| key).filter(|key| key.as_slice() >= from);
         Some(keys.fold(&range.end, Ord::min).clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Table, Queue>> {
-        self.0.lock().expect("nothing panics while holding the queues")
     }
 }

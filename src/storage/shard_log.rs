@@ -1,7 +1,8 @@
 //! One shard's log. Appends, truncations and purges are queued for the syncer thread, and reads see them at once.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rocksdb::{IteratorMode, ReadOptions, DB};
 
 use super::database::Database;
@@ -81,7 +82,7 @@ impl ShardLog {
 
     /// Returns the last purged entry, and the last entry. If the log is empty, both are the last purged one.
     pub fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
-        let state = self.lock();
+        let state = self.state.lock();
         (state.purged, state.last)
     }
 
@@ -95,26 +96,26 @@ impl ShardLog {
 
     /// Returns the last entry that is known to be synced; `None` until something is appended.
     pub fn synced(&self) -> Option<u64> {
-        self.lock().tail.last_written()
+        self.state.lock().tail.last_written()
     }
 
     pub fn vote(&self) -> Option<Vote> {
-        self.lock().vote
+        self.state.lock().vote
     }
 
     pub fn committed(&self) -> Option<LogId> {
-        self.lock().committed
+        self.state.lock().committed
     }
 
     /// Returns the bytes appended since the log was opened.
     pub fn appended_bytes(&self) -> u64 {
-        self.lock().appended_bytes
+        self.state.lock().appended_bytes
     }
 
     /// Estimates the size of the entries from index `from` on, by a sample of them.
     pub fn estimate_bytes(&self, from: u64) -> Result<u64, StoreError> {
         let range = {
-            let state = self.lock();
+            let state = self.state.lock();
             from.max(state.first_index())..state.next_index()
         };
         let count = range.end.saturating_sub(range.start);
@@ -131,20 +132,20 @@ impl ShardLog {
 
     /// Returns the mean size of the entries appended since the log was opened.
     pub fn mean_entry_bytes(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.appended_bytes.checked_div(state.appended_entries).unwrap_or(0)
     }
 
     /// Saves the vote. `done` runs once it is durable.
     pub fn save_vote(&self, vote: Vote, done: Done) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.vote = Some(vote);
         self.queue.push(Job::Vote { shard: self.shard, vote, done })
     }
 
     /// Saves the last committed entry. It becomes durable with the next write of any shard, or soon after.
     pub fn save_committed(&self, id: Option<LogId>) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.committed = id;
         self.queue.push(Job::Committed { shard: self.shard, id })
     }
@@ -156,7 +157,7 @@ impl ShardLog {
 
     /// Appends entries. They can be read once this returns; `done` runs once they are durable.
     pub fn append(self: &Arc<Self>, entries: Vec<LogEntry>, done: Done) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for entry in &entries {
             let next = state.next_index();
             if state.last.is_some() && entry.id.index != next {
@@ -178,7 +179,7 @@ impl ShardLog {
 
     /// Overwrites a committed entry, unless it is purged. `done` runs once that is durable; until then, a read may return either.
     pub fn replace(&self, entry: LogEntry, done: Done) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !(state.first_index()..state.next_index()).contains(&entry.id.index) {
             drop(state);
             done();
@@ -190,7 +191,7 @@ impl ShardLog {
 
     /// Removes the entries after `last`.
     pub fn truncate_after(&self, last: Option<LogId>) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let from = last.map_or(0, |id| id.index + 1).max(state.first_index());
         let Some(end) = state.last.filter(|end| end.index >= from) else { return Ok(()) };
         state.tail.truncate(from);
@@ -201,7 +202,7 @@ impl ShardLog {
 
     /// Removes the entries up to `id`. `done` runs once that is durable.
     pub fn purge(&self, id: LogId, done: Done) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.purged.is_some_and(|purged| purged.index >= id.index) {
             drop(state);
             done();
@@ -218,7 +219,7 @@ impl ShardLog {
     }
 
     pub(super) fn mark_written(&self, epoch: u64, index: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.epoch == epoch {
             state.tail.mark_written(index, self.tail_bytes_max);
         }
@@ -226,7 +227,7 @@ impl ShardLog {
 
     /// Returns true if reading from index `from` on needs no disk access.
     pub fn is_in_memory(&self, from: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         from >= state.next_index() || state.tail.first().is_some_and(|first| first <= from)
     }
 
@@ -238,7 +239,7 @@ impl ShardLog {
         let (mut bytes, mut next, mut epoch) = (0, from, None);
         loop {
             let older_end = {
-                let state = self.lock();
+                let state = self.state.lock();
                 let is_cut = epoch.replace(state.epoch).is_some_and(|before| before != state.epoch);
                 if is_cut || (!found.is_empty() && next < state.first_index()) {
                     // The entries found so far may have been removed or replaced: start again.
@@ -269,7 +270,7 @@ impl ShardLog {
 
     /// Returns true if an entry that was not found should be in the database, because the log was not truncated since `epoch`.
     fn is_missing(&self, index: u64, epoch: Option<u64>) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let is_older = state.tail.first().is_none_or(|first| index < first);
         epoch == Some(state.epoch) && (state.first_index()..state.next_index()).contains(&index) && is_older
     }
@@ -306,10 +307,6 @@ impl ShardLog {
             }
         }
         Ok(())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding a log's state")
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
 use statemachine::{tables, Format};
@@ -18,7 +19,7 @@ use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
 use super::{
-    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, LogId, Resources, Snapshot, SnapshotReceiver,
+    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, LogId, ReadView, Resources, SnapshotReceiver,
     StoreError,
 };
 
@@ -103,12 +104,12 @@ impl StateStore {
     }
 
     pub fn progress(&self) -> Progress {
-        self.lock_progress().clone()
+        self.progress.lock().clone()
     }
 
     /// Returns a consistent view of the rows after the last batch.
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::new(self.generation())
+    pub fn read_view(&self) -> ReadView {
+        ReadView::new(self.generation())
     }
 
     /// Writes the rows changed by the entries up to `applied`, and `applied` itself, in one batch. Durable only after a flush.
@@ -148,7 +149,7 @@ impl StateStore {
             written.map_err(|error| StoreError::io("writing a state store", error))?;
         }
         failpoint::hit("apply.before_write").map_err(io)?;
-        let write_lock = self.lock_writes();
+        let write_lock = self.write_lock.lock();
         let generation = self.generation();
         let sequence = generation.db.latest_sequence_number() + 1;
         for (key, _) in rows.iter().filter(|(_, value)| value.is_some()) {
@@ -158,7 +159,7 @@ impl StateStore {
         generation.deleted.count(&generation.db, deleted, bytes);
         generation.db.write_opt(batch, &options).map_err(|error| StoreError::io("writing a state store", error))?;
         {
-            let mut progress = self.lock_progress();
+            let mut progress = self.progress.lock();
             progress.applied = Some(applied);
             progress.membership = membership.or(progress.membership.take());
             progress.unflushed_bytes += log_bytes;
@@ -185,7 +186,7 @@ impl StateStore {
         super::test_disk::synced(&self.directory);
         failpoint::hit("state.after_flush").map_err(io)?;
         metrics::histogram!(metric::STATE_FLUSH_SECONDS).record(started.elapsed().as_secs_f64());
-        let mut progress = self.lock_progress();
+        let mut progress = self.progress.lock();
         progress.durable = progress.durable.max(before.applied);
         progress.unflushed_bytes = progress.unflushed_bytes.saturating_sub(before.unflushed_bytes);
         progress.unflushed_since = (progress.applied > progress.durable).then(Instant::now);
@@ -215,7 +216,7 @@ impl StateStore {
 
     /// Returns the newest complete snapshot.
     pub fn checkpoint(&self) -> Option<Arc<Checkpoint>> {
-        self.lock_newest().clone()
+        self.newest.lock().clone()
     }
 
     /// Starts a snapshot: links the files of everything applied so far into a new directory. Batches wait meanwhile, so it flushes most
@@ -226,19 +227,19 @@ impl StateStore {
         let number = self.number();
         let directory = self.directory.join(format!("tmp-{number}"));
         failpoint::hit("state.before_checkpoint").map_err(io)?;
-        let _write_lock = self.lock_writes();
+        let _write_lock = self.write_lock.lock();
         self.flush()?;
         rocksdb::checkpoint::Checkpoint::new(&*self.generation().db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&directory))
             .map_err(|error| StoreError::io("building a snapshot", error))?;
-        let shard = tables::shard_row(&self.snapshot()).map_err(|fault| StoreError::corrupt("row", fault))?;
+        let shard = tables::shard_row(&self.read_view()).map_err(|fault| StoreError::corrupt("row", fault))?;
         Ok(UnfinishedCheckpoint { number, directory, progress: self.progress(), format: shard.format })
     }
 
     /// Completes a snapshot and makes it the newest one. If a newer one was installed meanwhile, discards this one and returns the newer.
     pub fn finish_checkpoint(&self, unfinished: UnfinishedCheckpoint) -> Result<Arc<Checkpoint>, StoreError> {
         let io = |error: std::io::Error| StoreError::io("building a snapshot", error);
-        let _snapshot_lock = self.lock_snapshots();
+        let _snapshot_lock = self.snapshot_lock.lock();
         // Planted bug: the snapshot claims to include entries that were applied later, and so the log purges them.
         let progress = if cfg!(feature = "bug-purge-past-flush") { self.progress() } else { unfinished.progress };
         if let Some(newer) = self.checkpoint().filter(|newest| newest.last() > progress.applied) {
@@ -272,7 +273,7 @@ impl StateStore {
     /// Replaces all rows by those of `checkpoint`, and keeps it as the newest snapshot. Atomic even if the node crashes meanwhile.
     pub fn install(&self, checkpoint: &Arc<Checkpoint>) -> Result<(), StoreError> {
         let io = |error: std::io::Error| StoreError::io("installing a snapshot", error);
-        let _snapshot_lock = self.lock_snapshots();
+        let _snapshot_lock = self.snapshot_lock.lock();
         let number = self.number();
         let name = format!("gen-{number}");
         let path = self.directory.join(&name);
@@ -284,7 +285,7 @@ impl StateStore {
         checkpoint.link_to(&temporary).map_err(io)?;
         write_manifest(&temporary, checkpoint.manifest())?;
 
-        let write_lock = self.lock_writes();
+        let write_lock = self.write_lock.lock();
         failpoint::hit("install.before_marker").map_err(io)?;
         write_live(&self.directory, &name).map_err(io)?;
         failpoint::hit("install.after_marker").map_err(io)?;
@@ -296,11 +297,8 @@ impl StateStore {
                 format!("its rows end at {:?}, but its manifest says {:?}", progress.applied, checkpoint.last()),
             ));
         }
-        *self.lock_progress() = progress;
-        let old = std::mem::replace(
-            &mut *self.generation.write().expect("nothing panics while holding the generation"),
-            generation,
-        );
+        *self.progress.lock() = progress;
+        let old = std::mem::replace(&mut *self.generation.write(), generation);
         drop(write_lock);
         old.retire();
         drop(old);
@@ -315,7 +313,7 @@ impl StateStore {
 
     /// Replaces the newest snapshot. The old one's files are removed by its last holder, after the lock is released.
     fn replace_newest(&self, checkpoint: Arc<Checkpoint>) {
-        let old = self.lock_newest().replace(checkpoint);
+        let old = self.newest.lock().replace(checkpoint);
         if let Some(old) = old {
             old.retire();
         }
@@ -326,23 +324,7 @@ impl StateStore {
     }
 
     fn generation(&self) -> Arc<Generation> {
-        self.generation.read().expect("nothing panics while holding the generation").clone()
-    }
-
-    fn lock_progress(&self) -> std::sync::MutexGuard<'_, Progress> {
-        self.progress.lock().expect("nothing panics while holding the progress")
-    }
-
-    fn lock_writes(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.write_lock.lock().expect("nothing panics while writing a batch")
-    }
-
-    fn lock_snapshots(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.snapshot_lock.lock().expect("nothing panics while making a snapshot")
-    }
-
-    fn lock_newest(&self) -> std::sync::MutexGuard<'_, Option<Arc<Checkpoint>>> {
-        self.newest.lock().expect("nothing panics while holding the newest snapshot")
+        self.generation.read().clone()
     }
 }
 

@@ -30,7 +30,7 @@ fn write_payload(store: &StateStore, index: u64) {
 }
 
 fn switch_to_format_2(store: &StateStore, index: u64) {
-    let rows = store.snapshot();
+    let rows = store.read_view();
     let mut txn = Txn::new(&rows);
     put_shard_row(&mut txn, ShardRow { time: 1, format: Format::V2 });
     let writes = txn.into_writes();
@@ -39,7 +39,7 @@ fn switch_to_format_2(store: &StateStore, index: u64) {
 
 fn keys(store: &StateStore) -> Vec<u8> {
     let mut keys = Vec::new();
-    let scanned = store.snapshot().scan(&[1], &[2], &mut |key, _| {
+    let scanned = store.read_view().scan(&[1], &[2], &mut |key, _| {
         keys.push(key[1]);
         true
     });
@@ -95,13 +95,13 @@ fn a_snapshot_view_does_not_move() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
     write(&store, 1);
-    let view = store.snapshot();
+    let view = store.read_view();
     write(&store, 2);
     assert_eq!(view.get(&[1, 2]).expect("rows can be read"), None);
     assert_eq!(view.applied().expect("rows can be read"), Some(id(1)));
-    assert_ne!(view.digest().expect("rows can be read"), store.snapshot().digest().expect("rows can be read"));
+    assert_ne!(view.digest().expect("rows can be read"), store.read_view().digest().expect("rows can be read"));
     let mut back = Vec::new();
-    let scanned = store.snapshot().scan_back(&[1], &[2], &mut |key, _| {
+    let scanned = store.read_view().scan_back(&[1], &[2], &mut |key, _| {
         back.push(key[1]);
         true
     });
@@ -119,7 +119,7 @@ fn a_snapshot_moves_to_another_store() {
     {
         let target = open(there.path());
         write(&target, 99);
-        let view = target.snapshot();
+        let view = target.read_view();
         let received = send(&snapshot, &target, 1000).expect("the snapshot arrives");
         target.install(&received).expect("the snapshot is installed");
         assert_eq!(keys(&target), (1..=20).collect::<Vec<u8>>());
@@ -149,7 +149,7 @@ fn large_values_have_files_of_their_own_and_move_with_a_snapshot() {
     let received = send(&snapshot, &target, 100_000).expect("the snapshot arrives");
     target.install(&received).expect("the snapshot is installed");
     for index in 1..=20 {
-        assert_eq!(target.snapshot().get(&[1, index]).expect("rows can be read"), Some(value(index)));
+        assert_eq!(target.read_view().get(&[1, index]).expect("rows can be read"), Some(value(index)));
     }
 }
 

@@ -8,7 +8,7 @@ use rocksdb::{Direction, IteratorMode, Options, DB};
 use super::generation::Generation;
 use super::log_rows::{decode_entry, entry_key, Payload, ENTRIES, META};
 use super::state_store::LIVE;
-use super::{Snapshot, StoreError};
+use super::{ReadView, StoreError};
 
 /// Files of a node that is not running.
 pub struct StoppedNode {
@@ -16,7 +16,7 @@ pub struct StoppedNode {
     log: DB,
 }
 
-/// Log entries of a shard on disk. The newest ones may still be in the journal, which is read too.
+/// Log entries of a shard on disk. The newest ones may still be in the WAL, which is read too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoredLog {
     pub first: u64,
@@ -67,10 +67,10 @@ impl StoppedNode {
     }
 
     /// Returns the rows of a shard, as far as they were flushed.
-    pub fn rows(&self, shard: u32) -> Result<Snapshot, StoreError> {
+    pub fn rows(&self, shard: u32) -> Result<ReadView, StoreError> {
         let directory = self.directory.join("state").join(shard.to_string());
         let live =
             fs_err::read_to_string(directory.join(LIVE)).map_err(|error| StoreError::io("data directory", error))?;
-        Ok(Snapshot::new(Arc::new(Generation::open_stopped(directory.join(live.trim()))?)))
+        Ok(ReadView::new(Arc::new(Generation::open_stopped(directory.join(live.trim()))?)))
     }
 }

@@ -2,9 +2,10 @@
 //! one more fsync.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use rocksdb::DB;
 use tokio::sync::Notify;
 
@@ -100,7 +101,7 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn push(&self, job: Job) -> Result<(), StoreError> {
         let urgent = job.is_urgent();
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.stop {
             return Err(StoreError::Stopped);
         }
@@ -139,17 +140,13 @@ impl Queue {
     }
 
     pub(super) fn stop(&self) {
-        self.lock().stop = true;
+        self.waiting.lock().stop = true;
         self.arrived.notify_all();
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().expect("nothing panics while holding the queue")
     }
 
     /// Waits until a job is urgent or has waited long enough, and takes all jobs. Returns `None` once the queue is stopped and empty.
     fn take(&self) -> Option<Vec<Job>> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         loop {
             // Entries are usually committed soon after they are written, so the committed index finds the thread waiting here.
             let patience = |waiting: &mut Waiting| !waiting.urgent && !waiting.stop;
@@ -163,7 +160,7 @@ impl Queue {
             }
             waiting.asleep = true;
             let idle = |waiting: &mut Waiting| waiting.jobs.is_empty() && !waiting.stop;
-            waiting = self.arrived.wait_while(waiting, idle).expect("nothing panics while holding the queue");
+            self.arrived.wait_while(&mut waiting, idle);
             waiting.asleep = false;
         }
         if waiting.jobs.is_empty() {

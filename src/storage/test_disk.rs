@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -39,15 +41,15 @@ pub fn synced(directory: &Path) {
 }
 
 fn disks() -> MutexGuard<'static, BTreeMap<PathBuf, Arc<Disk>>> {
-    DISKS.lock().expect("nothing panics while holding the disks")
+    DISKS.lock()
 }
 
 impl Disk {
     fn synced(&self, directory: &Path) {
-        let mut stall = self.lock_stall();
+        let mut stall = self.stall.lock();
         stall.waiting += 1;
         self.stalled.notify_all();
-        stall = self.stalled.wait_while(stall, |stall| stall.on).expect("no panic");
+        self.stalled.wait_while(&mut stall, |stall| stall.on);
         stall.waiting -= 1;
         drop(stall);
         let part = directory.strip_prefix(&self.directory).expect("it was found by that");
@@ -55,17 +57,14 @@ impl Disk {
     }
 
     fn in_turn(&self, work: impl FnOnce()) {
-        let mut turns = self.turns.lock().expect("no panic");
+        let mut turns = self.turns.lock();
         let mine = turns.0;
         turns.0 += 1;
-        drop(self.next.wait_while(turns, |turns| turns.1 != mine).expect("no panic"));
+        self.next.wait_while(&mut turns, |turns| turns.1 != mine);
+        drop(turns);
         work();
-        self.turns.lock().expect("no panic").1 += 1;
+        self.turns.lock().1 += 1;
         self.next.notify_all();
-    }
-
-    fn lock_stall(&self) -> MutexGuard<'_, Stall> {
-        self.stall.lock().expect("nothing panics while holding a stall")
     }
 }
 
@@ -96,7 +95,7 @@ impl TestDisk {
 
     /// Stalls all syncs until the returned value is dropped.
     pub fn stall(&self) -> Stalled {
-        self.0.lock_stall().on = true;
+        self.0.stall.lock().on = true;
         Stalled(self.0.clone())
     }
 }
@@ -112,16 +111,15 @@ pub struct Stalled(Arc<Disk>);
 impl Stalled {
     /// Waits until a sync is stalled.
     pub fn is_felt(&self) {
-        let stall = self.0.lock_stall();
-        let (stall, _) =
-            self.0.stalled.wait_timeout_while(stall, TEST_TIMEOUT, |stall| stall.waiting == 0).expect("no panic");
+        let mut stall = self.0.stall.lock();
+        self.0.stalled.wait_while_for(&mut stall, |stall| stall.waiting == 0, TEST_TIMEOUT);
         assert!(stall.waiting > 0, "nothing is synced");
     }
 }
 
 impl Drop for Stalled {
     fn drop(&mut self) {
-        self.0.lock_stall().on = false;
+        self.0.stall.lock().on = false;
         self.0.stalled.notify_all();
     }
 }

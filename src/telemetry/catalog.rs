@@ -161,7 +161,7 @@ pub const ALL: &[Metric] = &[
     gauge(
         "everstep_tls_authority_expiry",
         Unit::Seconds,
-        "Unix time at which the first authority of a section expires, in `ca` or in the chain (tag: section).",
+        "Unix time at which the first CA of a section expires, in `ca` or in the chain (tag: section).",
     ),
     total("everstep_trace_spans_lost", "Spans of traces that could not be sent to the collector."),
     // Raft and storage.

@@ -1,6 +1,6 @@
 //! Serves the Prometheus endpoint.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::{self, Kind, Metric, Series};
@@ -46,7 +47,7 @@ pub fn replace_queues(record: impl FnOnce()) {
         catalog::ALL.iter().for_each(describe);
         record();
     });
-    *QUEUES.lock().expect("nothing panics while holding the text") = recorder.handle().render();
+    *QUEUES.lock() = recorder.handle().render();
 }
 
 fn install() -> anyhow::Result<PrometheusHandle> {
@@ -93,7 +94,7 @@ fn render(handle: &PrometheusHandle) -> Response {
 
 fn page(handle: &PrometheusHandle) -> String {
     let process = process::measure();
-    let queues = QUEUES.lock().expect("nothing panics while holding the text");
+    let queues = QUEUES.lock();
     format!("{}{process}{queues}", handle.render())
 }
 

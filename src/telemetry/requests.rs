@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock, OnceLock, RwLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{ready, Context, Poll};
 use std::time::Instant;
 
 use axum::http::{Extensions, HeaderMap, Request, Response};
 use metrics::{Counter, Gauge, Histogram};
+use parking_lot::RwLock;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tonic::Code;
@@ -75,7 +76,7 @@ struct Meter {
 impl Meters {
     fn of(&self, operation: &'static str, namespace: &Arc<str>) -> Arc<Meter> {
         let key = (operation, namespace.clone());
-        if let Some(known) = self.known.read().expect("no panic while held").get(&key) {
+        if let Some(known) = self.known.read().get(&key) {
             return known.clone();
         }
         tasks::begin(namespace);
@@ -86,15 +87,15 @@ impl Meters {
             latency: metrics::histogram!("service_latency", labels.iter()),
             outcome: tasks::outcome_counter(operation).map(|name| metrics::counter!(name, labels.iter())),
         });
-        self.known.write().expect("no panic while held").entry(key).or_insert(meter).clone()
+        self.known.write().entry(key).or_insert(meter).clone()
     }
 
     fn pending(&self, operation: &'static str) -> Gauge {
-        if let Some(known) = self.pending.read().expect("no panic while held").get(operation) {
+        if let Some(known) = self.pending.read().get(operation) {
             return known.clone();
         }
         let gauge = metrics::gauge!("service_pending_requests", "operation" => operation, "service_name" => SERVICE);
-        self.pending.write().expect("no panic while held").entry(operation).or_insert(gauge).clone()
+        self.pending.write().entry(operation).or_insert(gauge).clone()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Limits log lines that others can cause at any rate.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum number of kinds that are told apart. Further ones share one line.
@@ -27,7 +27,7 @@ impl Throttle {
 
     /// Returns `None` if the event is not to be logged, and otherwise the number of events left out since the last line.
     pub fn admit(&self, kind: &str) -> Option<u64> {
-        let mut kinds = self.kinds.lock().expect("no panic while held");
+        let mut kinds = self.kinds.lock();
         if kinds.len() >= KINDS_MAX {
             kinds.retain(|known, logged| known == kind || logged.at.elapsed() < self.interval);
         }

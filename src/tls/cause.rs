@@ -89,9 +89,9 @@ fn of_certificate(error: &CertificateError) -> String {
         CertificateError::NotValidYetContext { not_before, .. } => {
             format!("is not valid before {}; compare the clocks", at(not_before.as_secs()))
         }
-        // Two authorities may have the same name; then only the signature tells them apart.
+        // Two CAs may have the same name; then only the signature tells them apart.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is from an unknown authority (--tls-ca, or `ca` in the configuration)".into()
+            "is from an unknown CA (--tls-ca, or `ca` in the configuration)".into()
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
             format!("lacks the name {} (--tls-name, or peer_tls.name)", expected.to_str())
@@ -111,11 +111,11 @@ fn of_certificate(error: &CertificateError) -> String {
 fn of_alert(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::CertificateExpired => "it has expired, or is not valid yet",
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => "it is from an authority unknown there",
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => "it is from a CA unknown there",
         AlertDescription::AccessDenied => "it is not that of a node, which a peer port needs",
         AlertDescription::UnsupportedCertificate => "it does not allow this use (extended key usage)",
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "its name, authority or form is wrong"
+            "its name, CA or form is wrong"
         }
         _ => return None,
     })

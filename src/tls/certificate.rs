@@ -21,7 +21,7 @@ pub(super) struct Certificate {
     pub(super) begins: i64,
     pub(super) expires: i64,
     pub(super) is_version_3: bool,
-    pub(super) is_authority: bool,
+    pub(super) is_ca: bool,
     pub(super) is_for_servers: bool,
     pub(super) is_for_clients: bool,
     subject: Vec<u8>,
@@ -42,7 +42,7 @@ impl Certificate {
             begins: parsed.validity().not_before.timestamp(),
             expires: parsed.validity().not_after.timestamp(),
             is_version_3: parsed.version() == X509Version::V3,
-            is_authority: parsed.is_ca(),
+            is_ca: parsed.is_ca(),
             is_for_servers: usage.is_none_or(|usage| usage.server_auth),
             is_for_clients: usage.is_none_or(|usage| usage.client_auth),
             subject: parsed.subject().as_raw().to_vec(),
@@ -50,9 +50,9 @@ impl Certificate {
         })
     }
 
-    /// Returns true if this certificate names `authority` as its issuer. The signature is not checked.
-    pub(super) fn is_from(&self, authority: &Self) -> bool {
-        self.issuer == authority.subject
+    /// Returns true if this certificate names `CA` as its issuer. The signature is not checked.
+    pub(super) fn is_from(&self, ca: &Self) -> bool {
+        self.issuer == ca.subject
     }
 }
 

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use anyhow::{anyhow, Context};
 use futures::FutureExt;
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use tokio::io::AsyncBufRead;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -88,13 +89,13 @@ impl ClientTls {
         Ok(Arc::new(Self { name: Some(name), required, config, awaits_verdict: false, warnings }))
     }
 
-    /// Calls servers with certificates from these authorities, and presents a certificate if there is one.
+    /// Calls servers with certificates from these CAs, and presents a certificate if there is one.
     pub fn of_operator(
-        authorities: RootCertStore,
+        cas: RootCertStore,
         certificate: Option<&Credentials>,
         name: Option<ServerName<'static>>,
     ) -> anyhow::Result<Arc<Self>> {
-        let config = RwLock::new(client_config(Arc::new(authorities), certificate)?);
+        let config = RwLock::new(client_config(Arc::new(cas), certificate)?);
         let warnings = Throttle::new(WARNING_INTERVAL);
         Ok(Arc::new(Self { name, required: true, config, awaits_verdict: true, warnings }))
     }
@@ -102,7 +103,7 @@ impl ClientTls {
     /// Uses other credentials for new connections.
     pub(super) fn renew(&self, credentials: &Credentials) -> anyhow::Result<()> {
         let config = node_config(credentials)?;
-        *self.config.write().expect("no panic while held") = config;
+        *self.config.write() = config;
         Ok(())
     }
 
@@ -124,7 +125,7 @@ impl ClientTls {
     }
 
     async fn handshake(&self, name: ServerName<'static>, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let config = self.config.read().expect("no panic while held").clone();
+        let config = self.config.read().clone();
         let mut tls = TlsConnector::from(config).connect(name, tcp).await?;
         if self.awaits_verdict && tls.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_3) {
             tokio::time::timeout(VERDICT_TIMEOUT, verdict(&mut tls)).await.unwrap_or(Ok(()))?;
@@ -149,16 +150,13 @@ async fn verdict(tls: &mut TlsStream<TcpStream>) -> io::Result<()> {
 }
 
 fn node_config(credentials: &Credentials) -> anyhow::Result<Arc<ClientConfig>> {
-    let authorities = credentials.authorities.clone().context("no authorities for the nodes' certificates")?;
-    client_config(authorities, Some(credentials))
+    let cas = credentials.cas.clone().context("no CAs for the nodes' certificates")?;
+    client_config(cas, Some(credentials))
 }
 
-fn client_config(
-    authorities: Arc<RootCertStore>,
-    certificate: Option<&Credentials>,
-) -> anyhow::Result<Arc<ClientConfig>> {
+fn client_config(cas: Arc<RootCertStore>, certificate: Option<&Credentials>) -> anyhow::Result<Arc<ClientConfig>> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let builder = builder.with_root_certificates(authorities);
+    let builder = builder.with_root_certificates(cas);
     let mut config = match certificate {
         Some(own) => builder
             .with_client_auth_cert(own.chain.clone(), own.key.clone_key())

@@ -17,30 +17,30 @@ pub struct Files {
     pub section: &'static str,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Certificates of the authorities that sign for the other side.
-    pub authorities: Option<(&'static str, PathBuf)>,
+    /// Certificates of the CAs that sign for the other side.
+    pub cas: Option<(&'static str, PathBuf)>,
 }
 
-/// Certificate and key of this node, and the authorities that it trusts.
+/// Certificate and key of this node, and the CAs that it trusts.
 #[derive(Debug)]
 pub struct Credentials {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
-    pub authorities: Option<Arc<RootCertStore>>,
+    pub cas: Option<Arc<RootCertStore>>,
     /// First certificate of the chain.
     pub(super) own: Certificate,
     /// Unix time at which a certificate of the chain expires first.
     pub(super) expires: i64,
-    /// Unix time at which an authority expires first: a trusted one, or one in the chain.
-    pub(super) authority_expires: Option<i64>,
-    /// Unix time at which the trusted authority expires that has issued the chain, if there is one.
+    /// Unix time at which a CA expires first: a trusted one, or one in the chain.
+    pub(super) ca_expires: Option<i64>,
+    /// Unix time at which the trusted CA expires that has issued the chain, if there is one.
     pub(super) issuer_expires: Option<i64>,
 }
 
 impl Files {
     /// Returns the contents of all files, to notice changes.
     pub fn contents(&self) -> anyhow::Result<Vec<Vec<u8>>> {
-        let others = self.authorities.iter().map(|(key, path)| (*key, path));
+        let others = self.cas.iter().map(|(key, path)| (*key, path));
         let files = [("certificate", &self.certificate), ("key", &self.key)].into_iter().chain(others);
         files.map(|(key, path)| fs_err::read(path).with_context(|| format!("{}.{key}", self.section))).collect()
     }
@@ -55,22 +55,22 @@ impl Files {
         let key = PrivateKeyDer::from_pem_slice(without_mark(&contents[1]))
             .map_err(|_| anyhow!("contains no private key in PEM form without a password"))
             .with_context(|| self.setting("key", &self.key))?;
-        let (authorities, trusted) = match (&self.authorities, contents.get(2)) {
+        let (cas, trusted) = match (&self.cas, contents.get(2)) {
             (Some((key, path)), Some(content)) => {
                 let roots = roots(content).with_context(|| self.setting(key, path))?;
                 (Some(Arc::new(roots)), in_pem(content)?.iter().flat_map(Certificate::parse).collect())
             }
             _ => (None, Vec::new()),
         };
-        let issuers = trusted.iter().filter(|authority| chain.iter().any(|link| link.is_from(authority)));
+        let issuers = trusted.iter().filter(|ca| chain.iter().any(|link| link.is_from(ca)));
         Ok(Credentials {
             chain: chain.iter().map(|link| link.der.clone()).collect(),
             key,
-            authorities,
+            cas,
             own: chain[0].clone(),
             expires: chain.iter().map(|link| link.expires).min().unwrap_or_default(),
-            authority_expires: chain[1..].iter().chain(&trusted).map(|authority| authority.expires).min(),
-            issuer_expires: issuers.map(|authority| authority.expires).max(),
+            ca_expires: chain[1..].iter().chain(&trusted).map(|ca| ca.expires).min(),
+            issuer_expires: issuers.map(|ca| ca.expires).max(),
         })
     }
 
@@ -90,15 +90,15 @@ fn parse_chain(content: &[u8]) -> anyhow::Result<Vec<Certificate>> {
     Ok(chain)
 }
 
-/// Reads the authorities in a file.
-pub fn authorities(path: &Path) -> anyhow::Result<RootCertStore> {
+/// Reads the CAs in a file.
+pub fn cas(path: &Path) -> anyhow::Result<RootCertStore> {
     roots(&fs_err::read(path)?).with_context(|| path.display().to_string())
 }
 
 fn roots(content: &[u8]) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for certificate in in_pem(content)? {
-        roots.add(certificate).map_err(|error| anyhow!("cannot be used as an authority: {error}"))?;
+        roots.add(certificate).map_err(|error| anyhow!("cannot be used as a CA: {error}"))?;
     }
     Ok(roots)
 }

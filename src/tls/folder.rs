@@ -1,11 +1,11 @@
-//! A folder with an authority and the certificates of a small cluster: `NAME.pem` and `NAME.key` for each node and client.
+//! A folder with a CA and the certificates of a small cluster: `NAME.pem` and `NAME.key` for each node and client.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::authority::{is_ours, read, Authority, AUTHORITIES, KEY};
+use super::ca::{is_ours, read, Ca, CA_FILE, KEY};
 use super::certificate::Certificate;
 
 const CLIENT: &str = "client";
@@ -19,9 +19,9 @@ pub struct Folder {
     now: i64,
 }
 
-/// Files of a created authority and its certificates.
+/// Files of a created CA and its certificates.
 pub struct CreatedFiles {
-    pub authority: PathBuf,
+    pub ca: PathBuf,
     /// Certificate and key of each node.
     pub nodes: Vec<(PathBuf, PathBuf)>,
     pub client: (PathBuf, PathBuf),
@@ -40,7 +40,7 @@ pub struct Issued {
     content: Certificate,
 }
 
-/// Creates an authority, a certificate for each node and one for clients in a new folder. `hosts` are the names and addresses
+/// Creates a CA, a certificate for each node and one for clients in a new folder. `hosts` are the names and addresses
 /// that clients use, `peer_name` is the name that nodes expect of each other.
 pub fn create_files(folder: &Path, nodes: u64, hosts: &[String], peer_name: &str) -> anyhow::Result<CreatedFiles> {
     Folder::new(folder, peer_name).create(nodes, hosts)
@@ -56,7 +56,7 @@ impl Folder {
         Self { now, ..self }
     }
 
-    /// Creates an authority and certificates. The folder must be new or empty.
+    /// Creates a CA and certificates. The folder must be new or empty.
     pub fn create(&self, nodes: u64, hosts: &[String]) -> anyhow::Result<CreatedFiles> {
         let is_empty = fs_err::read_dir(&self.path).map_or(true, |mut entries| entries.next().is_none());
         ensure!(is_empty, "{} is not empty: name a new folder", self.path.display());
@@ -64,18 +64,18 @@ impl Folder {
         self.create_again(nodes, hosts)
     }
 
-    /// Creates the same files, but keeps the folder's authority if it has one, so that clients go on trusting it.
+    /// Creates the same files, but keeps the folder's CA if it has one, so that clients go on trusting it.
     pub fn create_again(&self, nodes: u64, hosts: &[String]) -> anyhow::Result<CreatedFiles> {
         let hosts = self.node_hosts(hosts);
         fs_err::create_dir_all(&self.path)?;
-        let mut authority = match self.authority_file().exists() {
-            true => Authority::open(&self.path, self.now)?,
-            false => Authority::create(&self.path, Vec::new(), self.now)?,
+        let mut ca = match self.ca_file().exists() {
+            true => Ca::open(&self.path, self.now)?,
+            false => Ca::create(&self.path, Vec::new(), self.now)?,
         };
-        authority.extend()?;
-        let issue = |name: &str, hosts: &[String]| authority.issue(name, name, hosts).map(|()| self.files(name));
+        ca.extend()?;
+        let issue = |name: &str, hosts: &[String]| ca.issue(name, name, hosts).map(|()| self.files(name));
         Ok(CreatedFiles {
-            authority: self.authority_file(),
+            ca: self.ca_file(),
             nodes: (1..=nodes).map(|id| issue(&format!("{NODE}{id}"), &hosts)).collect::<Result<_, _>>()?,
             client: issue(CLIENT, &[])?,
         })
@@ -103,57 +103,57 @@ impl Folder {
         if let Some(file) = [certificate, key].iter().find(|file| file.exists()) {
             bail!("{} exists already; `everstep tls renew` replaces certificates", file.display());
         }
-        Authority::open(&self.path, self.now)?.issue(&name, &name, hosts)?;
+        Ca::open(&self.path, self.now)?.issue(&name, &name, hosts)?;
         Ok(name)
     }
 
-    /// Replaces all certificates by new ones with the same names and hosts. Returns true if the authority had to be extended.
+    /// Replaces all certificates by new ones with the same names and hosts. Returns true if the CA had to be extended.
     pub fn renew(&self) -> anyhow::Result<bool> {
-        let mut authority = Authority::open(&self.path, self.now)?;
+        let mut ca = Ca::open(&self.path, self.now)?;
         let issued = self.issued()?;
         ensure!(!issued.is_empty(), "{} has no certificate to renew", self.path.display());
-        let is_extended = authority.extend()?;
-        issue_again(&authority, &issued).map(|()| is_extended)
+        let is_extended = ca.extend()?;
+        issue_again(&ca, &issued).map(|()| is_extended)
     }
 
-    /// Creates another authority, which issues all certificates again. The former one stays trusted.
+    /// Creates another CA, which issues all certificates again. The former one stays trusted.
     pub fn rotate(&self) -> anyhow::Result<()> {
-        let (issued, former) = (self.issued()?, read(&self.authority_file())?);
+        let (issued, former) = (self.issued()?, read(&self.ca_file())?);
         let is_foreign = self.path.join(KEY).exists() && !former.iter().any(is_ours);
         ensure!(
             !is_foreign,
-            "{KEY} would be replaced, but Everstep has not made this authority: move the key away first"
+            "{KEY} would be replaced, but Everstep has not made this CA: move the key away first"
         );
-        issue_again(&Authority::create(&self.path, former, self.now)?, &issued)
+        issue_again(&Ca::create(&self.path, former, self.now)?, &issued)
     }
 
-    /// Ends the trust in former authorities.
+    /// Ends the trust in former CAs.
     pub fn finish_rotation(&self) -> anyhow::Result<()> {
-        let mut authority = Authority::open(&self.path, self.now)?;
-        ensure!(!authority.former.is_empty(), "{} has only one authority", self.authority_file().display());
-        if let Some(old) = self.issued()?.iter().find(|issued| !issued.content.is_from(&authority.certificate)) {
-            bail!("{} is from a former authority: run `everstep tls renew` first", old.certificate.display());
+        let mut ca = Ca::open(&self.path, self.now)?;
+        ensure!(!ca.former.is_empty(), "{} has only one CA", self.ca_file().display());
+        if let Some(old) = self.issued()?.iter().find(|issued| !issued.content.is_from(&ca.certificate)) {
+            bail!("{} is from a former CA: run `everstep tls renew` first", old.certificate.display());
         }
-        authority.former.clear();
-        authority.save()
+        ca.former.clear();
+        ca.save()
     }
 
-    pub fn authority_file(&self) -> PathBuf {
-        self.path.join(AUTHORITIES)
+    pub fn ca_file(&self) -> PathBuf {
+        self.path.join(CA_FILE)
     }
 
-    /// Returns the name and the end, in seconds since the epoch, of each trusted authority.
-    pub fn authorities(&self) -> anyhow::Result<Vec<(String, i64)>> {
-        Ok(read(&self.authority_file())?.into_iter().map(|found| (found.common_name, found.expires)).collect())
+    /// Returns the name and the end, in seconds since the epoch, of each trusted CA.
+    pub fn cas(&self) -> anyhow::Result<Vec<(String, i64)>> {
+        Ok(read(&self.ca_file())?.into_iter().map(|found| (found.common_name, found.expires)).collect())
     }
 
-    /// Returns the certificates of the folder's authorities, by name. Other files are ignored.
+    /// Returns the certificates of the folder's CAs, by name. Other files are ignored.
     pub fn issued(&self) -> anyhow::Result<Vec<Issued>> {
-        let authorities = read(&self.authority_file())?;
+        let cas = read(&self.ca_file())?;
         let mut all = Vec::new();
         for entry in fs_err::read_dir(&self.path)? {
             let file = entry?.file_name().to_string_lossy().into_owned();
-            let Some(name) = file.strip_suffix(".pem").filter(|_| file != AUTHORITIES) else { continue };
+            let Some(name) = file.strip_suffix(".pem").filter(|_| file != CA_FILE) else { continue };
             let (certificate, key) = self.files(name);
             // A key may have been moved to its machine.
             let is_expected = key.exists() || name.starts_with(NODE) || name == CLIENT;
@@ -162,7 +162,7 @@ impl Folder {
                 Err(error) if is_expected => return Err(error),
                 Err(_) => continue,
             };
-            if authorities.iter().any(|authority| content.is_from(authority)) && !content.is_from(&content) {
+            if cas.iter().any(|ca| content.is_from(ca)) && !content.is_from(&content) {
                 let (hosts, expires) = (content.hosts.clone(), content.expires);
                 all.push(Issued { name: name.into(), certificate, key, hosts, expires, content });
             }
@@ -192,6 +192,6 @@ fn check_hosts(hosts: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn issue_again(authority: &Authority, issued: &[Issued]) -> anyhow::Result<()> {
-    issued.iter().try_for_each(|old| authority.issue(&old.name, &old.content.common_name, &old.hosts))
+fn issue_again(ca: &Ca, issued: &[Issued]) -> anyhow::Result<()> {
+    issued.iter().try_for_each(|old| ca.issue(&old.name, &old.content.common_name, &old.hosts))
 }

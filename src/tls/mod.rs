@@ -4,12 +4,12 @@
 //! files ─► Section ─┬─► ServerTls ─► Listener: accepts connections
 //!    ▲              └─► ClientTls ─► Connector: opens connections to other nodes
 //!    ├── reload: reads changed files, new connections use them
-//!    └── Folder: `everstep tls` writes them, with an Authority of its own
+//!    └── Folder: `everstep tls` writes them, with an CA of its own
 //! ```
 //! A certificate between nodes must contain the name that all nodes of the cluster share (`peer_tls.name`). So the certificate of a
-//! client opens no peer port, even if the same authority has signed it, and a node may change its address.
+//! client opens no peer port, even if the same CA has signed it, and a node may change its address.
 
-mod authority;
+mod ca;
 mod cause;
 mod certificate;
 mod client;
@@ -23,7 +23,7 @@ mod stream;
 pub use cause::explain;
 pub use certificate::date;
 pub use client::{ClientTls, Connector};
-pub use credentials::{authorities, Credentials, Files};
+pub use credentials::{cas, Credentials, Files};
 pub use folder::{create_files, CreatedFiles, Folder, Issued};
 pub use reload::keep_current;
 pub use section::Section;

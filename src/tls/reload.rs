@@ -35,7 +35,7 @@ pub async fn keep_current(mut section: Section, now: impl Fn() -> i64) {
 pub(super) fn record_expiry(section: &Section) {
     let (name, credentials) = (section.files.section, &section.credentials);
     metrics::gauge!("everstep_tls_certificate_expiry", "section" => name).set(credentials.expires as f64);
-    if let Some(expires) = credentials.authority_expires {
+    if let Some(expires) = credentials.ca_expires {
         metrics::gauge!("everstep_tls_authority_expiry", "section" => name).set(expires as f64);
     }
 }

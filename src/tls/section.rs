@@ -14,7 +14,7 @@ use crate::config::{PeerTls, Tls};
 
 /// A certificate that expires within this time causes a warning.
 const CERTIFICATE_NOTICE: i64 = 14 * DAY;
-/// The same for an authority, which takes longer to replace: every client has a copy.
+/// The same for a CA, which takes longer to replace: every client has a copy.
 const AUTHORITY_NOTICE: i64 = 90 * DAY;
 
 pub struct Section {
@@ -35,7 +35,7 @@ impl Section {
         let Some(files) = settings.files()? else { return Ok(None) };
         let contents = files.contents()?;
         let credentials = files.parse(&contents)?;
-        let clients = match files.authorities {
+        let clients = match files.cas {
             Some(_) => Clients::Certified { required: settings.client_certificates },
             None => Clients::Anyone,
         };
@@ -90,31 +90,31 @@ impl Section {
         ensure!(own.is_for_servers, "{file}: does not allow server authentication (extended key usage)");
         ensure!(!own.hosts.is_empty(), "{file}: names no host (subject alternative name)");
         if let Some(expired) = credentials.issuer_expires.filter(|expires| *expires < now) {
-            bail!("{file}: its authority expired at {}", date(expired));
+            bail!("{file}: its CA expired at {}", date(expired));
         }
-        let Some(authorities) = credentials.authorities.clone().filter(|_| self.peer_name.is_some()) else {
+        let Some(cas) = credentials.cas.clone().filter(|_| self.peer_name.is_some()) else {
             return Ok(());
         };
-        let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider()).build()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(cas, provider()).build()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.unsigned_abs()));
         let verified = verifier.verify_client_cert(&own.der, &credentials.chain[1..], now);
-        verified.map(drop).map_err(|error| anyhow!("{file}: is not from an authority in peer_tls.ca ({error})"))
+        verified.map(drop).map_err(|error| anyhow!("{file}: is not from a CA in peer_tls.ca ({error})"))
     }
 
-    /// Returns a text for the certificate and for an authority, if they expire soon.
+    /// Returns a text for the certificate and for a CA, if they expire soon.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         let (section, expires) = (self.files.section, self.credentials.expires);
         let mut warnings = Vec::new();
-        if self.credentials.own.is_authority {
+        if self.credentials.own.is_ca {
             warnings
-                .push(format!("{section}: the certificate is that of an authority (CA:TRUE), which most SDKs refuse"));
+                .push(format!("{section}: the certificate is that of a CA (CA:TRUE), which most SDKs refuse"));
         }
         if (0..CERTIFICATE_NOTICE).contains(&(expires - now)) {
             warnings.push(format!("{section}: the certificate expires soon, at {}", date(expires)));
         }
-        if let Some(expires) = self.credentials.authority_expires.filter(|expires| expires - now < AUTHORITY_NOTICE) {
+        if let Some(expires) = self.credentials.ca_expires.filter(|expires| expires - now < AUTHORITY_NOTICE) {
             let verb = if expires < now { "expired" } else { "expires soon," };
-            warnings.push(format!("{section}: an authority {verb} at {}", date(expires)));
+            warnings.push(format!("{section}: a CA {verb} at {}", date(expires)));
         }
         warnings
     }

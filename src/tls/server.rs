@@ -1,9 +1,10 @@
 //! The server's side: accepts connections with the current certificate.
 
 use std::io;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use anyhow::{anyhow, Context};
+use parking_lot::RwLock;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::client::verify_server_name;
@@ -26,9 +27,9 @@ const HANDSHAKE: u8 = 0x16;
 pub enum Clients {
     /// None.
     Anyone,
-    /// One from the section's authorities; if not `required`, clients may also present none.
+    /// One from the section's CAs; if not `required`, clients may also present none.
     Certified { required: bool },
-    /// One from the section's authorities with this name.
+    /// One from the section's CAs with this name.
     Named(ServerName<'static>),
 }
 
@@ -53,7 +54,7 @@ impl ServerTls {
     /// Uses other credentials for new connections.
     pub(super) fn renew(&self, credentials: &Credentials) -> anyhow::Result<()> {
         let config = server_config(credentials, &self.clients)?;
-        *self.config.write().expect("no panic while held") = config;
+        *self.config.write() = config;
         Ok(())
     }
 
@@ -68,7 +69,7 @@ impl ServerTls {
             let refused = || io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS");
             return if self.required { Err(refused()) } else { Ok(Some(Stream::Plain(tcp))) };
         }
-        let config = self.config.read().expect("no panic while held").clone();
+        let config = self.config.read().clone();
         let tls = TlsAcceptor::from(config).accept(tcp).await.map_err(|error| of_handshake(&error, Other::Client))?;
         Ok(Some(Stream::Tls(Box::new(tls.into()))))
     }
@@ -79,9 +80,8 @@ fn server_config(credentials: &Credentials, clients: &Clients) -> anyhow::Result
     let builder = match clients {
         Clients::Anyone => builder.with_no_client_auth(),
         Clients::Certified { .. } | Clients::Named(_) => {
-            let authorities =
-                credentials.authorities.clone().context("no authorities for the clients' certificates")?;
-            let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider());
+            let cas = credentials.cas.clone().context("no CAs for the clients' certificates")?;
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(cas, provider());
             if *clients == (Clients::Certified { required: false }) {
                 verifier = verifier.allow_unauthenticated();
             }

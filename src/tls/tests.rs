@@ -27,18 +27,18 @@ fn day(number: i64) -> i64 {
 
 fn files(folder: &Path, name: &str) -> Files {
     let file = |ending: &str| folder.join(format!("{name}.{ending}"));
-    let authorities = Some(("ca", folder.join("ca.pem")));
-    Files { section: "peer_tls", certificate: file("pem"), key: file("key"), authorities }
+    let cas = Some(("ca", folder.join("ca.pem")));
+    Files { section: "peer_tls", certificate: file("pem"), key: file("key"), cas }
 }
 
-fn authority() -> TempDir {
+fn ca() -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     create_files(folder.path(), 2, &[], PEER_NAME).expect("created");
     folder
 }
 
 fn read(folder: &TempDir, name: &str) -> Credentials {
-    files(folder.path(), name).read().expect("readable")
+    files(folder.path(), name).read()
 }
 
 /// Listens as node 1 and answers each byte with the next one.
@@ -70,25 +70,25 @@ async fn call(peer: &ClientTls, to: &Uri) -> Result<bool, std::io::Error> {
 
 #[tokio::test]
 async fn only_nodes_open_a_peer_port() {
-    let (ours, theirs) = (authority(), authority());
+    let (ours, theirs) = (ca(), ca());
     let server = ServerTls::new(&read(&ours, "node-1"), Clients::Named(peer_name()), true).expect("usable");
     let address = listen(&server).await;
     let as_caller = |credentials| ClientTls::of_node(&credentials, peer_name(), true).expect("usable");
     assert!(call(&as_caller(read(&ours, "node-2")), &address).await.expect("a node"));
-    assert!(call(&as_caller(read(&ours, "client")), &address).await.is_err(), "the same authority, but no node");
+    assert!(call(&as_caller(read(&ours, "client")), &address).await.is_err(), "the same CA, but no node");
     assert!(call(&as_caller(read(&theirs, "node-2")), &address).await.is_err(), "a node of another cluster");
-    let mut plain = TcpStream::connect(address.authority().expect("an address").as_str()).await.expect("it connects");
+    let mut plain = TcpStream::connect(address.ca().expect("an address").as_str()).await.expect("it connects");
     plain.write_u8(1).await.expect("sent");
     assert!(plain.read_u8().await.is_err(), "it does not use TLS");
 }
 
 #[tokio::test]
 async fn nodes_without_tls_are_reached_until_it_is_required() {
-    let folder = authority();
+    let folder = ca();
     let credentials = read(&folder, "node-1");
     let optional = ServerTls::new(&credentials, Clients::Named(peer_name()), false).expect("usable");
     let address = listen(&optional).await;
-    let mut plain = TcpStream::connect(address.authority().expect("an address").as_str()).await.expect("it connects");
+    let mut plain = TcpStream::connect(address.ca().expect("an address").as_str()).await.expect("it connects");
     plain.write_u8(7).await.expect("sent");
     assert_eq!(plain.read_u8().await.expect("answered"), 8);
     let peer = |required| ClientTls::of_node(&credentials, peer_name(), required).expect("usable");
@@ -111,14 +111,14 @@ async fn nodes_without_tls_are_reached_until_it_is_required() {
 
 #[tokio::test]
 async fn renewed_certificates_are_used_by_new_connections() {
-    let (before, after) = (authority(), authority());
+    let (before, after) = (ca(), ca());
     let credentials = read(&before, "node-1");
     let server = ServerTls::new(&credentials, Clients::Named(peer_name()), true).expect("usable");
     let peer = ClientTls::of_node(&credentials, peer_name(), true).expect("usable");
     let address = listen(&server).await;
     let mut open = peer.open(&address).await.expect("connected");
     server.renew(&read(&after, "node-1")).expect("usable");
-    assert!(call(&peer, &address).await.is_err(), "the old authority has no say any more");
+    assert!(call(&peer, &address).await.is_err(), "the old CA has no say any more");
     peer.renew(&read(&after, "node-2")).expect("usable");
     assert!(call(&peer, &address).await.expect("the new pair fits"));
     open.write_u8(1).await.expect("the old connection goes on");
@@ -126,25 +126,25 @@ async fn renewed_certificates_are_used_by_new_connections() {
 }
 
 #[tokio::test]
-async fn certificates_are_issued_again_by_the_same_authority() {
+async fn certificates_are_issued_again_by_the_same_ca() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     create_files(&folder.path().join("tls"), 2, &["10.1.2.3".into(), "orders.example.com".into()], "everstep-node")
         .expect("created");
     let folder = folder.path().join("tls");
     let before = fs_err::read(folder.join("node-2.pem")).expect("readable");
-    let client = ClientTls::of_node(&files(&folder, "node-1").read().expect("usable"), peer_name(), true);
+    let client = ClientTls::of_node(&files(&folder, "node-1").read(), peer_name(), true);
     Folder::new(&folder, PEER_NAME).renew().expect("issued");
     assert_ne!(fs_err::read(folder.join("node-2.pem")).expect("readable"), before);
-    let hosts = files(&folder, "node-2").read().expect("readable").own.hosts;
+    let hosts = files(&folder, "node-2").read().own.hosts;
     assert_eq!(hosts, ["10.1.2.3", "127.0.0.1", "::1", "everstep-node", "localhost", "orders.example.com"]);
-    let server = ServerTls::new(&files(&folder, "node-2").read().expect("usable"), Clients::Named(peer_name()), true);
+    let server = ServerTls::new(&files(&folder, "node-2").read(), Clients::Named(peer_name()), true);
     let address = listen(&server.expect("usable")).await;
     assert!(call(&client.expect("usable"), &address).await.expect("old and new certificates fit together"));
 }
 
 #[test]
 fn errors_name_the_file_and_the_mistake() {
-    let folder = authority();
+    let folder = ca();
     let path = |name: &str| folder.path().join(name);
     let refused = |change: &dyn Fn(&mut Files)| {
         let mut files = files(folder.path(), "node-1");
@@ -165,14 +165,14 @@ fn errors_name_the_file_and_the_mistake() {
     fs_err::write(path("windows.pem"), marked).expect("written");
     let mut windows = files(folder.path(), "node-1");
     windows.certificate = path("windows.pem");
-    windows.read().expect("an editor of Windows changes nothing");
+    windows.read();
 }
 
 #[test]
 fn a_certificate_and_the_key_of_another_are_refused() {
-    let folder = authority();
+    let folder = ca();
     let mut mixed = files(folder.path(), "node-1");
     mixed.key = folder.path().join("node-2.key");
-    let why = ServerTls::new(&mixed.read().expect("both are readable"), Clients::Anyone, true).err().expect("refused");
+    let why = ServerTls::new(&mixed.read(), Clients::Anyone, true).err().expect("refused");
     assert!(why.to_string().contains("cannot be used together"), "{why:#}");
 }

@@ -8,7 +8,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
-use super::format::hex;
 use super::public_path;
 
 macro_rules! assets {
@@ -22,7 +21,7 @@ const ALL: [(&str, &str); 17] = assets![
 
 static HASH: LazyLock<String> = LazyLock::new(|| {
     let hash = ALL.iter().fold(Sha256::new(), |hash, (name, content)| hash.chain_update(name).chain_update(content));
-    hex(&hash.finalize()[..8])
+    hex::encode(&hash.finalize()[..8])
 });
 
 pub(super) fn path(name: &str) -> String {

@@ -3,10 +3,11 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt, Shared};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
 /// A result is kept for this many times as long as it took, so that open pages cost little.
@@ -73,7 +74,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while held")
+    mutex.lock()
 }
 
 #[cfg(test)]

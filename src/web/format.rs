@@ -4,7 +4,6 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, Utc};
 use prost_types::{Duration, Timestamp};
-pub(super) use statemachine::text::hex;
 
 /// Formats a time as `2026-11-22 16:29:42.123`, in UTC; empty if absent.
 pub(super) fn time(timestamp: Option<&Timestamp>) -> String {
@@ -75,12 +74,6 @@ pub(super) fn shortened(text: &str, characters: usize) -> String {
     }
 }
 
-pub fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|character| character.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len().is_multiple_of(2))?;
-    Some(digits.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,8 +95,5 @@ mod tests {
     fn names_and_tokens() {
         assert_eq!(pascal("EVENT_TYPE_TIMER_FIRED", "EVENT_TYPE_"), "TimerFired");
         assert_eq!(shortened("äöü", 2), "äö…");
-        assert_eq!(from_hex(&hex(&[0, 255, 16])), Some(vec![0, 255, 16]));
-        assert_eq!(from_hex("0g"), None);
-        assert_eq!(from_hex("abc"), None);
     }
 }

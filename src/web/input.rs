@@ -11,7 +11,6 @@ use statemachine::rfc3339;
 use tonic::{Code, Status};
 
 use super::decode::json_text;
-use super::format::hex;
 use super::frame::visible;
 use crate::config::duration;
 use crate::effects::json;
@@ -133,7 +132,7 @@ pub(super) fn required<'t>(text: &'t str, label: &str) -> Result<&'t str, Status
 pub(super) fn fingerprint(text: &str) -> String {
     match visible(text).trim() {
         "" => String::new(),
-        text => hex(&Sha256::digest(text)[..12]),
+        text => hex::encode(&Sha256::digest(text)[..12]),
     }
 }
 

@@ -84,7 +84,7 @@ fn run(listener: Listener, app: Router, stop: CancellationToken) {
     tokio::spawn(async move {
         let app = app.into_make_service_with_connect_info::<Client>();
         if let Err(error) = axum::serve(listener, app).with_graceful_shutdown(stop.cancelled_owned()).await {
-            tracing::error!(%error, "the server for web pages or HTTP stopped");
+            tracing::error!(%error, "the server for the web UI or HTTP stopped");
         }
     });
 }

@@ -110,7 +110,7 @@ fn config_check_finds_what_would_stop_a_node_or_its_clients() {
         (PEER_TLS.replace("node-1.pem", "gone.pem"), "gone.pem"),
         (PEER_TLS.replace("node-1.key", "node-2.key"), "cannot be used together"),
         (PEER_TLS.replace("node-1", "client"), "lacks the DNS name everstep-node"),
-        (PEER_TLS.replace("certs/ca", "other/ca"), "is not from an authority in peer_tls.ca"),
+        (PEER_TLS.replace("certs/ca", "other/ca"), "is not from a CA in peer_tls.ca"),
         (PEER_TLS.replace("certs", "expired"), "expired at"),
         (PEER_TLS.replace("peer_tls", "tls").replace("node-1", "client"), "does not allow server authentication"),
         ("[backup]\nstorage = 'gs://bucket'".into(), "backup.storage"),
@@ -141,10 +141,8 @@ async fn certificates_and_keys_are_managed_with_json_and_the_environment() {
     assert_eq!(tls("create certs --nodes 1")["certificates"][1]["key"], "certs/node-1.key");
     assert_eq!(tls("add certs --client payments")["certificates"][0]["name"], "payments");
     assert_eq!(tls("add certs --node 4")["certificates"][0]["certificate"], "certs/node-4.pem");
-    for (line, authorities) in
-        [("renew certs", 1), ("rotate certs", 2), ("rotate certs --finish", 1), ("list certs", 1)]
-    {
-        let counts = ["authorities", "certificates"].into_iter().zip([authorities, 4]);
+    for (line, cas) in [("renew certs", 1), ("rotate certs", 2), ("rotate certs --finish", 1), ("list certs", 1)] {
+        let counts = ["authorities", "certificates"].into_iter().zip([cas, 4]);
         let listed = tls(line);
         counts.for_each(|(field, count)| assert_eq!(listed[field].as_array().map(Vec::len), Some(count), "{line}"));
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
+use parking_lot::Mutex;
 use proto::temporal::api::common::v1::callback::{Nexus, Variant};
 use proto::temporal::api::common::v1::{Callback, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::CallbackState;
@@ -42,10 +43,10 @@ async fn receive(
     body: Bytes,
 ) -> StatusCode {
     if receiver.open.load(Ordering::SeqCst) {
-        receiver.taken.lock().expect("no panic while held").insert(workflow, (headers, body));
+        receiver.taken.lock().insert(workflow, (headers, body));
         return StatusCode::OK;
     }
-    *receiver.refused.lock().expect("no panic while held").entry(workflow).or_default() += 1;
+    *receiver.refused.lock().entry(workflow).or_default() += 1;
     StatusCode::SERVICE_UNAVAILABLE
 }
 
@@ -126,7 +127,7 @@ async fn callbacks_are_delivered_although_the_leader_is_killed_before() {
         start_and_end(&client, workflow, &url).await;
     }
     let end = Instant::now() + TIMEOUT;
-    while receiver.refused.lock().expect("no panic while held").len() < WORKFLOWS {
+    while receiver.refused.lock().len() < WORKFLOWS {
         assert!(Instant::now() < end, "not all were called\n{}", cluster.last_log_lines());
         sleep(LOOK).await;
     }
@@ -141,7 +142,7 @@ async fn callbacks_are_delivered_although_the_leader_is_killed_before() {
         }
         assert!(attempt >= 1, "{workflow} was delivered without an attempt");
     }
-    let taken = receiver.taken.lock().expect("no panic while held");
+    let taken = receiver.taken.lock();
     for workflow in &workflows {
         let (headers, body) = taken.get(workflow).expect("delivered, as Describe says");
         assert_eq!(headers["nexus-operation-state"], "failed");

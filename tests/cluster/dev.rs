@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use everstep::chaos::{Site, Violation};
 use everstep::client::ApiConnector;
+use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 use serde::Deserialize;
@@ -191,7 +192,7 @@ pub fn kill(pid: u32) {
 /// Nobody listens on it, and no outgoing connection will take it before the server does. No port is returned twice.
 pub fn free_port() -> u16 {
     static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut returned = RETURNED.lock().expect("no other test ran out of ports");
+    let mut returned = RETURNED.lock();
     let ports = std::iter::repeat_with(|| rand::random_range(12_000..26_000_u16));
     ports
         .take(100)

@@ -11,7 +11,7 @@ use futures::future::{join_all, try_join_all};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartWorkflowExecutionRequest};
-use statemachine::op::{answer, op::Kind, NamespaceFacts, Op, RegisterNamespace, StartWorkflow};
+use statemachine::op::{answer, op::Kind, NamespaceMetadata, Op, RegisterNamespace, StartWorkflow};
 use statemachine::{state, tables};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -55,8 +55,8 @@ pub(crate) fn start(namespace: &state::Namespace, workflow_id: &str) -> Op {
         request_id: format!("request of {workflow_id}"),
         ..Default::default()
     };
-    let facts = NamespaceFacts { id: namespace.id.clone(), name: "default".into(), ..Default::default() };
-    Op { kind: Some(Kind::StartWorkflow(StartWorkflow { namespace: Some(facts), request: Some(request) })) }
+    let metadata = NamespaceMetadata { id: namespace.id.clone(), name: "default".into(), ..Default::default() };
+    Op { kind: Some(Kind::StartWorkflow(StartWorkflow { namespace: Some(metadata), request: Some(request) })) }
 }
 
 /// Starts one workflow after the other until told to stop; how many and the longest wait.

@@ -60,7 +60,7 @@ impl Cluster {
             Process::with_peer_port(config, directory.path(), environment)
         });
         let cluster = Self { nodes: nodes.collect(), peers, _directory: directory };
-        cluster.await_whole().await;
+        cluster.await_healthy().await;
         cluster
     }
 
@@ -82,12 +82,12 @@ impl Cluster {
         serde_json::from_str(&text).unwrap_or_default()
     }
 
-    async fn await_whole(&self) {
+    async fn await_healthy(&self) {
         let serves = async |node: usize| self.client(node).get_cluster_info(GetClusterInfoRequest {}).await.is_ok();
-        until("the cluster is whole", async || {
+        until("the cluster is healthy", async || {
             let status = self.status();
-            let is_whole = status["problems"] == Value::Array(Vec::new()) && status["shards"][1].is_object();
-            (is_whole && serves(0).await && serves(1).await && serves(2).await).then_some(())
+            let is_healthy = status["problems"] == Value::Array(Vec::new()) && status["shards"][1].is_object();
+            (is_healthy && serves(0).await && serves(1).await && serves(2).await).then_some(())
         })
         .await;
     }
@@ -207,7 +207,7 @@ async fn an_entry_that_fails_everywhere_costs_only_its_workflow() {
     let client = cluster.client((leader + 1) % 3);
     poison(&cluster, &client, 2).await;
     cluster.nodes[leader].restart(&PLANTED);
-    cluster.await_whole().await;
+    cluster.await_healthy().await;
     assert_eq!(cluster.status()["quarantined_count"], 6);
     let records = load.stop().await;
     let faults = verify(&records, &site, &apis).await.expect("histories can be read");
@@ -221,7 +221,7 @@ async fn an_entry_that_fails_everywhere_costs_only_its_workflow() {
         cluster.nodes[node].signal("TERM");
         assert_eq!(cluster.nodes[node].wait(TIMEOUT).await, Some(Some(0)));
         cluster.nodes[node].restart(&[]);
-        cluster.await_whole().await;
+        cluster.await_healthy().await;
     }
     assert_eq!(cluster.run("quarantine release --all"), Ok("6 released\n".into()));
     for round in 1..=2 {
@@ -243,7 +243,7 @@ async fn an_entry_that_fails_on_one_node_ends_that_node() {
     assert!(cluster.nodes[2].log().contains("has applied: panic: a planted panic"), "{}", cluster.nodes[2].log());
     assert_eq!(until("a list", async || cluster.quarantined()).await, [""; 0]);
     cluster.nodes[2].restart(&[]);
-    cluster.await_whole().await;
+    cluster.await_healthy().await;
     assert_eq!(count_events(&cluster.client(2), "signal", EventType::WorkflowExecutionSignaled).await, 1);
     cluster.run("cluster scrub").expect("the replicas are equal");
 }
@@ -272,7 +272,7 @@ async fn an_operator_decides_while_a_node_that_has_the_entry_cannot_be_asked() {
     cluster.run(&format!("cluster refuse --yes 1 {index}")).expect("a majority has failed");
     signaled.await.expect("no panic").expect_err("the signal is not applied");
     cluster.nodes[2].signal("CONT");
-    cluster.await_whole().await;
+    cluster.await_healthy().await;
     assert_eq!(cluster.quarantined(), Some(vec!["signal SignalWorkflow".to_owned()]));
     cluster.run("cluster scrub").expect("the replicas are equal");
 }
@@ -323,11 +323,11 @@ async fn nodes_that_fail_on_an_entry_wait_while_another_shard_needs_them() {
     };
     let voters = until("the data shard has three voters", three_voters).await;
     for &fixed in &voters[..2] {
-        cluster.await_whole().await;
+        cluster.await_healthy().await;
         cluster.nodes[fixed - 1].kill();
         cluster.nodes[fixed - 1].restart(&[]);
     }
-    cluster.await_whole().await;
+    cluster.await_healthy().await;
     let client = cluster.client(voters[0] - 1);
     start(&client, "signal").await;
     signal(&client, "signal").await.expect("two of the three voters apply it");

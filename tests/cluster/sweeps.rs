@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::{TerminateWorkflowExecutionRequest, UpdateNamespaceRequest};
-use statemachine::op::{op::Kind, NamespaceFacts, Op, TerminateWorkflow, UpdateNamespace};
+use statemachine::op::{op::Kind, NamespaceMetadata, Op, TerminateWorkflow, UpdateNamespace};
 use statemachine::state::Namespace;
 use statemachine::tables;
 
@@ -24,8 +24,8 @@ async fn start_and_end(router: &Router, namespace: &Namespace, workflow_id: &str
         workflow_execution: Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() }),
         ..Default::default()
     };
-    let facts = NamespaceFacts { id: namespace.id.clone(), name: "default".into(), ..Default::default() };
-    let kind = Kind::TerminateWorkflow(TerminateWorkflow { namespace: Some(facts), request: Some(request) });
+    let metadata = NamespaceMetadata { id: namespace.id.clone(), name: "default".into(), ..Default::default() };
+    let kind = Kind::TerminateWorkflow(TerminateWorkflow { namespace: Some(metadata), request: Some(request) });
     router.propose(target, Op { kind: Some(kind) }, soon()).await.expect("it is committed");
 }
 

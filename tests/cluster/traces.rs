@@ -1,7 +1,7 @@
 //! A collector gets the trace of a call through the API and Raft, across nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use everstep::node::Node;
@@ -9,6 +9,7 @@ use futures::future::{join_all, try_join_all};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::trace::v1::Span;
+use parking_lot::Mutex;
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
@@ -33,7 +34,7 @@ impl TraceService for Collector {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let scopes = request.into_inner().resource_spans.into_iter().flat_map(|resource| resource.scope_spans);
-        self.0.lock().expect("no panic while held").extend(scopes.flat_map(|scope| scope.spans));
+        self.0.lock().extend(scopes.flat_map(|scope| scope.spans));
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -71,9 +72,9 @@ async fn a_trace_shows_the_steps_of_a_call_on_all_nodes() {
     drop(client);
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 
-    let spans = collector.0.lock().expect("no panic while held").clone();
+    let spans = collector.0.lock().clone();
     let mut counts = BTreeMap::new();
-    for span in spans.iter().filter(|span| statemachine::text::hex(&span.trace_id) == TRACE) {
+    for span in spans.iter().filter(|span| hex::encode(&span.trace_id) == TRACE) {
         *counts.entry(span.name.as_str()).or_insert(0) += 1;
         assert!(span.end_time_unix_nano - span.start_time_unix_nano < Duration::from_secs(60).as_nanos() as u64);
     }

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::panic::{self, PanicHookInfo};
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex};
+use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use statemachine::text::truncate;
 
 use crate::seeds;
@@ -48,8 +49,8 @@ pub fn run(input: &[u8]) {
     let Some(folder) = &*FOLDER else { return (TARGET.check)(input) };
     // The hook has noted the error.
     panic::catch_unwind(|| (TARGET.check)(input)).ok();
-    let Some((place, message)) = PANIC.lock().expect("no panic while held").take() else { return };
-    let mut kept = KEPT.lock().expect("no panic while held");
+    let Some((place, message)) = PANIC.lock().take() else { return };
+    let mut kept = KEPT.lock();
     if kept.get(&place).is_some_and(|length| *length <= input.len()) {
         return;
     }
@@ -62,7 +63,7 @@ pub fn run(input: &[u8]) {
 fn note(panic: &PanicHookInfo<'_>) {
     let place = panic.location().map(|place| format!("{}-{}", place.file(), place.line())).unwrap_or_default();
     let name = place.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-").trim_start_matches('-').to_owned();
-    PANIC.lock().expect("no panic while held").get_or_insert((name, panic.to_string()));
+    PANIC.lock().get_or_insert((name, panic.to_string()));
 }
 
 fn write(path: &Path, content: &[u8]) {

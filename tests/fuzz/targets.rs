@@ -57,10 +57,10 @@ targets! {
     config_file: config::file, 300;
     config_value: config::value, 300;
     peer_values: peers::peer_values, 500;
-    journal: storage::journal, 100;
+    wal: storage::wal, 100;
     log_rows: storage::log_rows, 1000;
     backup_names: backup::names, 1000;
-    backup_log: backup::log_piece, 100;
+    backup_log: backup::log_segment, 100;
     table_keys: tables::keys, 1000;
     history_and_failure: proto::history_and_failure, 300;
     web_input: web::input, 1000;

@@ -12,7 +12,7 @@ use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflow::v1::{post_reset_operation::Variant, WorkflowExecutionOptions};
 use proto::temporal::api::workflowservice::v1::*;
-use statemachine::op::{op::Kind, NamespaceFacts};
+use statemachine::op::{op::Kind, NamespaceMetadata};
 use statemachine::visibility::attributes;
 use statemachine::workflow::options::check_mask;
 use statemachine::{Format, Reject};
@@ -94,7 +94,7 @@ impl Api {
         }
     }
 
-    fn start(&self, request: &mut StartWorkflowExecutionRequest, namespace: &Option<NamespaceFacts>) -> Checked {
+    fn start(&self, request: &mut StartWorkflowExecutionRequest, namespace: &Option<NamespaceMetadata>) -> Checked {
         validate::start(request, &self.limits, &self.callbacks, self.format)?;
         prepare(&mut request.search_attributes, namespace)
     }
@@ -145,7 +145,7 @@ impl Api {
         }
     }
 
-    fn definition(&self, schedule: &mut Option<Schedule>, namespace: &Option<NamespaceFacts>) -> Checked {
+    fn definition(&self, schedule: &mut Option<Schedule>, namespace: &Option<NamespaceMetadata>) -> Checked {
         validate::schedule::definition(schedule, &self.limits)?;
         let workflow = schedule.as_mut().and_then(started_workflow);
         workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, namespace))
@@ -181,7 +181,7 @@ fn options(options: &Option<WorkflowExecutionOptions>, mask: &Option<prost_types
 }
 
 /// Checks search attributes and drops those without a value, like `src/api/search_attributes.rs`.
-fn prepare(sent: &mut Option<SearchAttributes>, namespace: &Option<NamespaceFacts>) -> Checked {
+fn prepare(sent: &mut Option<SearchAttributes>, namespace: &Option<NamespaceMetadata>) -> Checked {
     let (Some(given), Some(namespace)) = (sent.as_ref(), namespace) else { return Ok(()) };
     let mut checked = attributes::check(namespace, given, Format::NEWEST).map_err(Reject::invalid_argument)?;
     attributes::check_size(given).map_err(Reject::invalid_argument)?;

@@ -3,10 +3,10 @@
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use parking_lot::Mutex;
 use sim::coverage::Coverage;
 use sim::ops::OpName;
 use sim::{shrink, Trial};
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
             scope.spawn(|| run.work(started));
         }
     });
-    let total = run.total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let total = run.total.into_inner();
     total.print(started.elapsed());
     ExitCode::from(u8::from(total.violations > 0))
 }
@@ -136,7 +136,7 @@ impl Run {
             text += &format!("{violation}\nrepeat it with: scripts/sim {seed} --steps {steps}");
         }
         println!("{text}");
-        let mut total = self.total.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut total = self.total.lock();
         total.seeds += 1;
         total.ops += verdict.ops;
         total.violations += u64::from(wrong);

@@ -1,7 +1,7 @@
 //! Finds the executions that calls are about.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
-use statemachine::op::{op::Kind, Answer, NamespaceFacts};
+use statemachine::op::{op::Kind, Answer, NamespaceMetadata};
 use statemachine::state::Run;
 use statemachine::tables::{List, VisibleKey};
 use statemachine::workflow::run;
@@ -11,7 +11,7 @@ use crate::{sound, Checked, Random, World};
 
 /// A workflow, schedule, batch operation or standalone activity, which may not exist.
 pub struct Target {
-    pub namespace: NamespaceFacts,
+    pub namespace: NamespaceMetadata,
     pub id: String,
     /// Empty for the latest run.
     pub run_id: String,
@@ -60,7 +60,7 @@ impl Target {
         Self { namespace, id: run.workflow_id.clone(), run_id: run.run_id.clone() }
     }
 
-    pub fn facts(&self) -> Option<NamespaceFacts> {
+    pub fn metadata(&self) -> Option<NamespaceMetadata> {
         Some(self.namespace.clone())
     }
 

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
-use statemachine::op::{answer, op::Kind, Answer, NamespaceFacts, Op, Proposal, Reservation, Stamp};
+use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Proposal, Reservation, TimeAndSeed};
 use statemachine::testing::{harness::START, leader_state::LeaderState};
-use statemachine::{op_facts, slot_of, Format, Outcome, Reject, TaskType, SLOTS};
+use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, TaskType, SLOTS};
 
 use crate::api::Api;
 use crate::coverage::Coverage;
@@ -116,7 +116,7 @@ impl World {
         SYSTEM + 1 + usize::from(slot_of(namespace_id, workflow_id)) * self.settings.shards / usize::from(SLOTS)
     }
 
-    pub fn namespace(&self, random: &mut Random) -> NamespaceFacts {
+    pub fn namespace(&self, random: &mut Random) -> NamespaceMetadata {
         self.namespaces.used[random.index(self.namespaces.used.len())].clone()
     }
 
@@ -217,8 +217,8 @@ impl World {
         let op = Op { kind: Some(call.kind.clone()) };
         let known = self.shards[call.shard].leader_format;
         Proposal {
-            format: op_facts::switched_format(&op).unwrap_or(known).max(known).number(),
-            stamp: Some(Stamp { now: self.now + self.shards[call.shard].skew, seed: seed.into() }),
+            format: op_metadata::switched_format(&op).unwrap_or(known).max(known).number(),
+            time_and_seed: Some(TimeAndSeed { now: self.now + self.shards[call.shard].skew, seed: seed.into() }),
             op: Some(op),
             op_id: call.op_id.clone(),
             limits: Some(self.settings.limits.to_proposal()),

@@ -9,7 +9,7 @@ use statemachine::{tables, Reject};
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 
 pub async fn pause(
@@ -26,7 +26,7 @@ pub async fn pause(
     validate::request_id(&mut call.message.request_id)?;
     validate::length("Identity", &call.message.identity)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = PauseActivity { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = PauseActivity { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::PauseActivity(op), deadline).await?;
     Ok(service::PauseActivityResponse {})
 }
@@ -46,7 +46,7 @@ pub async fn unpause(
     validate::timeout("Jitter", &mut call.message.jitter)?;
     validate::length("Identity", &call.message.identity)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = UnpauseActivity { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = UnpauseActivity { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::UnpauseActivity(op), deadline).await?;
     Ok(service::UnpauseActivityResponse {})
 }
@@ -66,7 +66,7 @@ pub async fn reset(
     validate::timeout("Jitter", &mut call.message.jitter)?;
     validate::length("Identity", &call.message.identity)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = ResetActivity { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = ResetActivity { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::ResetActivity(op), deadline).await?;
     Ok(service::ResetActivityResponse {})
 }
@@ -86,7 +86,7 @@ pub async fn update_options(
     })?;
     check_change(request.restore_original, request.activity_options.is_some(), request.update_mask.as_ref())?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = UpdateActivityOptions { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = UpdateActivityOptions { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::UpdateActivityOptions(op), deadline).await?;
     match done.answer {
         answer::Kind::UpdateActivityOptions(answer) => Ok(answer.response.unwrap_or_default()),

@@ -19,7 +19,7 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::Frontend;
 use crate::api::token::{QueryRef, TokenKind};
 use crate::cluster::Queries;
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 use crate::reads::{self, history::Token};
 use crate::storage::blocking;
 
@@ -38,7 +38,7 @@ pub enum Events {
 /// Builds the response for a started workflow task. `rows` must include its start.
 pub fn workflow_task(
     frontend: &Frontend,
-    rows: &Snapshot,
+    rows: &ReadView,
     started: op::WorkflowTaskStarted,
     queries: Queries,
     events: Events,
@@ -86,7 +86,7 @@ fn message(update: Request, event_id: i64) -> Message {
     }
 }
 
-fn resolve(rows: &Snapshot, task: &op::TaskRef) -> Result<(RunKey, Box<state::Run>), ApiError> {
+fn resolve(rows: &ReadView, task: &op::TaskRef) -> Result<(RunKey, Box<state::Run>), ApiError> {
     Ok(reads::describe::resolve(rows, &task.namespace_id, &task.workflow_id, &task.run_id)?)
 }
 
@@ -98,7 +98,7 @@ fn page_token(frontend: &Frontend, task: &op::TaskRef, next: Option<Token>) -> R
 /// Builds the response for a query without a workflow task. On a sticky queue `rows` is `None`, as the worker has the history.
 pub fn query_task(
     frontend: &Frontend,
-    rows: Option<&Snapshot>,
+    rows: Option<&ReadView>,
     query: &QueryTask,
 ) -> Result<PollWorkflowTaskQueueResponse, ApiError> {
     let task = op::TaskRef {

@@ -21,7 +21,7 @@ use super::visibility::{open_token, seal_token, search_shards};
 use super::{activity_control, reset, workflow_options};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, Namespace, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::validate::{self, Checked};
 use crate::batches;
 use crate::config::Limits;
@@ -52,7 +52,7 @@ pub async fn start(
     let deadline = call.until(CALL_TIMEOUT);
     check_room(frontend, &namespace, deadline).await?;
     let job_id = call.message.job_id.clone();
-    let start = Start { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let start = Start { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let op = Op { kind: Some(op::Kind::Start(start)) };
     frontend.propose(&namespace.id, &job_id, Kind::Batch(op), deadline).await?;
     Ok(service::StartBatchOperationResponse {})

@@ -11,7 +11,7 @@ use statemachine::reject::code;
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 use crate::reads;
 use statemachine::quarantine::Subject;
@@ -28,7 +28,7 @@ pub async fn request_cancel(
     validate::length("Identity", &request.identity)?;
     validate::links(&request.links, &frontend.config.limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = RequestCancelWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = RequestCancelWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::RequestCancelWorkflow(op), deadline).await?;
     Ok(RequestCancelWorkflowExecutionResponse {})
 }
@@ -44,7 +44,7 @@ pub async fn terminate(
     validate::links(&request.links, &frontend.config.limits)?;
     validate::blob(request.details.as_ref(), &frontend.config.limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = TerminateWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = TerminateWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::TerminateWorkflow(op), deadline).await?;
     Ok(TerminateWorkflowExecutionResponse {})
 }
@@ -67,7 +67,8 @@ pub async fn delete(
         }
         Err(error) => return Err(error.into()),
     };
-    let op = DeleteWorkflow { namespace: Some(namespace_facts(&namespace)), workflow_id: workflow_id.clone(), run_id };
+    let op =
+        DeleteWorkflow { namespace: Some(namespace_metadata(&namespace)), workflow_id: workflow_id.clone(), run_id };
     match frontend.propose(&namespace.id, workflow_id, Kind::DeleteWorkflow(op), deadline).await {
         // The run existed a moment ago. An earlier attempt of this call, or another one, has deleted it.
         Err(ApiError::Reject(reject)) if reject.0.code == code::NOT_FOUND => {}
@@ -83,7 +84,7 @@ pub async fn reset_sticky_task_queue(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let execution = validate::execution(call.message.execution.as_ref())?.clone();
     let op = ResetSticky {
-        namespace: Some(namespace_facts(&namespace)),
+        namespace: Some(namespace_metadata(&namespace)),
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id,
     };

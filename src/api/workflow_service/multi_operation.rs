@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::update::{self, UpdateWait};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
 use crate::api::stored_usage::require_room;
 use crate::api::{search_attributes, validate};
@@ -92,7 +92,7 @@ fn prepare_start(
 ) -> Result<(), Reject> {
     check_namespace(&start.namespace, name)?;
     validate::start(start, &frontend.config.limits, &frontend.config.callbacks, frontend.router.directory.format())?;
-    search_attributes::prepare(&mut start.search_attributes, &namespace_facts(namespace))?;
+    search_attributes::prepare(&mut start.search_attributes, &namespace_metadata(namespace))?;
     if !start.cron_schedule.is_empty() {
         return Err(Reject::invalid_argument("CronSchedule is not allowed."));
     }
@@ -143,7 +143,7 @@ impl UpdateWithStartCall {
         namespace: &Namespace,
     ) -> Result<Result<ExecuteMultiOperationResponse, Refused>, ApiError> {
         let op = UpdateWithStart {
-            namespace: Some(namespace_facts(namespace)),
+            namespace: Some(namespace_metadata(namespace)),
             start: Some(self.start.clone()),
             update: Some(self.update.clone()),
         };

@@ -10,7 +10,7 @@ use statemachine::{tables, Reject};
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate::{self, ID_BYTES_MAX};
 
 pub async fn pause(
@@ -23,7 +23,7 @@ pub async fn pause(
     validate::request_id(&mut request.request_id)?;
     let workflow_id = request.workflow_id.clone();
     let deadline = call.until(CALL_TIMEOUT);
-    let op = PauseWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = PauseWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::PauseWorkflow(op), deadline).await?;
     Ok(PauseWorkflowExecutionResponse {})
 }
@@ -38,7 +38,7 @@ pub async fn unpause(
     validate::request_id(&mut request.request_id)?;
     let workflow_id = request.workflow_id.clone();
     let deadline = call.until(CALL_TIMEOUT);
-    let op = UnpauseWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = UnpauseWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::UnpauseWorkflow(op), deadline).await?;
     Ok(UnpauseWorkflowExecutionResponse {})
 }

@@ -9,7 +9,7 @@ use statemachine::Reject;
 use super::workflow_options;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 use crate::config::Limits;
 
@@ -25,7 +25,7 @@ pub async fn reset(
     validate::length("Identity", &request.identity)?;
     check_operations(&request.post_reset_operations, &frontend.config.limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = ResetWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = ResetWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::ResetWorkflow(op), deadline).await?;
     match done.answer {
         answer::Kind::ResetWorkflow(made) => Ok(ResetWorkflowExecutionResponse { run_id: made.run_id }),

@@ -13,14 +13,14 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskFailedResponse,
 };
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceFacts, TaskRef};
+use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceMetadata, TaskRef};
 use statemachine::{budget, state, QueueKey, Reject, TaskType};
 use tokio::time::Instant;
 
 use super::assemble;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{is_bad_binary, name_of, namespace_facts, Done, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
 use crate::api::token::TokenKind;
 use crate::api::validate;
 use crate::cluster::{NamespaceError, QueryResults};
@@ -49,7 +49,7 @@ pub async fn completed(
     let bad_binary = is_bad_binary(&namespace, &call.message.binary_checksum);
     let op = CompleteWorkflowTask {
         bad_binary,
-        namespace: Some(namespace_facts(&namespace)),
+        namespace: Some(namespace_metadata(&namespace)),
         task: Some(task.clone()),
         request: Some(call.message),
         other_namespaces,
@@ -122,7 +122,8 @@ async fn fail_as_too_large(
         ..Default::default()
     };
     let workflow_id = task.workflow_id.clone();
-    let op = FailWorkflowTask { namespace: Some(namespace_facts(namespace)), task: Some(task), request: Some(request) };
+    let op =
+        FailWorkflowTask { namespace: Some(namespace_metadata(namespace)), task: Some(task), request: Some(request) };
     frontend.propose(&namespace.id, &workflow_id, OpKind::FailWorkflowTask(op), deadline).await.map(drop)
 }
 
@@ -156,7 +157,7 @@ async fn other_namespaces(
     frontend: &Frontend,
     call: &Call<RespondWorkflowTaskCompletedRequest>,
     own: &state::Namespace,
-) -> Result<Vec<NamespaceFacts>, ApiError> {
+) -> Result<Vec<NamespaceMetadata>, ApiError> {
     let mut names = BTreeSet::new();
     for (path, name) in call.message.commands.iter().filter_map(named_namespace) {
         if name != name_of(own) {
@@ -167,7 +168,7 @@ async fn other_namespaces(
     let mut found = Vec::new();
     for name in names {
         match frontend.namespaces.by_name(name).await {
-            Ok(namespace) => found.push(namespace_facts(&namespace)),
+            Ok(namespace) => found.push(namespace_metadata(&namespace)),
             Err(NamespaceError::NotFound) => {}
             Err(NamespaceError::Route(error)) => return Err(error.into()),
         }
@@ -217,7 +218,7 @@ pub async fn failed(
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = task.workflow_id.clone();
     let op = FailWorkflowTask {
-        namespace: Some(namespace_facts(&namespace)),
+        namespace: Some(namespace_metadata(&namespace)),
         task: Some(task),
         request: Some(call.message),
     };

@@ -9,7 +9,7 @@ use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
-use statemachine::op::NamespaceFacts;
+use statemachine::op::NamespaceMetadata;
 use statemachine::tables::List;
 use statemachine::{schedule, tables, Rule};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use super::schedule_actions::up_to_date_rows;
 use super::visibility::{open_token, seal_token, search_shards};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::{search_attributes, validate};
 use crate::reads::visibility::{self, PageRequest};
 use crate::reads::{schedules, Decided};
@@ -39,15 +39,15 @@ pub async fn create(
     let request = &mut call.message;
     validate::required("ScheduleId", &request.schedule_id)?;
     validate::required("RequestId", &request.request_id)?;
-    let facts = namespace_facts(&namespace);
-    check_definition(frontend, &mut request.schedule, &facts)?;
-    search_attributes::prepare(&mut request.search_attributes, &facts)?;
+    let metadata = namespace_metadata(&namespace);
+    check_definition(frontend, &mut request.schedule, &metadata)?;
+    search_attributes::prepare(&mut request.search_attributes, &metadata)?;
     validate::memo(request.memo.as_ref(), &frontend.config.limits)?;
     if request.initial_patch.is_some() {
         validate::schedule::patch(request.initial_patch.as_ref())?;
     }
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
-    let op = op::Kind::Create(Create { namespace: Some(facts), request: Some(call.message) });
+    let op = op::Kind::Create(Create { namespace: Some(metadata), request: Some(call.message) });
     match propose(frontend, &namespace, &schedule_id, op, deadline).await? {
         AnswerKind::Schedule(Answer { kind: Some(answer::Kind::Created(created)) }) => {
             let conflict_token = created.conflict_token.to_be_bytes().to_vec().into();
@@ -60,11 +60,11 @@ pub async fn create(
 fn check_definition(
     frontend: &Frontend,
     schedule: &mut Option<Schedule>,
-    facts: &NamespaceFacts,
+    metadata: &NamespaceMetadata,
 ) -> Result<(), ApiError> {
     validate::schedule::definition(schedule, &frontend.config.limits)?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
-    Ok(workflow.map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, facts))?)
+    Ok(workflow.map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, metadata))?)
 }
 
 async fn propose(
@@ -103,16 +103,16 @@ pub async fn update(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let request = &mut call.message;
     validate::request_id(&mut request.request_id)?;
-    let facts = namespace_facts(&namespace);
-    check_definition(frontend, &mut request.schedule, &facts)?;
+    let metadata = namespace_metadata(&namespace);
+    check_definition(frontend, &mut request.schedule, &metadata)?;
     if request.search_attributes.is_some() {
-        search_attributes::prepare(&mut request.search_attributes, &facts)?;
+        search_attributes::prepare(&mut request.search_attributes, &metadata)?;
         // An empty map removes all attributes; none at all keeps them.
         request.search_attributes.get_or_insert_with(SearchAttributes::default);
     }
     validate::memo(request.memo.as_ref(), &frontend.config.limits)?;
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
-    let op = op::Kind::Update(Update { namespace: Some(facts), request: Some(call.message) });
+    let op = op::Kind::Update(Update { namespace: Some(metadata), request: Some(call.message) });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
     Ok(service::UpdateScheduleResponse {})
 }
@@ -133,7 +133,7 @@ pub async fn patch(
     if starts_workflows {
         drop(up_to_date_rows(frontend, &namespace, &schedule_id, deadline).await?);
     }
-    let op = op::Kind::Patch(Patch { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) });
+    let op = op::Kind::Patch(Patch { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
     Ok(service::PatchScheduleResponse {})
 }
@@ -160,8 +160,8 @@ pub async fn delete(
     let rows = frontend.read(&namespace.id, &schedule_id, deadline).await?;
     let found = schedule::Schedule::load(&rows, &namespace.id, &schedule_id)?;
     let id = tables::id_text(&found.key.run);
-    let facts = Some(namespace_facts(&namespace));
-    let op = op::Kind::Delete(Delete { namespace: facts, schedule_id: schedule_id.clone(), id });
+    let metadata = Some(namespace_metadata(&namespace));
+    let op = op::Kind::Delete(Delete { namespace: metadata, schedule_id: schedule_id.clone(), id });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
     Ok(service::DeleteScheduleResponse {})
 }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, Instant};
 
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, Namespace};
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 
 /// Maximum delay of a call. The workflow's shard may have no leader.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub(super) async fn up_to_date_rows(
     namespace: &Namespace,
     schedule_id: &str,
     deadline: Instant,
-) -> Result<Snapshot, ApiError> {
+) -> Result<ReadView, ApiError> {
     let end = deadline.min(Instant::now() + WAIT_MAX);
     let mut rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
     // Numbers and statuses that are about to change.

@@ -6,7 +6,7 @@ use statemachine::op::SignalWorkflow;
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 
 pub async fn signal(
@@ -24,7 +24,7 @@ pub async fn signal(
     validate::blob(request.input.as_ref(), limits)?;
     validate::blob(request.header.as_ref(), limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = SignalWorkflow { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = SignalWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::SignalWorkflow(op), deadline).await?;
     Ok(SignalWorkflowExecutionResponse::default())
 }

@@ -13,7 +13,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1 as service;
 use sha2::{Digest, Sha256};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, NamespaceFacts};
+use statemachine::op::{answer, NamespaceMetadata};
 use statemachine::standalone::start::scheduled;
 use statemachine::tables::{self, List};
 use statemachine::{Reject, Rule};
@@ -23,14 +23,14 @@ use super::activity_control;
 use super::visibility::{open_token, seal_token, search_shards};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
 use crate::api::search_attributes;
 use crate::api::token::TokenKind;
 use crate::api::validate::{self, ID_BYTES_MAX};
 use crate::cluster::Target;
 use crate::config::Limits;
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 use crate::reads;
 use crate::reads::visibility::{count as count_list, list as read_list, PageRequest};
 
@@ -70,11 +70,11 @@ pub async fn start(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let _admitted = frontend.admission.admit(&namespace.id, Instant::now())?;
     require_registered(&namespace)?;
-    let facts = namespace_facts(&namespace);
-    check_start(&mut call.message, &frontend.config.limits, &facts)?;
+    let metadata = namespace_metadata(&namespace);
+    check_start(&mut call.message, &frontend.config.limits, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
     let activity_id = call.message.activity_id.clone();
-    let start = Start { namespace: Some(facts), request: Some(call.message) };
+    let start = Start { namespace: Some(metadata), request: Some(call.message) };
     match propose(frontend, &namespace, &activity_id, op::Kind::Start(start), deadline).await? {
         answer::Kind::Standalone(Answer { kind: Some(answered::Kind::Started(started)) }) => {
             let Started { run_id, started } = started;
@@ -87,7 +87,7 @@ pub async fn start(
 pub fn check_start(
     request: &mut service::StartActivityExecutionRequest,
     limits: &Limits,
-    facts: &NamespaceFacts,
+    metadata: &NamespaceMetadata,
 ) -> Result<(), Reject> {
     scheduled(request).map_err(Reject::invalid_argument)?;
     validate::start_task_queue(&mut request.task_queue)?;
@@ -107,7 +107,7 @@ pub fn check_start(
     }
     // Describe returns the attributes as they were sent, except those without a value.
     let mut checked = request.search_attributes.clone();
-    search_attributes::prepare(&mut checked, facts)?;
+    search_attributes::prepare(&mut checked, metadata)?;
     let kept = checked.unwrap_or_default().indexed_fields;
     if let Some(sent) = &mut request.search_attributes {
         sent.indexed_fields.retain(|name, _| kept.contains_key(name));
@@ -179,7 +179,7 @@ async fn wait<T, M>(
     namespace: &Namespace,
     call: &Call<M>,
     (activity_id, run_id): (&str, &str),
-    read: impl Fn(&Snapshot, &str) -> Result<Step<T>, ApiError>,
+    read: impl Fn(&ReadView, &str) -> Result<Step<T>, ApiError>,
 ) -> Result<Option<T>, ApiError> {
     let timeout = frontend.config.frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
@@ -264,7 +264,7 @@ pub async fn request_cancel(
     length("identity", &request.identity)?;
     reason(&request.reason, &frontend.config.limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let cancel = RequestCancel { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let cancel = RequestCancel { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::RequestCancel(cancel), deadline).await?;
     Ok(service::RequestCancelActivityExecutionResponse {})
 }
@@ -280,7 +280,7 @@ pub async fn terminate(
     length("identity", &request.identity)?;
     reason(&request.reason, &frontend.config.limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let terminate = Terminate { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let terminate = Terminate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Terminate(terminate), deadline).await?;
     Ok(service::TerminateActivityExecutionResponse {})
 }
@@ -292,7 +292,7 @@ pub async fn delete(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     ids(&call.message.activity_id, &call.message.run_id)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let delete = Delete { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let delete = Delete { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Delete(delete), deadline).await?;
     Ok(service::DeleteActivityExecutionResponse {})
 }
@@ -355,7 +355,7 @@ pub async fn pause(
     check_command(&request.activity_id, &request.run_id, &request.identity, &mut request.request_id)?;
     reason(&request.reason, &frontend.config.limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let pause = Pause { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let pause = Pause { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Pause(pause), deadline).await?;
     Ok(service::PauseActivityExecutionResponse {})
 }
@@ -382,7 +382,7 @@ pub async fn unpause(
     reason(&request.reason, &frontend.config.limits)?;
     validate::timeout("Jitter", &mut request.jitter)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let unpause = Unpause { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let unpause = Unpause { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Unpause(unpause), deadline).await?;
     Ok(service::UnpauseActivityExecutionResponse {})
 }
@@ -410,7 +410,7 @@ pub async fn reset(
     check_command(&request.activity_id, &request.run_id, &request.identity, &mut request.request_id)?;
     validate::timeout("Jitter", &mut request.jitter)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let reset = Reset { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let reset = Reset { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Reset(reset), deadline).await?;
     Ok(service::ResetActivityExecutionResponse {})
 }
@@ -442,7 +442,7 @@ pub async fn update_options(
         validate::timeout("StartDelay", &mut options.start_delay)?;
     }
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
-    let update = UpdateOptions { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let update = UpdateOptions { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     match propose(frontend, &namespace, &activity_id, op::Kind::UpdateOptions(update), deadline).await? {
         answer::Kind::Standalone(Answer { kind: Some(answered::Kind::Options(options)) }) => {
             Ok(service::UpdateActivityExecutionOptionsResponse { activity_options: Some(options) })

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::assemble;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, require_registered, Done, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, require_registered, Done, Frontend, CALL_TIMEOUT};
 use crate::api::stored_usage::require_room;
 use crate::api::{search_attributes, validate};
 use crate::cluster::Queries;
@@ -30,12 +30,12 @@ pub async fn start(
         &frontend.config.callbacks,
         frontend.router.directory.format(),
     )?;
-    let facts = namespace_facts(&namespace);
-    search_attributes::prepare(&mut call.message.search_attributes, &facts)?;
+    let metadata = namespace_metadata(&namespace);
+    search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
     call.message.request_eager_execution &= frontend.config.features.eager_workflow_start;
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = call.message.workflow_id.clone();
-    let op = StartWorkflow { namespace: Some(facts), request: Some(call.message) };
+    let op = StartWorkflow { namespace: Some(metadata), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::StartWorkflow(op), deadline).await?;
     let Done { shard, index, answer: answer::Kind::StartWorkflow(answer), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to StartWorkflow"));
@@ -66,11 +66,11 @@ pub async fn signal_with_start(
     require_registered(&namespace)?;
     require_room(frontend, &namespace).await?;
     validate::signal_with_start(&mut call.message, &frontend.config.limits, frontend.router.directory.format())?;
-    let facts = namespace_facts(&namespace);
-    search_attributes::prepare(&mut call.message.search_attributes, &facts)?;
+    let metadata = namespace_metadata(&namespace);
+    search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = call.message.workflow_id.clone();
-    let op = SignalWithStart { namespace: Some(facts), request: Some(call.message) };
+    let op = SignalWithStart { namespace: Some(metadata), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWithStart(op), deadline).await?;
     let answer::Kind::StartWorkflow(answer) = done.answer else {
         return Err(ApiError::Internal("unexpected answer to SignalWithStart"));

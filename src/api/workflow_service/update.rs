@@ -19,12 +19,12 @@ use tokio::time::{timeout_at, Instant};
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Done, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Done, Frontend, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
 use crate::api::validate;
 use crate::cluster::Target;
 use crate::config::Limits;
-use crate::raft::Snapshot;
+use crate::raft::ReadView;
 use crate::reads;
 
 pub async fn update(
@@ -37,7 +37,7 @@ pub async fn update(
     let workflow_id = validate::execution(call.message.workflow_execution.as_ref())?.workflow_id.clone();
     let end = WaitEnd::of(frontend, &call);
     let deadline = call.until(CALL_TIMEOUT);
-    let op = AdmitUpdate { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = AdmitUpdate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::AdmitUpdate(op), deadline).await?;
     let Done { shard, index, answer: answer::Kind::Update(admitted), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to AdmitUpdate"));
@@ -148,7 +148,7 @@ pub(super) struct UpdateWait<'w> {
 /// Waits for an admitted update. `rows` must include its admission.
 pub(super) async fn wait_for_admitted(
     frontend: &Frontend,
-    rows: Snapshot,
+    rows: ReadView,
     wanted: &UpdateWait<'_>,
     admitted: UpdateAnswer,
 ) -> Result<UpdateWorkflowExecutionResponse, ApiError> {
@@ -160,7 +160,7 @@ pub(super) async fn wait_for_admitted(
 
 async fn wait(
     frontend: &Frontend,
-    mut rows: Snapshot,
+    mut rows: ReadView,
     wanted: &UpdateWait<'_>,
     run_id: &str,
     update_id: &str,
@@ -200,7 +200,7 @@ async fn wait(
     }
 }
 
-fn run(rows: &Snapshot, wanted: &UpdateWait<'_>, run_id: &str) -> Result<Box<state::Run>, ApiError> {
+fn run(rows: &ReadView, wanted: &UpdateWait<'_>, run_id: &str) -> Result<Box<state::Run>, ApiError> {
     Ok(reads::describe::resolve(rows, wanted.namespace_id, wanted.workflow_id, run_id)?.1)
 }
 

@@ -12,7 +12,7 @@ use statemachine::Reject;
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_facts, Frontend, CALL_TIMEOUT};
+use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 
 pub async fn update(
@@ -27,7 +27,7 @@ pub async fn update(
     validate::length("Identity", &request.identity)?;
     check(request.workflow_execution_options.as_ref(), request.update_mask.as_ref())?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = UpdateWorkflowOptions { namespace: Some(namespace_facts(&namespace)), request: Some(call.message) };
+    let op = UpdateWorkflowOptions { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::UpdateWorkflowOptions(op), deadline).await?;
     match done.answer {
         answer::Kind::UpdateWorkflowOptions(changed) => Ok(UpdateWorkflowExecutionOptionsResponse {

@@ -221,14 +221,14 @@ impl Verify {
                 true => Some(backup::rehearse(storage, &verified.cluster, &scratch).await),
                 false => None,
             };
-            if !verified.is_whole() || matches!(rehearsed, Some(Err(_))) {
+            if !verified.is_intact() || matches!(rehearsed, Some(Err(_))) {
                 failed.push(verified.cluster.uuid.clone());
             }
             text += &report::verified_text(&verified, rehearsed.as_ref());
             results.push(report::verified_json(&verified, rehearsed.as_ref()));
         }
         output.print(&text, &results.into())?;
-        ensure!(failed.is_empty(), "the backup is not whole: {}", failed.join(", "));
+        ensure!(failed.is_empty(), "the backup is damaged or incomplete: {}", failed.join(", "));
         Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! Describes backups, as text and as JSON.
 
 use serde_json::{json, Value};
-use statemachine::text::hex;
 
 use crate::backup::{format_time, Problem, Rehearsal, StoredCluster, TimeRange, Verified};
 
@@ -100,8 +99,8 @@ pub(super) fn verified_json(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     let mut json = to_json(&verified.cluster);
     json["objects"] = verified.objects.into();
     json["problems"] = problems_json(&verified.problems);
-    json["whole"] = (verified.is_whole() && !matches!(rehearsed, Some(Err(_)))).into();
-    let shard = |shard: &Rehearsal| json!({ "index": shard.index, "digest": hex(&shard.digest), "compared": shard.is_compared });
+    json["whole"] = (verified.is_intact() && !matches!(rehearsed, Some(Err(_)))).into();
+    let shard = |shard: &Rehearsal| json!({ "index": shard.index, "digest": hex::encode(&shard.digest), "compared": shard.is_compared });
     match rehearsed {
         None => {}
         Some(Ok(shards)) => json["restored"] = shards.iter().map(shard).collect(),

@@ -29,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which the next address is tried.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Exit code of `status` if the cluster has a problem.
-const NOT_WHOLE: u8 = 2;
+const UNHEALTHY: u8 = 2;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -99,7 +99,7 @@ pub(super) struct Nodes {
 }
 
 pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCode> {
-    let exit_code = |is_whole: bool| if is_whole { ExitCode::SUCCESS } else { ExitCode::from(NOT_WHOLE) };
+    let exit_code = |is_healthy: bool| if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) };
     let result = match command {
         Command::Status { nodes } => {
             let status = nodes.status().await?;

@@ -179,7 +179,7 @@ fn quarantined(status: &ClusterStatusResponse) -> String {
 fn problem_list(problems: &[String]) -> String {
     match problems {
         [] => String::new(),
-        problems => format!("\nThe cluster is not whole:\n  {}\n", problems.join("\n  ")),
+        problems => format!("\nThe cluster is not healthy:\n  {}\n", problems.join("\n  ")),
     }
 }
 
@@ -281,9 +281,9 @@ mod tests {
 
     #[test]
     fn problems_are_listed_below_the_tables() {
-        assert!(to_table(&example()).ends_with("\nThe cluster is not whole:\n  node 2 is down\n"));
-        let mut whole = example();
-        whole.nodes.pop();
-        assert!(!to_table(&whole).contains("not whole"));
+        assert!(to_table(&example()).ends_with("\nThe cluster is not healthy:\n  node 2 is down\n"));
+        let mut healthy = example();
+        healthy.nodes.pop();
+        assert!(!to_table(&healthy).contains("not healthy"));
     }
 }

@@ -1,4 +1,4 @@
-//! TLS for a development cluster: an authority in its directory, and instructions for clients.
+//! TLS for a development cluster: a CA in its directory, and instructions for clients.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(super) struct Encryption {
 }
 
 impl Encryption {
-    /// Issues new certificates for all nodes, and adds them to the configurations. The authority of an earlier start stays, so that
+    /// Issues new certificates for all nodes, and adds them to the configurations. The CA of an earlier start stays, so that
     /// clients need no new files.
     pub(super) fn prepare(root: &Path, ip: IpAddr, configs: &mut [Config]) -> anyhow::Result<Self> {
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -26,7 +26,7 @@ impl Encryption {
         let files =
             Folder::new(&root.join("tls"), &PeerTls::default().name).create_again(configs.len() as u64, &hosts)?;
         for (config, (certificate, key)) in configs.iter_mut().zip(&files.nodes) {
-            let (certificate, key, ca) = (Some(certificate.clone()), Some(key.clone()), Some(files.authority.clone()));
+            let (certificate, key, ca) = (Some(certificate.clone()), Some(key.clone()), Some(files.ca.clone()));
             // Browsers have no certificate.
             config.tls = Tls {
                 certificate: certificate.clone(),
@@ -37,13 +37,13 @@ impl Encryption {
             };
             config.peer_tls = PeerTls { certificate, key, ca, ..PeerTls::default() };
         }
-        let flags = TlsFlags { tls_ca: Some(files.authority.clone()), ..TlsFlags::default() };
+        let flags = TlsFlags { tls_ca: Some(files.ca.clone()), ..TlsFlags::default() };
         Ok(Self { connector: flags.connector(None)?, files })
     }
 
     /// Returns the lines by which each SDK and the command lines connect.
     pub(super) fn instructions(&self, address: SocketAddr, admin: Option<SocketAddr>) -> String {
-        let (address, ca) = (reachable(address), self.files.authority.display());
+        let (address, ca) = (reachable(address), self.files.ca.display());
         let mut lines = format!(
             r#"TLS:      clients trust {ca}; they may show {client}, with client.key
   temporal    --address {address} --tls-ca-path {ca}

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +53,7 @@ impl Fleet {
 
     /// Returns the layout with the current processes.
     pub(super) fn state(&self) -> State {
-        self.state.lock().expect("no panic while held").clone()
+        self.state.lock().clone()
     }
 
     fn member(&self, id: u64) -> &Member {
@@ -89,7 +89,7 @@ impl Fleet {
     }
 
     fn record(&self, id: u64, pid: Option<u32>, restarts: u32) {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state.lock();
         if let Some(node) = state.nodes.iter_mut().find(|node| node.id == id) {
             node.pid = pid;
             node.restarts = restarts;

@@ -52,7 +52,7 @@ pub struct Args {
     /// Port of the HTTP API. Default: 10 more than --port.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Use TLS on all ports, with certificates of an own authority, and print how clients connect.
+    /// Use TLS on all ports, with certificates of an own CA, and print how clients connect.
     #[arg(long)]
     tls: bool,
     /// Do not restart nodes that die.

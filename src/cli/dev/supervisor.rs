@@ -131,8 +131,8 @@ impl NodeSupervisor {
     }
 
     fn spawn(&self) -> anyhow::Result<Child> {
-        let program = std::env::current_exe().context("cannot find this program's file")?;
-        let mut command = Command::new(program);
+        let binary = std::env::current_exe().context("cannot find the path of this binary")?;
+        let mut command = Command::new(binary);
         command.arg("server").arg("--config").arg(self.fleet.layout().config_file(self.id)).arg("--stop-on-stdin-eof");
         // A process group of its own keeps Ctrl-C from the node: the supervisor stops it in order.
         command.process_group(0).kill_on_drop(true).stdin(Stdio::piped());

@@ -153,7 +153,7 @@ async fn one_step(router: &Arc<Router>, group: Arc<Group>) -> bool {
 /// Returns the nodes with full disks, so that leaderships move to nodes that can write. Checked only if this node's
 /// disk is full.
 async fn nodes_without_room(router: &Arc<Router>) -> BTreeSet<u64> {
-    if router.groups.disk() == DiskState::Room {
+    if router.groups.disk() == DiskState::Enough {
         return BTreeSet::new();
     }
     let nodes = router.status().await.nodes;

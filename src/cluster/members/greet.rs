@@ -48,8 +48,8 @@ async fn greet_and<T>(
     let own = ThisNode {
         node_id: router.directory.this_node(),
         cluster_id,
-        incarnation: &router.facts.incarnation,
-        started: router.facts.started,
+        incarnation: &router.metadata.incarnation,
+        started: router.metadata.started,
         origin: &router.directory.peers.identity().origin(),
         nodes: router.directory.peers.addresses().count() + 1,
     };
@@ -90,8 +90,8 @@ pub(super) async fn greet_address(address: &str, router: &Router) -> Answer {
     };
     let request = GreetRequest {
         node_id: router.directory.this_node(),
-        peer_address: router.facts.node.peer_address.clone(),
-        incarnation: router.facts.incarnation.clone(),
+        peer_address: router.metadata.node.peer_address.clone(),
+        incarnation: router.metadata.incarnation.clone(),
         origin: router.directory.peers.identity().origin().to_string(),
     };
     match timeout(ANSWER_TIMEOUT, AdminClient::new(channel).greet(request)).await {

@@ -24,14 +24,14 @@ pub(in crate::cluster) async fn join(
     cluster_id: &str,
     addresses: &[String],
 ) -> Result<Origin, String> {
-    let node = &router.facts.node;
+    let node = &router.metadata.node;
     let request = JoinNodeRequest {
         cluster_id: cluster_id.into(),
         node_id: node.node_id,
         peer_address: node.peer_address.clone(),
         api_address: node.api_address.clone(),
         web_address: node.web_address.clone(),
-        incarnation: router.facts.incarnation.clone(),
+        incarnation: router.metadata.incarnation.clone(),
         format: Format::NEWEST.number(),
     };
     tracing::info!(node = node.node_id, ?addresses, "asking to join the cluster");

@@ -3,20 +3,16 @@
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use bytes::Bytes;
 use http::header::{HeaderValue, AUTHORIZATION};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use statemachine::text::truncate;
 use tokio::sync::futures::Notified;
@@ -25,10 +21,8 @@ use tokio::time::timeout;
 
 use super::completion::Completion;
 use crate::config::Callbacks;
+use crate::http_client::HttpClient;
 
-/// Maximum number of idle connections per destination.
-const IDLE_MAX: usize = 4;
-const IDLE_FOR: Duration = Duration::from_secs(30);
 /// Maximum size of an answer that is read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of an error message that is stored.
@@ -36,15 +30,9 @@ const MESSAGE_BYTES_MAX: usize = 2000;
 /// Scheme of addresses inside Temporal. They belong to Nexus operations, which are not supported yet.
 const OWN_SCHEME: &str = "temporal://";
 
-type Plain = Client<HttpConnector, Full<Bytes>>;
-type Secure = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
-
 /// The callback client of a node, shared by all shards.
 pub struct CallbackCaller {
-    plain: Plain,
-    /// Created for the first https address, as it has to read the system's certificates. If that fails, the next
-    /// request tries again.
-    secure: OnceLock<Secure>,
+    client: HttpClient<Full<Bytes>>,
     limits: Callbacks,
     in_use: Mutex<HashMap<String, usize>>,
     released: Notify,
@@ -78,14 +66,8 @@ impl Outcome {
 
 impl CallbackCaller {
     pub fn new(limits: &Callbacks) -> Arc<Self> {
-        let plain = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_FOR)
-            .pool_max_idle_per_host(IDLE_MAX)
-            .build(HttpConnector::new());
         Arc::new(Self {
-            plain,
-            secure: OnceLock::new(),
+            client: HttpClient::direct(),
             limits: limits.clone(),
             in_use: Mutex::default(),
             released: Notify::new(),
@@ -104,7 +86,7 @@ impl CallbackCaller {
     /// Acquires a permit for a request to this destination. Different spellings of a host count as one destination.
     pub fn acquire(self: &Arc<Self>, destination: &str) -> PermitResult {
         let destination = normalized(destination);
-        let mut in_use = self.in_use.lock().expect("no panic while held");
+        let mut in_use = self.in_use.lock();
         if in_use.values().sum::<usize>() >= self.limits.concurrent {
             return PermitResult::NodeBusy;
         }
@@ -117,7 +99,7 @@ impl CallbackCaller {
     }
 
     fn release(&self, destination: &str) {
-        let mut in_use = self.in_use.lock().expect("no panic while held");
+        let mut in_use = self.in_use.lock();
         if let Some(of_destination) = in_use.get_mut(destination) {
             *of_destination -= 1;
             if *of_destination == 0 {
@@ -126,31 +108,6 @@ impl CallbackCaller {
         }
         drop(in_use);
         self.released.notify_waiters();
-    }
-
-    fn secure(&self) -> Result<&Secure, String> {
-        if let Some(client) = self.secure.get() {
-            return Ok(client);
-        }
-        let connector = HttpsConnectorBuilder::new()
-            .with_native_roots()
-            .map_err(|error| format!("no certificates to trust: {error}"))?
-            .https_only()
-            .enable_http1()
-            .build();
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_FOR)
-            .pool_max_idle_per_host(IDLE_MAX)
-            .build(connector);
-        Ok(self.secure.get_or_init(|| client))
-    }
-
-    async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
-        if request.uri().scheme_str() == Some("https") {
-            return self.secure()?.request(request).await.map_err(|error| with_causes(&error));
-        }
-        self.plain.request(request).await.map_err(|error| with_causes(&error))
     }
 }
 
@@ -196,9 +153,9 @@ impl Permit {
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Outcome {
-        let (head, body) = match self.caller.send(request).await {
+        let (head, body) = match self.caller.client.send(request).await {
             Ok(response) => response.into_parts(),
-            Err(error) => return Outcome::failed(error, true),
+            Err(error) => return Outcome::failed(with_causes(&error), true),
         };
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         if head.status.is_success() {
@@ -237,21 +194,7 @@ fn without_user(url: &str) -> (String, Option<&str>) {
 
 /// Decodes user and password for a Basic authorization header: without escapes, separated by a colon.
 fn unescaped(user: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut rest = user.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let hex = after.get(..2).filter(|_| *first == b'%').and_then(|hex| std::str::from_utf8(hex).ok());
-        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
+    let mut bytes: Vec<u8> = percent_decode_str(user).collect();
     if !user.contains(':') {
         bytes.push(b':');
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 
 use super::support::{pages_of, poll, queue, sticky_queue, task, Bench};
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, QueueHome, Reason};
+use crate::matching::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, QueueHome, Reason};
 use crate::matching::types::{span, Exhausted, Limits, Task};
 
 const ROOM: usize = 8;
@@ -98,7 +98,7 @@ fn a_changed_weight_holds_for_the_backlog_at_once() {
 fn one_task_that_is_gone_has_all_others_forgotten_that_are() {
     let mut bench = Bench::new(Limits::default());
     let runs: Vec<String> = (0..200).map(|_| add(&mut bench, 3, "", 1.0)).collect();
-    let Polled::Task(gone) = bench.try_poll("w", Origin::Local, None) else { panic!("tasks wait") };
+    let Polled::Task(gone) = bench.try_poll("w", PollSource::Local, None) else { panic!("tasks wait") };
     bench.table.drain(..198);
     bench.core.refund(bench.now, &gone);
     assert_eq!(take(&mut bench), runs[199]);
@@ -214,7 +214,7 @@ fn tasks_that_nobody_polls_for_leave_memory_and_are_found_again() {
 #[test]
 fn queues_without_workers_make_room_for_one_that_is_polled() {
     let mut bench = Bench::new(Limits { queues_per_namespace: 2, ..Limits::default() });
-    bench.park("w", Origin::Local);
+    bench.park("w", PollSource::Local);
     bench.offer_task(task(&queue("abandoned"), "a", 3, bench.now));
     assert!(bench.core.poll(bench.now, poll(&queue("new"), "w")).is_ok());
     bench.pass(1000);

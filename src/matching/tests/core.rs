@@ -5,7 +5,7 @@ use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig, TaskQueueC
 use statemachine::{op, QueueKey};
 
 use super::support::{poll, queue, sticky_queue, task, Bench};
-use crate::matching::messages::{Offered, Origin, Polled, QueueHome, Reason};
+use crate::matching::messages::{Offered, PollSource, Polled, QueueHome, Reason};
 use crate::matching::types::{span, Exhausted, Limits, Started, Task};
 use crate::matching::QueueLevel;
 
@@ -51,9 +51,9 @@ fn first_priority_then_time_of_readiness() {
 #[test]
 fn pollers_are_served_in_their_order_those_of_this_node_first() {
     let mut bench = Bench::new(Limits::default());
-    let far = bench.park("far", Origin::Remote);
-    let first = bench.park("first", Origin::Local);
-    let second = bench.park("second", Origin::Local);
+    let far = bench.park("far", PollSource::Remote);
+    let first = bench.park("first", PollSource::Local);
+    let second = bench.park("second", PollSource::Local);
     for run in ["a", "b", "c"] {
         assert_eq!(bench.offer(run), Offered::Taken);
     }
@@ -64,7 +64,7 @@ fn pollers_are_served_in_their_order_those_of_this_node_first() {
 #[test]
 fn a_poller_that_left_gets_nothing() {
     let mut bench = Bench::new(Limits::default());
-    let gone = bench.park("gone", Origin::Local);
+    let gone = bench.park("gone", PollSource::Local);
     bench.core.leave(bench.now, gone);
     assert_eq!(bench.offer("a"), Offered::Kept);
     assert_eq!(bench.served(), []);
@@ -82,11 +82,11 @@ fn a_task_that_came_back_is_served_at_once() {
 #[test]
 fn elsewhere_a_task_meets_only_pollers_of_that_node() {
     let mut bench = Bench::new(Limits::default());
-    bench.park("far", Origin::Remote);
+    bench.park("far", PollSource::Remote);
     let fresh = task(&bench.queue, "a", 3, bench.now);
     let offered = bench.core.offer(bench.now, fresh.clone(), Reason::Ready, QueueHome::Elsewhere);
     assert_eq!(offered, Offered::Away(Box::new(fresh.clone())));
-    let near = bench.park("near", Origin::Local);
+    let near = bench.park("near", PollSource::Local);
     let offered = bench.core.offer(bench.now, fresh, Reason::Ready, QueueHome::Elsewhere);
     assert_eq!(offered, Offered::Taken);
     assert_eq!(bench.served(), [(near, "a".to_owned())]);
@@ -119,7 +119,7 @@ fn how_long_tasks_wait_is_told_by_the_shards_time() {
 #[test]
 fn pollers_are_bounded() {
     let mut bench = Bench::new(Limits { pollers_per_queue: 1, ..Limits::default() });
-    bench.park("w", Origin::Local);
+    bench.park("w", PollSource::Local);
     let poll = poll(&bench.queue, "x");
     assert_eq!(bench.core.poll(bench.now, poll), Err(Exhausted::QueuePollers));
 }
@@ -154,7 +154,7 @@ fn a_sticky_task_does_not_wait_where_nobody_polls() {
     let mut sticky = task(&bench.queue, "a", 3, 0);
     sticky.sticky = true;
     assert_eq!(bench.offer_task(sticky.clone()), Offered::Unpolled(Box::new(sticky.clone())));
-    let worker = bench.park("w", Origin::Remote);
+    let worker = bench.park("w", PollSource::Remote);
     bench.core.leave(bench.now, worker);
     assert_eq!(bench.offer_task(sticky.clone()), Offered::Kept);
     bench.pass(9_999);
@@ -179,19 +179,19 @@ fn after_homes_moved_a_sticky_task_waits_for_its_worker_to_be_known() {
 #[test]
 fn a_worker_shut_down_polls_no_more() {
     let mut bench = Bench::new(Limits::default());
-    let normal = bench.park("w", Origin::Local);
-    let other = bench.park("x", Origin::Local);
+    let normal = bench.park("w", PollSource::Local);
+    let other = bench.park("x", PollSource::Local);
     bench.queue = sticky_queue("sticky");
-    let sticky = bench.park("w", Origin::Remote);
+    let sticky = bench.park("w", PollSource::Remote);
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     assert_eq!(bench.served(), [(normal, "empty".to_owned()), (sticky, "empty".to_owned())]);
     assert_eq!(bench.describe("q").pollers.iter().map(|seen| &*seen.identity).collect::<Vec<_>>(), ["x"]);
     let mut waiting = task(&bench.queue, "a", 3, 0);
     waiting.sticky = true;
     assert!(matches!(bench.offer_task(waiting), Offered::Unpolled(_)), "its sticky queue is forgotten");
-    assert_eq!(bench.try_poll("w", Origin::Local, None), Polled::Empty);
+    assert_eq!(bench.try_poll("w", PollSource::Local, None), Polled::Empty);
     bench.pass(30_000);
-    assert!(matches!(bench.try_poll("w", Origin::Local, None), Polled::Parked(_)));
+    assert!(matches!(bench.try_poll("w", PollSource::Local, None), Polled::Parked(_)));
     bench.queue = queue("q");
     assert_eq!(bench.offer("b"), Offered::Taken);
     assert_eq!(bench.served(), [(other, "b".to_owned())]);
@@ -202,7 +202,7 @@ fn a_worker_shut_down_polls_no_more() {
 #[test]
 fn a_worker_shut_down_while_its_poll_is_reserved_does_not_wait_again() {
     let mut bench = Bench::new(Limits::default());
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     assert_eq!(bench.served(), [], "its task may be on its way");
@@ -216,7 +216,7 @@ fn a_sticky_poll_that_ends_with_its_worker_does_not_count_as_one() {
     let mut bench = Bench::new(Limits::default());
     bench.pass(4_000);
     bench.queue = sticky_queue("sticky");
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     let reserved = bench.reserve(&sticky_queue("sticky")).expect("one waits");
     bench.core.shut_down(bench.now, "ns", "sticky", "w-key");
     bench.core.release(bench.now, reserved.id);
@@ -229,8 +229,8 @@ fn a_sticky_poll_that_ends_with_its_worker_does_not_count_as_one() {
 #[test]
 fn a_reservation_gets_its_task_or_waits_again() {
     let mut bench = Bench::new(Limits::default());
-    let first = bench.park("first", Origin::Local);
-    let second = bench.park("second", Origin::Local);
+    let first = bench.park("first", PollSource::Local);
+    let second = bench.park("second", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("two wait");
     assert_eq!(reserved.poller.identity, "first");
     assert!(bench.core.is_reserved(first));
@@ -240,7 +240,7 @@ fn a_reservation_gets_its_task_or_waits_again() {
     bench.core.release(bench.now, reserved.id);
     assert_eq!(bench.served(), [(first, "b".to_owned())]);
 
-    let third = bench.park("third", Origin::Local);
+    let third = bench.park("third", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("one waits");
     let late = task(&queue("q"), "forwarded", 3, 0);
     assert!(bench.core.deliver(bench.now, third, late).is_err(), "a reserved poller takes nothing else");
@@ -253,7 +253,7 @@ fn a_reservation_gets_its_task_or_waits_again() {
 #[test]
 fn a_reserved_poller_may_leave() {
     let mut bench = Bench::new(Limits::default());
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.leave(bench.now, poller);
     assert!(bench.core.fulfil(bench.now, started(reserved.id)).is_err());
@@ -263,8 +263,8 @@ fn a_reserved_poller_may_leave() {
 #[test]
 fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
     let mut bench = Bench::new(Limits::default());
-    let first = bench.park("first", Origin::Local);
-    let second = bench.park("second", Origin::Local);
+    let first = bench.park("first", PollSource::Local);
+    let second = bench.park("second", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("two wait");
     bench.core.leave(bench.now, first);
     assert_eq!(bench.core.fulfil(bench.now, started(reserved.id)), Ok(()));
@@ -274,7 +274,7 @@ fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
 #[test]
 fn a_poller_whose_proposal_has_no_outcome_asks_again() {
     let mut bench = Bench::new(Limits::default());
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("one waits");
     bench.core.abandon(bench.now, reserved.id);
     assert_eq!(bench.served(), [(poller, "empty".to_owned())]);
@@ -289,9 +289,9 @@ fn started(id: u64) -> Started {
 #[test]
 fn only_a_local_poller_of_a_queue_without_a_rate_is_reserved() {
     let mut bench = Bench::new(Limits::default());
-    bench.park("far", Origin::Remote);
+    bench.park("far", PollSource::Remote);
     assert_eq!(bench.reserve(&queue("q")), None);
-    bench.try_poll("limited", Origin::Local, Some(5.0));
+    bench.try_poll("limited", PollSource::Local, Some(5.0));
     assert_eq!(bench.reserve(&queue("q")), None, "its dispatch is counted at home");
 }
 
@@ -303,7 +303,7 @@ fn a_queue_that_moved_away_lets_go() {
     assert_eq!(bench.loaded(), 0);
     bench.table.clear();
     assert_eq!(bench.poll("w"), None);
-    let far = bench.park("far", Origin::Remote);
+    let far = bench.park("far", PollSource::Remote);
     bench.core.tick(bench.now, &|_| false);
     assert_eq!(bench.served(), [(far, "moved".to_owned())]);
     bench.offer("a");
@@ -411,7 +411,7 @@ fn a_queue_that_is_behind_asks_for_more_pollers_but_not_too_often() {
     }
     bench.pass(1000);
     let asks = |polled: Polled| matches!(polled, Polled::Task(task) if task.more_pollers);
-    let asked = (0..30).filter(|_| asks(bench.try_poll("w", Origin::Local, None))).count();
+    let asked = (0..30).filter(|_| asks(bench.try_poll("w", PollSource::Local, None))).count();
     assert_eq!(asked, 10);
 }
 
@@ -425,5 +425,5 @@ fn a_task_tells_how_many_wait_behind_it() {
         Polled::Task(task) => task.backlog,
         other => panic!("{other:?}"),
     };
-    assert_eq!([(); 3].map(|()| behind(bench.try_poll("w", Origin::Local, None))), [2, 1, 0]);
+    assert_eq!([(); 3].map(|()| behind(bench.try_poll("w", PollSource::Local, None))), [2, 1, 0]);
 }

@@ -3,7 +3,7 @@
 use statemachine::op;
 
 use super::support::Bench;
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Polled, QueueHome};
+use crate::matching::messages::{Delivery, Offered, Output, PollSource, Polled, QueueHome};
 use crate::matching::types::{span, Limits, Reservation, Started};
 
 /// Returns a queue whose worker got this many tasks within the last tenth of a second, each at once, and is not polling
@@ -17,7 +17,7 @@ fn busy(polls: usize) -> Bench {
 /// Serves this many polls of the worker, each after `wait` milliseconds.
 fn polls_are_served(bench: &mut Bench, polls: usize, wait: i64) {
     for _ in 0..polls {
-        bench.park("w", Origin::Local);
+        bench.park("w", PollSource::Local);
     }
     bench.pass(wait);
     for number in 0..polls {
@@ -46,7 +46,7 @@ fn returned_tasks(bench: &mut Bench) -> Vec<u64> {
 }
 
 fn poll_gets(bench: &mut Bench, identity: &str) -> Option<u64> {
-    match bench.try_poll(identity, Origin::Local, None) {
+    match bench.try_poll(identity, PollSource::Local, None) {
         Polled::Started(started) => Some(started.answer.id),
         Polled::Task(_) | Polled::Parked(_) | Polled::Empty => None,
     }
@@ -87,7 +87,7 @@ fn no_poll_is_expected_of_a_worker_whose_polls_have_to_wait() {
 fn polls_that_go_along_with_proposals_count_too() {
     let mut bench = Bench::of_workflow_tasks();
     for _ in 0..8 {
-        bench.park("w", Origin::Local);
+        bench.park("w", PollSource::Local);
         let reserved = reserve(&mut bench).expect("one waits");
         bench.core.fulfil(bench.now, started(reserved.id)).expect("it waits for it");
     }
@@ -98,7 +98,7 @@ fn polls_that_go_along_with_proposals_count_too() {
 #[test]
 fn no_poll_is_expected_of_a_worker_that_cancels_polls() {
     let mut bench = busy(20);
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     bench.core.leave(bench.now, poller);
     assert_eq!(reserve(&mut bench), None);
 }
@@ -119,8 +119,8 @@ fn a_started_task_waits_for_a_poll_of_the_same_worker() {
 fn a_poll_that_came_before_the_entry_was_applied_gets_it() {
     let mut bench = busy(20);
     let expected = reserve(&mut bench).expect("a poll is expected");
-    bench.park("another", Origin::Local);
-    let poller = bench.park("w", Origin::Local);
+    bench.park("another", PollSource::Local);
+    let poller = bench.park("w", PollSource::Local);
     bench.core.fulfil(bench.now, started(expected.id)).expect("it is taken");
     assert_eq!(bench.served(), [(poller, format!("started {}", expected.id))]);
 }
@@ -129,7 +129,7 @@ fn a_poll_that_came_before_the_entry_was_applied_gets_it() {
 #[test]
 fn a_poll_that_waits_again_gets_the_task_started_for_the_next_one() {
     let mut bench = busy(20);
-    let poller = bench.park("w", Origin::Local);
+    let poller = bench.park("w", PollSource::Local);
     let reserved = reserve(&mut bench).expect("one waits");
     let expected = reserve(&mut bench).expect("a poll is expected");
     bench.core.fulfil(bench.now, started(expected.id)).expect("it is held");

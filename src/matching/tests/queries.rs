@@ -91,12 +91,12 @@ async fn a_query_falls_back_to_the_normal_queue() {
     cluster.nodes[2].query(query(Some(sticky_queue("sticky")), 10)).await.expect("a worker polls");
     assert!(!worker.await.expect("no panic"));
     assert!(begun.elapsed() < Duration::from_secs(1));
-    assert_eq!(cluster.tables[2].unanswered.lock().expect("test").drain(..).collect::<Vec<_>>(), ["wf"]);
+    assert_eq!(cluster.tables[2].unanswered.lock().drain(..).collect::<Vec<_>>(), ["wf"]);
     let worker = answer_one(cluster.nodes[0].clone(), sticky_queue("sticky"));
     moment().await;
     cluster.nodes[2].query(query(Some(sticky_queue("sticky")), 10)).await.expect("a worker polls");
     assert!(worker.await.expect("no panic"));
-    assert!(cluster.tables[2].unanswered.lock().expect("test").is_empty());
+    assert!(cluster.tables[2].unanswered.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +109,7 @@ async fn a_run_leaves_a_worker_that_had_time_to_answer() {
         moment().await;
         cluster.nodes[2].query(query(Some(sticky_queue("sticky")), seconds)).await.expect("the other one answers");
         assert!(!worker.await.expect("no panic"));
-        assert_eq!(cluster.tables[2].unanswered.lock().expect("test").drain(..).count(), left, "after {seconds} s");
+        assert_eq!(cluster.tables[2].unanswered.lock().drain(..).count(), left, "after {seconds} s");
         let Ok(Ok(PollResult::Task(taken))) = silent.await else { panic!("it had the query") };
         taken.done();
     }

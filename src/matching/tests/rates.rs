@@ -1,7 +1,7 @@
 //! Rate limits that workers ask for.
 
 use super::support::{queue, Bench};
-use crate::matching::messages::{Offered, Origin, Polled};
+use crate::matching::messages::{Offered, PollSource, Polled};
 use crate::matching::types::Limits;
 
 #[test]
@@ -13,7 +13,7 @@ fn a_dispatch_rate_spreads_tasks_over_time() {
     let mut served = 0;
     for number in 0..4 {
         served +=
-            usize::from(matches!(bench.try_poll(&format!("w{number}"), Origin::Local, Some(2.0)), Polled::Task(_)));
+            usize::from(matches!(bench.try_poll(&format!("w{number}"), PollSource::Local, Some(2.0)), Polled::Task(_)));
     }
     assert_eq!(served, 2, "a second's worth at once");
     bench.pass(499);
@@ -30,14 +30,14 @@ fn a_workers_rate_ends_with_the_first_poll_without_one() {
     for run in ["a", "b", "c", "d"] {
         bench.offer(run);
     }
-    bench.try_poll("limited", Origin::Local, Some(1.0));
+    bench.try_poll("limited", PollSource::Local, Some(1.0));
     assert_eq!(bench.dispatched_at_once(), 3);
 }
 
 #[test]
 fn the_default_rate_of_the_go_sdk_is_no_limit() {
     let mut bench = Bench::new(Limits::default());
-    bench.try_poll("go", Origin::Local, Some(100_000.0));
+    bench.try_poll("go", PollSource::Local, Some(100_000.0));
     assert!(bench.reserve(&queue("q")).is_some());
 }
 
@@ -49,7 +49,7 @@ fn a_backlog_behind_a_rate_limit_asks_for_no_more_pollers() {
     }
     for _ in 0..3 {
         bench.pass(1000);
-        assert!(matches!(bench.try_poll("w", Origin::Local, Some(1.0)), Polled::Task(task) if !task.more_pollers));
+        assert!(matches!(bench.try_poll("w", PollSource::Local, Some(1.0)), Polled::Task(task) if !task.more_pollers));
     }
 }
 
@@ -60,7 +60,7 @@ fn tasks_of_closed_workflows_cost_no_rate() {
         bench.offer(run);
     }
     let mut alive = Vec::new();
-    while let Polled::Task(task) = bench.try_poll("w", Origin::Local, Some(2.0)) {
+    while let Polled::Task(task) = bench.try_poll("w", PollSource::Local, Some(2.0)) {
         if task.task.run_id.starts_with("closed") {
             bench.core.refund(bench.now, &task);
         } else {
@@ -73,13 +73,13 @@ fn tasks_of_closed_workflows_cost_no_rate() {
 #[test]
 fn a_rate_of_zero_stops_dispatch() {
     let mut bench = Bench::new(Limits::default());
-    bench.try_poll("w", Origin::Local, Some(0.0));
+    bench.try_poll("w", PollSource::Local, Some(0.0));
     assert_eq!(bench.offer("a"), Offered::Kept);
     bench.pass(3_600_000);
     bench.core.tick(bench.now, &|_| true);
     assert_eq!(bench.served(), []);
     assert!(bench.core.queues[&bench.queue].backlog.is_empty(), "its task could die, and would stay for ever");
-    bench.try_poll("x", Origin::Local, Some(100.0));
+    bench.try_poll("x", PollSource::Local, Some(100.0));
     bench.pass(100);
     assert_eq!(bench.served().len(), 1);
 }
@@ -88,6 +88,6 @@ fn a_rate_of_zero_stops_dispatch() {
 fn the_next_task_of_a_tiny_rate_may_lie_beyond_all_times() {
     let mut bench = Bench::new(Limits::default());
     ["a", "b"].into_iter().for_each(|run| drop(bench.offer(run)));
-    let polled = [(); 2].map(|()| bench.try_poll("w", Origin::Local, Some(1e-10)));
+    let polled = [(); 2].map(|()| bench.try_poll("w", PollSource::Local, Some(1e-10)));
     assert!(matches!(polled, [Polled::Task(_), Polled::Parked(_)]));
 }

@@ -74,7 +74,7 @@ async fn a_task_on_its_way_from_home_to_a_dropped_poll_goes_back() {
 async fn a_task_for_a_node_that_died_is_offered_again_later() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
-    cluster.net.nodes.lock().expect("test").remove(&1);
+    cluster.net.nodes.lock().remove(&1);
     cluster.nodes[1].offer(vec![task(&q, "a", 3, FRESH)]);
     moment().await;
     assert_eq!(take(&cluster.nodes[2], &q, "w", 1).await, None);
@@ -126,12 +126,12 @@ async fn what_does_not_fit_is_pulled_later() {
     let cluster = cluster(Limits { buffered_per_queue: 4, ..Limits::default() });
     let q = queue("q");
     let tasks: Vec<Task> = (0..10).map(|number| task(&q, &format!("{number}"), 3, FRESH + number)).collect();
-    *cluster.tables[2].tasks.lock().expect("test") = tasks.clone();
+    *cluster.tables[2].tasks.lock() = tasks.clone();
     cluster.nodes[2].offer(tasks);
     moment().await;
     let mut order = Vec::new();
     while let Some(run) = take(&cluster.nodes[1], &q, "w", 2).await {
-        cluster.tables[2].tasks.lock().expect("test").retain(|task| task.task.run_id != run);
+        cluster.tables[2].tasks.lock().retain(|task| task.task.run_id != run);
         order.push(run);
     }
     assert_eq!(order, (0..10).map(|number| number.to_string()).collect::<Vec<_>>());
@@ -142,12 +142,12 @@ async fn the_first_poll_finds_a_backlog_that_was_never_offered() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     let tasks: Vec<Task> = (0..3000).map(|number| task(&q, &format!("{number}"), 3, number)).collect();
-    *cluster.tables[2].tasks.lock().expect("test") = tasks;
+    *cluster.tables[2].tasks.lock() = tasks;
     let begun = Instant::now();
     for number in 0..3000 {
         let run = take(&cluster.nodes[1], &q, "w", 2).await.expect("there are more");
         assert_eq!(run, number.to_string());
-        cluster.tables[2].tasks.lock().expect("test").retain(|task| task.task.run_id != run);
+        cluster.tables[2].tasks.lock().retain(|task| task.task.run_id != run);
     }
     assert!(begun.elapsed() < Duration::from_secs(1));
 }
@@ -194,7 +194,7 @@ async fn a_sticky_task_does_not_wait_for_a_worker_whose_node_leaves() {
     sticky.sticky = true;
     cluster.nodes[1].offer(vec![sticky.clone()]);
     moment().await;
-    assert_eq!(*cluster.tables[1].unpolled.lock().expect("test"), [sticky.clone()]);
+    assert_eq!(*cluster.tables[1].unpolled.lock(), [sticky.clone()]);
 
     let second = cluster.nodes[1].clone();
     let polling = tokio::spawn(async move { take(&second, &queue, "w", 60).await });
@@ -211,7 +211,7 @@ async fn the_node_that_offers_a_sticky_task_hears_that_nobody_polls() {
     sticky.sticky = true;
     cluster.nodes[2].offer(vec![sticky.clone()]);
     moment().await;
-    assert_eq!(*cluster.tables[2].unpolled.lock().expect("test"), [sticky]);
+    assert_eq!(*cluster.tables[2].unpolled.lock(), [sticky]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,7 +231,7 @@ async fn a_reserved_poller_outlives_its_deadline_a_little() {
 async fn a_description_is_merged_over_the_nodes() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
-    *cluster.tables[2].tasks.lock().expect("test") = vec![task(&q, "a", 3, 7), task(&q, "b", 3, 8)];
+    *cluster.tables[2].tasks.lock() = vec![task(&q, "a", 3, 7), task(&q, "b", 3, 8)];
     take(&cluster.nodes[0], &q, "one", 1).await;
     take(&cluster.nodes[1], &q, "two", 1).await;
     let described = cluster.nodes[2].describe(&q).await;
@@ -246,7 +246,7 @@ async fn tasks_that_no_longer_exist_use_up_no_rate_on_any_node() {
     let cluster = cluster(Limits::default());
     let q = queue("q");
     let names: Vec<String> = (0..50).map(|number| format!("closed {number:02}")).chain(["alive".into()]).collect();
-    *cluster.tables[0].tasks.lock().expect("test") = vec![task(&q, "alive", 3, FRESH + 1)];
+    *cluster.tables[0].tasks.lock() = vec![task(&q, "alive", 3, FRESH + 1)];
     let ready_time = |run: &str| FRESH + i64::from(run == "alive");
     cluster.nodes[0].offer_each(names.iter().map(|run| task(&q, run, 3, ready_time(run))).collect(), Reason::Ready);
     let began = Instant::now();
@@ -316,10 +316,10 @@ async fn the_next_leader_returns_what_a_dead_node_has_started_for_expected_polls
         sleep(Duration::from_secs(4)).await;
         [("held", true), ("answered", true), ("parked", false)].into_iter().for_each(|(run, is)| start(run, is));
         sleep(Duration::from_secs(2)).await;
-        cluster.net.nodes.lock().expect("test").retain(|node, _| !is_dead || *node != 1);
+        cluster.net.nodes.lock().retain(|node, _| !is_dead || *node != 1);
         cluster.move_home(2);
         sleep(Duration::from_secs(3)).await;
-        let all = cluster.tables.iter().flat_map(|table| table.returned.lock().expect("test").clone());
+        let all = cluster.tables.iter().flat_map(|table| table.returned.lock().clone());
         assert_eq!(all.map(|task| task.run_id).collect::<Vec<_>>(), returned);
     }
 }

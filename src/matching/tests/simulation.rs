@@ -87,7 +87,7 @@ impl World {
         match reserved {
             Some(reserved) => self.start_for(node, &reserved, task.task),
             None => {
-                self.cluster.tables[self.state.borrow().leaders[shard]].tasks.lock().expect("test").push(task.clone());
+                self.cluster.tables[self.state.borrow().leaders[shard]].tasks.lock().push(task.clone());
                 self.leader(shard).offer(vec![task]);
             }
         }
@@ -110,7 +110,7 @@ impl World {
             assert!(!is_checked, "seed {seed}: {run} was dispatched twice");
             return false;
         };
-        self.cluster.tables[state.leaders[shard]].tasks.lock().expect("test").retain(|row| row.task.run_id != run);
+        self.cluster.tables[state.leaders[shard]].tasks.lock().retain(|row| row.task.run_id != run);
         let mut rivals: BTreeMap<LaneKey, &Task> = BTreeMap::new();
         for other in state.waiting.values_mut().filter(|_| is_checked) {
             let may_be_lost = other.task.ready_time < state.calm_since + RECOVERY;
@@ -188,9 +188,7 @@ impl World {
             }
         }
         // A task that was started for a poll that never came is tried again in a real shard.
-        for task in
-            self.cluster.tables.iter().flat_map(|table| std::mem::take(&mut *table.returned.lock().expect("test")))
-        {
+        for task in self.cluster.tables.iter().flat_map(|table| std::mem::take(&mut *table.returned.lock())) {
             assert!(self.state.borrow_mut().undelivered.remove(&task.run_id), "seed {}: {task:?} was given", self.seed);
         }
     }
@@ -202,7 +200,7 @@ impl World {
             state.leaders[shard] = node;
             for (node, table) in self.cluster.tables.iter().enumerate() {
                 let led = state.waiting.values().filter(|it| state.leaders[it.shard] == node);
-                *table.tasks.lock().expect("test") = led.map(|it| it.task.clone()).collect();
+                *table.tasks.lock() = led.map(|it| it.task.clone()).collect();
             }
             state.leaders
         };
@@ -212,7 +210,7 @@ impl World {
 
     fn set_faults(&self, has_faults: bool) {
         let mut random = StdRng::seed_from_u64(self.below(usize::MAX) as u64);
-        *self.cluster.net.link.lock().expect("test") = Box::new(move || {
+        *self.cluster.net.link.lock() = Box::new(move || {
             (!has_faults || !random.random_ratio(1, 10)).then(|| Duration::from_millis(random.random_range(0..3)))
         });
         let state = &mut *self.state.borrow_mut();

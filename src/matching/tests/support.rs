@@ -7,7 +7,7 @@ use statemachine::{op, QueueKey, TaskType};
 
 use crate::matching::backlog::{merge_pages, Page};
 use crate::matching::core::Core;
-use crate::matching::messages::{Delivery, Offered, Origin, Output, Poll, Polled, PollerId, QueueHome, Reason};
+use crate::matching::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
 use crate::matching::types::{span, Limits, Reservation, Task};
 
 /// A ready time that never lies in the past.
@@ -42,7 +42,7 @@ pub(super) fn poll(queue: &QueueKey, identity: &str) -> Poll {
     Poll {
         queue,
         home: QueueHome::Here,
-        origin: Origin::Local,
+        source: PollSource::Local,
         sticky: false,
         poller,
         rate: None,
@@ -159,8 +159,8 @@ impl Bench {
         self.core.reserve(self.now, queue, QueueHome::Here)
     }
 
-    pub(super) fn try_poll(&mut self, identity: &str, origin: Origin, rate: Option<f64>) -> Polled {
-        let poll = Poll { origin, rate, ..poll(&self.queue, identity) };
+    pub(super) fn try_poll(&mut self, identity: &str, source: PollSource, rate: Option<f64>) -> Polled {
+        let poll = Poll { source, rate, ..poll(&self.queue, identity) };
         // A poll that takes nothing has the backlog read, so that the next one need not wait for that.
         self.core.poll(self.now, Poll { more_urgent_than: Some(0), ..poll.clone() }).expect("within the limits");
         self.settle();
@@ -171,7 +171,7 @@ impl Bench {
 
     /// Polls; returns the run of a task that is dispatched at once.
     pub(super) fn poll(&mut self, identity: &str) -> Option<String> {
-        match self.try_poll(identity, Origin::Local, None) {
+        match self.try_poll(identity, PollSource::Local, None) {
             Polled::Task(task) => Some(task.task.run_id),
             Polled::Started(_) | Polled::Parked(_) | Polled::Empty => None,
         }
@@ -181,7 +181,7 @@ impl Bench {
     pub(super) fn dispatched_at_once(&mut self) -> usize {
         let mut count = 0;
         loop {
-            match self.try_poll("w", Origin::Local, None) {
+            match self.try_poll("w", PollSource::Local, None) {
                 Polled::Task(_) => count += 1,
                 Polled::Parked(id) => {
                     self.core.leave(self.now, id);
@@ -192,8 +192,8 @@ impl Bench {
         }
     }
 
-    pub(super) fn park(&mut self, identity: &str, origin: Origin) -> PollerId {
-        match self.try_poll(identity, origin, None) {
+    pub(super) fn park(&mut self, identity: &str, source: PollSource) -> PollerId {
+        match self.try_poll(identity, source, None) {
             Polled::Parked(id) => id,
             other => panic!("{identity} did not wait: {other:?}"),
         }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
 use statemachine::op::TaskRef;
@@ -36,7 +37,7 @@ pub(super) struct Net {
 
 impl Net {
     async fn carry(&self) -> Result<(), tonic::Status> {
-        let delay = self.link.lock().expect("test")();
+        let delay = self.link.lock()();
         match delay.ok_or_else(|| tonic::Status::unavailable("lost"))? {
             Duration::ZERO => {}
             delay => sleep(delay).await,
@@ -75,14 +76,14 @@ impl Topology for View {
     }
 
     fn alive_nodes(&self) -> Vec<u64> {
-        self.net.nodes.lock().expect("test").keys().copied().collect()
+        self.net.nodes.lock().keys().copied().collect()
     }
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
         if node == FROZEN {
             return std::future::pending().boxed();
         }
-        let found = self.net.nodes.lock().expect("test").get(&node).cloned();
+        let found = self.net.nodes.lock().get(&node).cloned();
         let net = self.net.clone();
         async move {
             net.carry().await?;
@@ -135,12 +136,12 @@ pub(super) struct Table {
 
 impl TaskSource for Table {
     fn lanes(&self, queue: &QueueKey, _: Vec<u8>, _: usize) -> BoxFuture<'static, Lanes> {
-        let tasks = first_of_lanes(self.tasks.lock().expect("test").iter(), queue);
+        let tasks = first_of_lanes(self.tasks.lock().iter(), queue);
         async move { Lanes { tasks, next: None } }.boxed()
     }
 
     fn pages(&self, queue: &QueueKey, pages: Vec<Page>) -> BoxFuture<'static, Vec<Task>> {
-        let tasks = pages_of(self.tasks.lock().expect("test").iter(), queue, &pages);
+        let tasks = pages_of(self.tasks.lock().iter(), queue, &pages);
         async move { tasks }.boxed()
     }
 
@@ -149,24 +150,24 @@ impl TaskSource for Table {
     }
 
     fn first_tasks(&self, _: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>> {
-        let tasks = self.tasks.lock().expect("test").iter().take(max).cloned().collect();
+        let tasks = self.tasks.lock().iter().take(max).cloned().collect();
         async move { tasks }.boxed()
     }
 
     fn unpolled(&self, task: Task) {
-        self.unpolled.lock().expect("test").push(task);
+        self.unpolled.lock().push(task);
     }
 
     fn unanswered(&self, query: peer::QueryTask) {
-        self.unanswered.lock().expect("test").push(query.workflow_id);
+        self.unanswered.lock().push(query.workflow_id);
     }
 
     fn return_task(&self, _: u32, task: TaskRef) {
-        self.returned.lock().expect("test").push(task);
+        self.returned.lock().push(task);
     }
 
     fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, Levels> {
-        let tasks = self.tasks.lock().expect("test").len() as i64;
+        let tasks = self.tasks.lock().len() as i64;
         let level = QueueLevel { priority: 3, tasks, oldest: 7, ..Default::default() };
         std::future::ready(Levels([(3, level)].into())).boxed()
     }
@@ -197,7 +198,7 @@ pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
         net.wrong.store(wrong[node as usize - 1], Ordering::SeqCst);
         let table = Arc::new(Table::default());
         let matching = Matching::start(Arc::new(View { net: net.clone(), node }), table.clone(), limits.clone());
-        net.nodes.lock().expect("test").insert(node, matching.clone());
+        net.nodes.lock().insert(node, matching.clone());
         cluster.nodes.push(matching);
         cluster.tables.push(table);
     }
@@ -220,7 +221,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.nodes.iter().for_each(Matching::stop);
-        self.net.nodes.lock().expect("test").clear();
+        self.net.nodes.lock().clear();
     }
 }
 

@@ -3,7 +3,7 @@
 use statemachine::op;
 
 use super::support::{sticky_queue, task, Bench};
-use crate::matching::messages::{Offered, Origin, Polled, QueueHome, Reason};
+use crate::matching::messages::{Offered, PollSource, Polled, QueueHome, Reason};
 use crate::matching::types::{span, Reservation, Started, Task};
 
 /// Returns a queue whose workers got ten tasks each within the last tenth of a second.
@@ -11,7 +11,7 @@ fn busy(workers: &[&str]) -> Bench {
     let mut bench = Bench::of_workflow_tasks();
     for worker in workers {
         for number in 0..10 {
-            let poller = bench.park(worker, Origin::Local);
+            let poller = bench.park(worker, PollSource::Local);
             assert_eq!(bench.offer(&format!("{worker}-{number}")), Offered::Taken);
             assert_eq!(bench.served()[0].0, poller);
         }
@@ -46,7 +46,7 @@ fn the_oldest_task_is_started_for_the_next_poll_of_the_worker_that_answers() {
     let reserved = reserve(&mut bench).expect("a task waits, and a poll is expected");
     assert_eq!(run_of(&reserved), "a");
     bench.core.fulfil(bench.now, started(&reserved)).expect("it is held");
-    let Polled::Started(got) = bench.try_poll("w", Origin::Local, None) else { panic!("nothing was held") };
+    let Polled::Started(got) = bench.try_poll("w", PollSource::Local, None) else { panic!("nothing was held") };
     assert_eq!((got.answer.id, got.backlog), (reserved.id, 1));
     assert_eq!(bench.poll("w").as_deref(), Some("b"));
     assert_eq!(reserve(&mut bench), None, "nothing waits");

@@ -110,7 +110,7 @@ impl EmptyNode<'_> {
     /// Runs `everstep backup restore` in a process of its own, which has this node's credentials. Returns what it prints.
     async fn restore(&self, restore: Restore) -> anyhow::Result<String> {
         tracing::info!(storage = restore.storage, "restoring a backup");
-        let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
+        let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
         command.args(["backup", "restore", "--config"]).arg(self.file).args(flags(&restore));
         let output =
             command.stdin(Stdio::null()).kill_on_drop(true).output().await.context("cannot run the restore")?;

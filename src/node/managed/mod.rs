@@ -58,7 +58,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
         node = start(config.clone(), &options, &readiness) => node.map_err(name_removal)?,
         () = stop.cancelled() => return Ok(()),
     };
-    let neighbours = Neighbours::new(&config, node.core.peers.connector().clone());
+    let neighbours = Neighbours::new(&config, node.backend.peers.connector().clone());
     let dispensable = async {
         stop.cancelled().await;
         lifecycle::wait_until_dispensable(node.router(), &neighbours, &node.phase, options.quorum_wait).await;

@@ -1,9 +1,10 @@
 //! One connection to one peer, opened when first needed and replaced when it breaks.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::raft_client::RaftClient;
 use tonic::transport::Channel;
 use tonic::Request;
@@ -64,7 +65,7 @@ impl Connection {
     pub fn connect(&self) -> Result<Connected, String> {
         let address =
             self.directory.address(self.target).ok_or_else(|| format!("node {} has no address", self.target))?;
-        let mut state = self.state.lock().expect("nothing panics while holding a connection");
+        let mut state = self.state.lock();
         let channel = match &state.open {
             Some((known, channel)) if *known == address => channel.clone(),
             Some(_) | None => {
@@ -82,7 +83,7 @@ impl Connection {
 
     /// Discards a broken connection; the next call opens a new one.
     pub fn discard(&self, epoch: u64) {
-        let mut state = self.state.lock().expect("nothing panics while holding a connection");
+        let mut state = self.state.lock();
         if state.epoch == epoch {
             state.open = None;
         }

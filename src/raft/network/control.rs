@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::{control_reply, control_request, ControlReply, ControlRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -82,7 +83,7 @@ impl Control {
     }
 
     fn link(&self) -> Result<Arc<Link>, String> {
-        let mut current = self.link.lock().expect("nothing panics while holding the link");
+        let mut current = self.link.lock();
         if let Some(link) = current.as_ref().filter(|link| !link.closed.load(Ordering::Acquire)) {
             return Ok(link.clone());
         }
@@ -106,7 +107,7 @@ impl Control {
     fn discard(&self, link: &Arc<Link>) {
         link.closed.store(true, Ordering::Release);
         self.connection.discard(link.epoch);
-        let mut current = self.link.lock().expect("nothing panics while holding the link");
+        let mut current = self.link.lock();
         current.take_if(|current| Arc::ptr_eq(current, link));
     }
 }
@@ -152,8 +153,8 @@ impl Link {
         self.lock().waiting.clear();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, LinkState> {
-        self.state.lock().expect("nothing panics while holding a link")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, LinkState> {
+        self.state.lock()
     }
 }
 

@@ -22,11 +22,13 @@ mod snapshot;
 mod unanswered;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use client::Factory;
 pub use recipients::Recipients;
+
+use parking_lot::Mutex;
 
 use self::connection::Connection;
 use self::control::Control;
@@ -48,7 +50,7 @@ pub struct Peer {
 impl Peer {
     /// Records that the shard's log has lost entries on that peer. Returns true the first time.
     fn record_loss(&self, shard: u32) -> bool {
-        self.shards_with_losses.lock().expect("nothing panics while holding the losses").insert(shard)
+        self.shards_with_losses.lock().insert(shard)
     }
 }
 
@@ -72,12 +74,12 @@ impl Peers {
 
     /// Returns the nodes that lack disk space for this kind of work, according to their last answers.
     pub fn without_room(&self, work: Work) -> BTreeSet<u64> {
-        let peers = self.peers.lock().expect("nothing panics while holding the peers");
+        let peers = self.peers.lock();
         peers.iter().filter(|(_, peer)| !peer.bulk.disk().accepts(work)).map(|(node, _)| *node).collect()
     }
 
     fn peer(&self, node: u64) -> Arc<Peer> {
-        let mut peers = self.peers.lock().expect("nothing panics while holding the peers");
+        let mut peers = self.peers.lock();
         let connection = || Arc::new(Connection::new(self.identity.clone(), node, self.directory.clone()));
         let new = || {
             Arc::new(Peer {

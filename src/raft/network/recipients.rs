@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard};
+
+use parking_lot::Mutex;
 
 use crate::storage::{LogId, Vote};
 
@@ -36,12 +37,12 @@ impl Recipients {
     }
 
     pub(super) fn before_read(&self) -> BeforeRead {
-        BeforeRead(self.lock().rewrites)
+        BeforeRead(self.state.lock().rewrites)
     }
 
     /// Notes that entries are about to be sent. Returns false if they must be read again, because one may have been rewritten since.
     pub(super) fn admit(&self, target: u64, entries: RangeInclusive<u64>, read: BeforeRead) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.rewrites != read.0 && *entries.start() <= state.rewritten {
             return false;
         }
@@ -52,7 +53,7 @@ impl Recipients {
 
     /// From now on, the entry is sent only as it is in the log now.
     pub fn rewritten(&self, index: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.rewrites, state.rewritten) = (state.rewrites + 1, index);
     }
 
@@ -67,12 +68,14 @@ impl Recipients {
             return None;
         }
         Some(
-            self.lock().highest.iter().filter(|(_, highest)| **highest >= entry.index).map(|(node, _)| *node).collect(),
+            self.state
+                .lock()
+                .highest
+                .iter()
+                .filter(|(_, highest)| **highest >= entry.index)
+                .map(|(node, _)| *node)
+                .collect(),
         )
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding the recipients")
     }
 }
 

@@ -1,8 +1,8 @@
 //! Parses durations and workflow statuses.
 
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
-use statemachine::rfc3339::digits;
-use statemachine::time::{DAY, HOUR, MINUTE, SECOND};
+use statemachine::duration;
+use statemachine::time::{HOUR, MINUTE, SECOND};
 
 /// Parses an execution duration: a number of nanoseconds, a Go duration with days (`1d12h`, `-1.5h`, `300ms`) or `hh:mm:ss`. The
 /// errors are Temporal's.
@@ -10,58 +10,7 @@ pub fn duration_nanos(text: &str) -> Result<i64, &'static str> {
     if let Ok(nanos) = text.parse::<i64>() {
         return Ok(nanos);
     }
-    match go_duration(text) {
-        Some(nanos) => Ok(nanos),
-        None => clock_duration(text),
-    }
-}
-
-fn go_duration(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: i64 = 0;
-    while !rest.is_empty() {
-        let length = rest.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
-        let (number, tail) = rest.split_at(length);
-        let (unit, nanos) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
-        total = total.checked_add(scaled(number, *nanos)?)?;
-        rest = &tail[unit.len()..];
-    }
-    Some(if negative { -total } else { total })
-}
-
-/// Units of a Go duration. A unit that is a prefix of another must come after it.
-const UNITS: [(&str, i64); 9] = [
-    ("ns", 1),
-    ("us", 1000),
-    ("µs", 1000),
-    ("μs", 1000),
-    ("ms", 1_000_000),
-    ("s", SECOND),
-    ("m", MINUTE),
-    ("h", HOUR),
-    ("d", DAY),
-];
-
-/// Multiplies a decimal number by the nanoseconds of its unit.
-fn scaled(number: &str, unit: i64) -> Option<i64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-        return None;
-    }
-    let whole = if whole.is_empty() { 0 } else { digits(whole)? };
-    let fraction = &fraction[..fraction.len().min(15)];
-    let part = match fraction.is_empty() {
-        true => 0,
-        false => i128::from(digits(fraction)?) * i128::from(unit) / 10_i128.pow(fraction.len() as u32),
-    };
-    i64::try_from(i128::from(whole) * i128::from(unit) + part).ok()
+    duration::parse(text).or_else(|_| clock_duration(text))
 }
 
 fn clock_duration(text: &str) -> Result<i64, &'static str> {

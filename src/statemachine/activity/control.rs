@@ -10,7 +10,7 @@ use proto::temporal::api::workflowservice::v1::{
 use super::owner::Owner;
 use super::transitions::{self, is_started};
 use super::{deadlines, texts, update_options};
-use crate::op::{answer, Done, NamespaceFacts, PauseActivity, ResetActivity, UnpauseActivity};
+use crate::op::{answer, Done, NamespaceMetadata, PauseActivity, ResetActivity, UnpauseActivity};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::time::nanos_or_zero;
@@ -31,7 +31,7 @@ pub(super) enum Target<'r> {
 /// Loads the run that a request names, open or closed.
 pub(super) fn run(
     ctx: &Context<'_, '_>,
-    namespace: Option<&NamespaceFacts>,
+    namespace: Option<&NamespaceMetadata>,
     execution: Option<&WorkflowExecution>,
 ) -> Decided<Run> {
     let namespace = namespace.ok_or_else(|| Fault::corrupt("activity op", "no namespace"))?;

@@ -26,7 +26,7 @@ enum Due {
 pub fn arm(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
     debug_assert_eq!(activity.deadline, 0, "an activity has one deadline row");
     let Some((at, _)) = next(activity) else { return };
-    let run_deadline = owner.facts().run_deadline;
+    let run_deadline = owner.metadata().run_deadline;
     if run_deadline != 0 && at >= run_deadline {
         return;
     }
@@ -44,16 +44,16 @@ pub fn disarm(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Acti
 
 /// Returns the key of the armed deadline row.
 fn key(owner: &impl Owner, activity: &Activity) -> DeadlineKey {
-    let facts = owner.facts();
+    let metadata = owner.metadata();
     let kind = match activity.retry_due {
-        _ if facts.is_standalone => DeadlineKind::Standalone,
+        _ if metadata.is_standalone => DeadlineKind::Standalone,
         due if due == activity.deadline => DeadlineKind::ActivityRetry,
         _ => DeadlineKind::ActivityTimeout,
     };
     DeadlineKey {
         due: activity.deadline,
         kind,
-        run: facts.key,
+        run: metadata.key,
         entity: activity.scheduled_event_id,
         stamp: activity.stamp,
     }
@@ -135,9 +135,9 @@ fn time_out(
     mut activity: Activity,
     kind: TimeoutType,
 ) -> Decided<()> {
-    let facts = owner.facts();
-    let is_standalone = facts.is_standalone;
-    ctx.txn.effect(Effect::ActivityTimedOut { namespace: facts.namespace.into(), kind });
+    let metadata = owner.metadata();
+    let is_standalone = metadata.is_standalone;
+    ctx.txn.effect(Effect::ActivityTimedOut { namespace: metadata.namespace.into(), kind });
     let mut failure = timeout_failure(kind, is_standalone);
     let mut retry_state = RetryState::Timeout;
     if matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat) {

@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::{
     ActivityTaskStartedEventAttributes, ActivityTaskTimedOutEventAttributes,
 };
 
-use super::owner::{End, Facts, Owner};
+use super::owner::{End, Metadata, Owner};
 use super::transitions::is_started;
 use super::{lookup, texts};
 use crate::op::TaskRef;
@@ -17,9 +17,9 @@ use crate::workflow::{close, pause_info, task, Run};
 use crate::{tables, Context, Reject, Txn};
 
 impl Owner for Run {
-    fn facts(&self) -> Facts<'_> {
+    fn metadata(&self) -> Metadata<'_> {
         let row = &self.row;
-        Facts {
+        Metadata {
             key: self.key,
             namespace_id: &row.namespace_id,
             namespace: &row.namespace,

@@ -13,7 +13,7 @@ use crate::{Context, Txn};
 
 /// Facts about the owner that its activities, their tasks and their deadlines need.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts<'o> {
+pub struct Metadata<'o> {
     /// Key of the rows of the activities.
     pub key: RunKey,
     pub namespace_id: &'o str,
@@ -44,7 +44,7 @@ pub enum End {
 }
 
 pub trait Owner: Sized {
-    fn facts(&self) -> Facts<'_>;
+    fn metadata(&self) -> Metadata<'_>;
 
     fn next_stamp(&mut self) -> u64;
 

@@ -59,7 +59,7 @@ pub fn offer(
     scheduled: &ActivityTaskScheduledEventAttributes,
 ) {
     let queue = task_queue::ready_key_of_activity(owner, activity).queue;
-    let held = if owner.facts().is_paused { None } else { ctx.take_reservation(&queue) };
+    let held = if owner.metadata().is_paused { None } else { ctx.take_reservation(&queue) };
     let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
     let poller = held.poller.unwrap_or_default();
     transitions::begin(ctx, owner, activity, &poller.identity, &poller.request_id);

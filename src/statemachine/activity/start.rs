@@ -107,9 +107,9 @@ pub fn answer(
     activity: &Activity,
     scheduled: &ActivityTaskScheduledEventAttributes,
 ) -> op::ActivityTaskStarted {
-    let facts = owner.facts();
+    let metadata = owner.metadata();
     let mut response = PollActivityTaskQueueResponse {
-        workflow_namespace: facts.namespace.into(),
+        workflow_namespace: metadata.namespace.into(),
         workflow_execution: Some(WorkflowExecution::default()),
         activity_type: scheduled.activity_type.clone(),
         activity_id: activity.activity_id.clone(),
@@ -124,37 +124,37 @@ pub fn answer(
         start_to_close_timeout: scheduled.start_to_close_timeout,
         heartbeat_timeout: scheduled.heartbeat_timeout,
         retry_policy: activity.retry_policy.clone(),
-        priority: options::merged_priority(activity.priority.as_ref(), facts.priority),
+        priority: options::merged_priority(activity.priority.as_ref(), metadata.priority),
         ..Default::default()
     };
-    if facts.is_standalone {
-        response.activity_run_id = facts.run_id.into();
+    if metadata.is_standalone {
+        response.activity_run_id = metadata.run_id.into();
     } else {
-        response.workflow_type = Some(WorkflowType { name: facts.workflow_type.into() });
+        response.workflow_type = Some(WorkflowType { name: metadata.workflow_type.into() });
         response.workflow_execution =
-            Some(WorkflowExecution { workflow_id: facts.id.into(), run_id: facts.run_id.into() });
+            Some(WorkflowExecution { workflow_id: metadata.id.into(), run_id: metadata.run_id.into() });
     }
     op::ActivityTaskStarted { task: Some(reference(owner, activity)), response: Some(Box::new(response)) }
 }
 
 fn reference(owner: &impl Owner, activity: &Activity) -> TaskRef {
-    let facts = owner.facts();
+    let metadata = owner.metadata();
     let key = task_queue::ready_key_of_activity(owner, activity);
     TaskRef {
-        namespace_id: facts.namespace_id.into(),
-        workflow_id: facts.id.into(),
-        run_id: facts.run_id.into(),
+        namespace_id: metadata.namespace_id.into(),
+        workflow_id: metadata.id.into(),
+        run_id: metadata.run_id.into(),
         task_type: TaskType::Activity as i32,
         scheduled_event_id: activity.scheduled_event_id,
         stamp: activity.stamp,
         attempt: activity.attempt,
         started_time: activity.started_time,
-        workflow_type: facts.workflow_type.into(),
+        workflow_type: metadata.workflow_type.into(),
         activity_type: activity.activity_type.clone(),
         ready_time: key.ready_time,
         priority: i32::from(key.priority),
         queue: key.queue.name,
-        standalone: facts.is_standalone,
+        standalone: metadata.is_standalone,
         ..Default::default()
     }
 }

@@ -156,7 +156,7 @@ pub fn reschedule(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &
 /// Returns whether the scheduled time is the end of a start delay, which no attempt precedes. Only standalone activities
 /// have one.
 pub fn has_start_delay(owner: &impl Owner, activity: &Activity) -> bool {
-    owner.facts().is_standalone && activity.first_attempt_started_time == 0
+    owner.metadata().is_standalone && activity.first_attempt_started_time == 0
 }
 
 /// Returns the delay that the retry policy has for the current attempt.

@@ -68,7 +68,7 @@ pub fn change(
         None => restore(activity),
         Some(mask) => {
             let given = request.activity_options.clone().unwrap_or_default();
-            merge(activity, &given, mask, owner.facts().run_timeout).map_err(Reject::invalid_argument)?;
+            merge(activity, &given, mask, owner.metadata().run_timeout).map_err(Reject::invalid_argument)?;
         }
     }
     if is_started(activity) || activity.pause.is_some() {

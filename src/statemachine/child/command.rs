@@ -10,7 +10,7 @@ use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEvent
 use crate::activity::options::check_names_of_run;
 use crate::activity::options::{check_priority, refuse_internal_queue};
 use crate::op::op::Kind;
-use crate::op::{NamespaceFacts, StartChild};
+use crate::op::{NamespaceMetadata, StartChild};
 use crate::time::{duration, nanos_or_zero, TIMEOUT_MAX};
 use crate::visibility::attributes;
 use crate::workflow::commands::{missing_attributes, properties, Refused, Scope, ID_LENGTH_MAX};
@@ -40,7 +40,7 @@ pub fn decide(
     let initiated_event_id = run.add_with(ctx, attributes, extras)?;
     let own = WorkflowExecution { workflow_id: run.row.workflow_id.clone(), run_id: run.row.run_id.clone() };
     let message = StartChild {
-        namespace: Some(NamespaceFacts { search_attributes: Default::default(), ..namespace.clone() }),
+        namespace: Some(NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }),
         parent: Some(external::sender(run, initiated_event_id)),
         root: Some(run.row.root.clone().unwrap_or(own)),
         initiated: Some(initiated),
@@ -65,7 +65,7 @@ fn type_name(sent: &Command) -> &str {
     sent.workflow_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default()
 }
 
-fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceFacts) -> Result<(), Refused> {
+fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -> Result<(), Refused> {
     let (id, kind, name) = (sent.workflow_id.as_str(), type_name(sent), &namespace.name);
     if id.is_empty() {
         return Err(bad(format!(
@@ -142,7 +142,7 @@ fn event(
     ctx: &Context<'_, '_>,
     run: &Run,
     sent: &Command,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     scope: &Scope<'_>,
 ) -> Result<Initiated, Refused> {
     let execution_timeout = nanos_or_zero(sent.workflow_execution_timeout.as_ref()).min(TIMEOUT_MAX);
@@ -189,7 +189,7 @@ fn event(
 fn typed_attributes(
     ctx: &Context<'_, '_>,
     sent: &Command,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
 ) -> Result<Option<proto::temporal::api::common::v1::SearchAttributes>, Refused> {
     let Some(given) = &sent.search_attributes else { return Ok(None) };
     let typed = attributes::check(namespace, given, ctx.format).map(Some).map_err(|why| {

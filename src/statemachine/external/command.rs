@@ -15,7 +15,7 @@ use proto::temporal::api::history::v1::{
 
 use super::{sender, target_namespace};
 use crate::op::op::Kind;
-use crate::op::{CancelExternal, NamespaceFacts, SignalExternal};
+use crate::op::{CancelExternal, NamespaceMetadata, SignalExternal};
 use crate::state::External;
 use crate::tables::{self, id_bytes};
 use crate::workflow::commands::{missing_attributes, Refused, Scope, ID_LENGTH_MAX};
@@ -77,8 +77,8 @@ pub fn signal(
     Ok(())
 }
 
-fn without_attributes(namespace: &NamespaceFacts) -> NamespaceFacts {
-    NamespaceFacts { search_attributes: Default::default(), ..namespace.clone() }
+fn without_attributes(namespace: &NamespaceMetadata) -> NamespaceMetadata {
+    NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }
 }
 
 #[expect(deprecated, reason = "the namespace field is still sent")]

@@ -12,7 +12,7 @@ pub mod report;
 
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 
-use crate::op::{NamespaceFacts, Sender};
+use crate::op::{NamespaceMetadata, Sender};
 use crate::reject::Decided;
 use crate::workflow::commands::{Refused, Scope};
 use crate::workflow::Run;
@@ -48,7 +48,7 @@ pub fn target_namespace<'s>(
     named: &str,
     scope: &Scope<'s>,
     cause: Cause,
-) -> Result<&'s NamespaceFacts, Refused> {
+) -> Result<&'s NamespaceMetadata, Refused> {
     if named.is_empty() || named == scope.namespace.name {
         return Ok(scope.namespace);
     }

@@ -10,7 +10,7 @@ use proto::temporal::api::history::v1::{
 };
 
 use crate::op::op::Kind;
-use crate::op::{CancelExternal, NamespaceFacts, ReportExternal, Sender, SignalExternal};
+use crate::op::{CancelExternal, NamespaceMetadata, ReportExternal, Sender, SignalExternal};
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close::SERVER_IDENTITY, request_cancel, retried_calls, signal as signals, task, Run};
@@ -34,7 +34,7 @@ fn as_execution(sender: &Sender) -> Option<WorkflowExecution> {
 /// messages with `child_only` reach only the sender's children.
 fn target(
     ctx: &Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     execution: &WorkflowExecution,
     sender: &Sender,
     child_only: bool,

@@ -26,7 +26,7 @@ use subject::Role;
 
 use crate::op::{answer, op::Kind};
 use crate::reject::{code, Decided};
-use crate::{op_facts, tables, text, Context, Effect, Reject};
+use crate::{op_metadata, tables, text, Context, Effect, Reject};
 
 /// Number of refused entries that a shard remembers, for replicas that were away.
 const REFUSED_ENTRIES_KEPT: u64 = 10_000;
@@ -69,7 +69,7 @@ pub fn refuse_costly(ctx: &mut Context<'_, '_>, kind: &Kind, why: String) -> Dec
     let (_, role) = subject::of_op(kind);
     match ctx.txn.suspect.about().map(|about| about.subject(ctx.txn)).transpose()? {
         Some(subject) if role != Role::Call => {
-            let row = impose(ctx, &subject, &op_facts::name(kind), &why, role)?;
+            let row = impose(ctx, &subject, &op_metadata::name(kind), &why, role)?;
             Ok(refusal_of_call(&row).into())
         }
         _ => Err(Reject::failed_precondition(format!("the operation is too costly: {why}")).into()),

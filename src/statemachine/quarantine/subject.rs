@@ -5,7 +5,7 @@ use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::{Subject, SubjectKind};
-use crate::op::{op::Kind, ChildRef, Deliver, NamespaceFacts, Op, Proposal, Sender, TaskRef};
+use crate::op::{op::Kind, ChildRef, Deliver, NamespaceMetadata, Op, Proposal, Sender, TaskRef};
 use crate::tables::{self, List, RunKey, VisibleKey};
 use crate::{Fault, Kv};
 
@@ -99,15 +99,15 @@ fn subject(kind: SubjectKind, namespace_id: &str, id: &str) -> Subject {
     Subject { kind: kind as i32, namespace_id: namespace_id.into(), id: id.into() }
 }
 
-fn named(kind: SubjectKind, namespace: &Option<NamespaceFacts>, id: &str) -> Option<Subject> {
+fn named(kind: SubjectKind, namespace: &Option<NamespaceMetadata>, id: &str) -> Option<Subject> {
     Some(subject(kind, &namespace.as_ref()?.id, id))
 }
 
-fn workflow(namespace: &Option<NamespaceFacts>, id: &str) -> Option<Subject> {
+fn workflow(namespace: &Option<NamespaceMetadata>, id: &str) -> Option<Subject> {
     named(SubjectKind::Workflow, namespace, id)
 }
 
-fn execution(namespace: &Option<NamespaceFacts>, execution: &Option<WorkflowExecution>) -> Option<Subject> {
+fn execution(namespace: &Option<NamespaceMetadata>, execution: &Option<WorkflowExecution>) -> Option<Subject> {
     workflow(namespace, &execution.as_ref()?.workflow_id)
 }
 

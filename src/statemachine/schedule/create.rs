@@ -6,7 +6,7 @@ use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailu
 use proto::temporal::api::schedule::v1::Schedule as Definition;
 
 use super::{advance, patch, Schedule};
-use crate::op::{answer, NamespaceFacts};
+use crate::op::{answer, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{duration, nanos_of, DAY, SECOND};
@@ -38,7 +38,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Create) -> Decided<answer::Kind> {
     let key = RunKey::new(&namespace.id, &request.schedule_id, &id)
         .ok_or_else(|| Fault::corrupt("schedule op", "a new id is no UUID"))?;
     let row = Row {
-        namespace: Some(NamespaceFacts { search_attributes: Default::default(), ..namespace.clone() }),
+        namespace: Some(NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }),
         schedule_id: request.schedule_id.clone(),
         create_request_id: request.request_id.clone(),
         schedule: Some(with_defaults(request.schedule.clone())),

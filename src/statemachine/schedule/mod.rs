@@ -28,7 +28,7 @@ pub mod workflow;
 use proto::everstep::schedule::v1::{op::Kind, Op};
 
 use crate::op::answer;
-use crate::op_facts::Purpose;
+use crate::op_metadata::Purpose;
 use crate::reject::{code, Decided};
 use crate::tables::{DeadlineKey, RunKey};
 use crate::{Context, Reject, Rule};

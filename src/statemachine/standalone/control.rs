@@ -10,7 +10,7 @@ use proto::temporal::api::workflowservice::v1::{
 use super::Execution;
 use crate::activity::control;
 use crate::activity::owner::Owner;
-use crate::op::{self, Done, NamespaceFacts};
+use crate::op::{self, Done, NamespaceMetadata};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::tables;
@@ -61,7 +61,7 @@ pub fn reset(ctx: &mut Context<'_, '_>, op: &Reset) -> Decided<op::answer::Kind>
 /// Applies a change to an open activity, unless this call was applied before.
 fn change(
     ctx: &mut Context<'_, '_>,
-    namespace: Option<&NamespaceFacts>,
+    namespace: Option<&NamespaceMetadata>,
     ids: (&str, &str),
     call_id: &str,
     change: impl FnOnce(&mut Context<'_, '_>, &mut Execution, Activity),

@@ -10,9 +10,9 @@ use proto::temporal::api::failure::v1::{CanceledFailureInfo, Failure};
 
 use super::{end, list_entry};
 use crate::activity::lookup::is_attempt;
-use crate::activity::owner::{End, Facts, Owner};
+use crate::activity::owner::{End, Metadata, Owner};
 use crate::activity::transitions::is_started;
-use crate::op::{NamespaceFacts, TaskRef};
+use crate::op::{NamespaceMetadata, TaskRef};
 use crate::reject::{code, Decided, Stop};
 use crate::state::Activity;
 use crate::tables::{self, RunKey};
@@ -60,7 +60,7 @@ impl Execution {
     /// before, maybe to an earlier run.
     pub(super) fn of_call(
         ctx: &Context<'_, '_>,
-        namespace: Option<&NamespaceFacts>,
+        namespace: Option<&NamespaceMetadata>,
         (activity_id, run_id): (&str, &str),
         call_id: &[u8],
     ) -> Decided<Option<Self>> {
@@ -155,8 +155,8 @@ impl Execution {
 }
 
 impl Owner for Execution {
-    fn facts(&self) -> Facts<'_> {
-        Facts {
+    fn metadata(&self) -> Metadata<'_> {
+        Metadata {
             key: self.key,
             namespace_id: &self.row.namespace_id,
             namespace: &self.row.namespace,

@@ -13,7 +13,7 @@ use super::execution::{applied, find, is_open};
 use super::{list_entry, Execution};
 use crate::activity::owner::Owner;
 use crate::activity::{deadlines, evolve, schedule};
-use crate::op::{self, NamespaceFacts};
+use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
@@ -68,7 +68,7 @@ fn is_existing_wanted(latest: &Row, request: &StartActivityExecutionRequest) -> 
 
 fn start_new(
     ctx: &mut Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartActivityExecutionRequest,
     latest: Latest,
 ) -> Decided<op::answer::Kind> {

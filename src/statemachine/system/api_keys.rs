@@ -40,12 +40,12 @@ fn revoke(ctx: &mut Context<'_, '_>, id: &str) -> Decided<answer::Kind> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::{op::Kind, Op, Proposal, Stamp};
+    use crate::op::{op::Kind, Op, Proposal, TimeAndSeed};
     use crate::{apply, Format, MemoryKv, Txn};
 
     fn applied(kv: &mut MemoryKv, op_id: &'static [u8], kind: key::op::Kind) -> Result<(), String> {
         let proposal = Proposal {
-            stamp: Some(Stamp { now: 7, ..Default::default() }),
+            time_and_seed: Some(TimeAndSeed { now: 7, ..Default::default() }),
             op: Some(Op { kind: Some(Kind::Key(key::Op { kind: Some(kind) })) }),
             op_id: op_id.into(),
             format: Format::V2.number(),

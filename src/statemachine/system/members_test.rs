@@ -30,7 +30,7 @@ impl Shard {
 
     fn once(&mut self, kind: Kind) -> Result<(), String> {
         let proposal = Proposal {
-            stamp: Some(Stamp { now: 7, seed: Bytes::from_static(&[1; 16]) }),
+            time_and_seed: Some(TimeAndSeed { now: 7, seed: Bytes::from_static(&[1; 16]) }),
             op: Some(Op { kind: Some(kind) }),
             ..Default::default()
         };

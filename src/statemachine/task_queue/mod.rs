@@ -31,7 +31,7 @@ fn lane(priority: Option<&Priority>) -> String {
 
 /// Returns the priority of an activity. Missing fields come from its workflow.
 fn activity_priority(owner: &impl Owner, activity: &Activity) -> Option<Priority> {
-    merged_priority(activity.priority.as_ref(), owner.facts().priority)
+    merged_priority(activity.priority.as_ref(), owner.metadata().priority)
 }
 
 /// Returns the key of a workflow task's ready row.
@@ -86,18 +86,18 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
 
 /// Returns the key of the ready row of an activity's current attempt.
 pub fn ready_key_of_activity(owner: &impl Owner, activity: &Activity) -> ReadyKey {
-    let facts = owner.facts();
+    let metadata = owner.metadata();
     let priority = activity_priority(owner, activity);
     ReadyKey {
         queue: QueueKey {
-            namespace_id: facts.namespace_id.into(),
+            namespace_id: metadata.namespace_id.into(),
             task_type: TaskType::Activity,
             name: activity.task_queue.clone(),
         },
         priority: priority_number(priority.as_ref()),
         lane: lane(priority.as_ref()),
         ready_time: activity.attempt_scheduled_time,
-        run: facts.key,
+        run: metadata.key,
         scheduled_event_id: activity.scheduled_event_id,
     }
 }
@@ -105,13 +105,13 @@ pub fn ready_key_of_activity(owner: &impl Owner, activity: &Activity) -> ReadyKe
 /// Makes the current attempt of an activity available, unless the workflow is paused. The caller stores the activity's
 /// row.
 pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
-    let facts = owner.facts();
-    if activity.queued || facts.is_paused {
+    let metadata = owner.metadata();
+    if activity.queued || metadata.is_paused {
         return;
     }
     activity.queued = true;
     let row = ReadyTask {
-        workflow_id: facts.id.into(),
+        workflow_id: metadata.id.into(),
         stamp: activity.stamp,
         attempt: activity.attempt,
         ready_time: activity.attempt_scheduled_time,
@@ -119,8 +119,8 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
         normal_queue: String::new(),
         priority: activity_priority(owner, activity),
         expires: 0,
-        workflow_type: facts.workflow_type.into(),
-        namespace: facts.namespace.into(),
+        workflow_type: metadata.workflow_type.into(),
+        namespace: metadata.namespace.into(),
     };
     put(ctx, ready_key_of_activity(owner, activity), &row);
 }

@@ -15,7 +15,7 @@ use super::script::{Script, Words};
 use crate::limits::Limits;
 use crate::op::{op::Kind, AckOutbox, Proposal, Resync};
 use crate::quarantine::{describe, Refusal, Subject};
-use crate::{apply, op_facts, tables, MemoryKv, Txn};
+use crate::{apply, op_metadata, tables, MemoryKv, Txn};
 
 /// Runs one line. Returns false if its verb is not one of these.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
@@ -60,7 +60,7 @@ pub(super) fn refusal(kv: &MemoryKv, proposal: &Proposal, index: u64, id: &str) 
         }
     }));
     apply(&mut txn, proposal).expect("no fault");
-    let op = op_facts::name(proposal.op.as_ref()?.kind.as_ref()?);
+    let op = op_metadata::name(proposal.op.as_ref()?.kind.as_ref()?);
     let subject = Some(failed.take()?);
     Some(Box::new(Refusal { index, op, reason: "poison".into(), subject, others: Vec::new() }))
 }

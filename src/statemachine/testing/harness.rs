@@ -2,7 +2,8 @@
 
 use crate::limits::Limits;
 use crate::op::{
-    answer, op::Kind, AckOutbox, Answer, Deliver, NamespaceFacts, Op, Poller, Proposal, Stamp, StartTask, TaskRef,
+    answer, op::Kind, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef,
+    TimeAndSeed,
 };
 use crate::tables::DeadlineKey;
 use crate::time::DAY;
@@ -46,7 +47,7 @@ pub struct Harness {
     pub format: Format,
     /// Limits of new proposals; `None` means the defaults.
     pub limits: Option<Limits>,
-    pub namespace: NamespaceFacts,
+    pub namespace: NamespaceMetadata,
     /// Entries that work on this id fail.
     pub poison: Option<String>,
     proposals: u64,
@@ -63,7 +64,7 @@ impl Default for Harness {
             now: START,
             format: Format::NEWEST,
             limits: None,
-            namespace: NamespaceFacts {
+            namespace: NamespaceMetadata {
                 id: "aaaaaaaa-0000-4000-8000-000000000001".into(),
                 name: "default".into(),
                 retention: DAY,
@@ -95,7 +96,7 @@ impl Harness {
         let mut seed = [0u8; 16];
         seed[8..].copy_from_slice(&self.proposals.to_be_bytes());
         Proposal {
-            stamp: Some(Stamp { now: self.now, seed: seed.to_vec().into() }),
+            time_and_seed: Some(TimeAndSeed { now: self.now, seed: seed.to_vec().into() }),
             op: Some(Op { kind: Some(kind) }),
             op_id: self.proposals.to_be_bytes().to_vec().into(),
             limits: self.limits.as_ref().map(Limits::to_proposal),

@@ -120,7 +120,7 @@ fn find(script: &Script, name: &str) -> state::Namespace {
 fn enter(script: &mut Script, name: &str) {
     let row = find(script, name);
     let retention = row.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl).unwrap_or_default();
-    script.harness.namespace = op::NamespaceFacts {
+    script.harness.namespace = op::NamespaceMetadata {
         id: row.id,
         name: name.into(),
         retention: retention.seconds * SECOND,

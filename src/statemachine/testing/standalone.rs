@@ -140,7 +140,7 @@ fn control(verb: &str, (activity_id, run_id, request_id): (String, String, Strin
     })
 }
 
-fn with_namespace(op: Op, namespace: Option<crate::op::NamespaceFacts>) -> Op {
+fn with_namespace(op: Op, namespace: Option<crate::op::NamespaceMetadata>) -> Op {
     match op {
         Op::Pause(op) => Op::Pause(standalone::Pause { namespace, ..op }),
         Op::Unpause(op) => Op::Unpause(standalone::Unpause { namespace, ..op }),

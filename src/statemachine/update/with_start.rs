@@ -7,7 +7,7 @@ use proto::temporal::api::common::v1::link;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::admit;
-use crate::op::{answer, NamespaceFacts, StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer};
+use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer};
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
 use crate::workflow::start::{self, Admitted, Policies};
@@ -43,7 +43,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWithStart) -> Decided<answer
 /// Returns the answer if no policy needs to be checked: the call was applied before, or the update is completed.
 fn known(
     ctx: &Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     update: &Request,
 ) -> Decided<Option<UpdateWithStartAnswer>> {
@@ -71,7 +71,7 @@ fn known(
 /// Returns the running workflow if the update is in progress there. The call attaches to it regardless of the policies.
 fn running_with(
     ctx: &Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     update: &Request,
 ) -> Decided<Option<Run>> {
@@ -109,7 +109,7 @@ fn update_existing(ctx: &mut Context<'_, '_>, mut run: Run, update: &Request) ->
 
 fn start_and_update(
     ctx: &mut Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     update: &Request,
     run_id: String,

@@ -7,7 +7,7 @@ use proto::temporal::api::common::v1::{Payload, SearchAttributes};
 use proto::temporal::api::enums::v1::IndexedValueType as Type;
 use serde_json::Value;
 
-use crate::op::NamespaceFacts;
+use crate::op::NamespaceMetadata;
 use crate::workflow::evolve::is_null;
 use crate::{Format, Rule};
 
@@ -58,7 +58,11 @@ pub const PREDEFINED: &[(&str, Type, bool)] = &[
 
 /// Validates attributes that a caller sets, and returns them as they are stored, with their types. [`check_size`]
 /// checks their size.
-pub fn check(namespace: &NamespaceFacts, sent: &SearchAttributes, format: Format) -> Result<SearchAttributes, String> {
+pub fn check(
+    namespace: &NamespaceMetadata,
+    sent: &SearchAttributes,
+    format: Format,
+) -> Result<SearchAttributes, String> {
     if sent.indexed_fields.len() > KEYS_MAX {
         return Err(format!("number of search attributes {} exceeds limit {KEYS_MAX}", sent.indexed_fields.len()));
     }
@@ -92,7 +96,7 @@ pub fn check_size(attributes: &SearchAttributes) -> Result<(), String> {
     Ok(())
 }
 
-fn settable_type(namespace: &NamespaceFacts, name: &str) -> Result<Type, String> {
+fn settable_type(namespace: &NamespaceMetadata, name: &str) -> Result<Type, String> {
     if let Some((_, kind, settable)) = PREDEFINED.iter().find(|(known, ..)| *known == name) {
         if *settable {
             return Ok(*kind);
@@ -200,7 +204,7 @@ mod tests {
         value: &'static str,
     ) -> Result<String, String> {
         let namespace =
-            NamespaceFacts { search_attributes: [("A".to_owned(), kind as i32)].into(), ..Default::default() };
+            NamespaceMetadata { search_attributes: [("A".to_owned(), kind as i32)].into(), ..Default::default() };
         let text = |text: &'static str| Bytes::from_static(text.as_bytes());
         let mut metadata: std::collections::BTreeMap<_, _> = [("encoding".to_owned(), text("json/plain"))].into();
         metadata.extend(sent_type.map(|sent_type| ("type".to_owned(), text(sent_type))));

@@ -14,7 +14,7 @@ use super::start::{self, NewRun};
 use super::{task, Run};
 use crate::activity::options::check_names_of_run;
 use crate::activity::options::refuse_internal_queue;
-use crate::op::NamespaceFacts;
+use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp};
 use crate::visibility::attributes;
@@ -159,7 +159,7 @@ fn new_run(
         header: sent.header.clone(),
         ..inherited(ctx, run)?
     };
-    Ok(NewRun { namespace: facts_of(run), request_id: ctx.new_id(), started, extras: Extras::default() })
+    Ok(NewRun { namespace: metadata_of(run), request_id: ctx.new_id(), started, extras: Extras::default() })
 }
 
 /// Returns the attributes that every following run of a chain inherits from the one before it.
@@ -193,8 +193,8 @@ pub fn inherited(ctx: &Context<'_, '_>, run: &Run) -> Decided<WorkflowExecutionS
 }
 
 /// Returns the facts about its namespace that a run carries.
-pub fn facts_of(run: &Run) -> NamespaceFacts {
-    NamespaceFacts {
+pub fn metadata_of(run: &Run) -> NamespaceMetadata {
+    NamespaceMetadata {
         id: run.row.namespace_id.clone(),
         name: run.row.namespace.clone(),
         retention: run.row.retention,

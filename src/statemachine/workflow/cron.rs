@@ -2,11 +2,11 @@
 //! prefix, as Temporal parses them (robfig/cron v3). A day matches if either of its two day fields matches, unless one
 //! of them is `*`. When clocks are set back, times in the repeated hour occur twice.
 
-use chrono::{DateTime, Datelike, Duration, LocalResult, NaiveDate, TimeZone, Utc};
+use chrono::{DateTime, Datelike, LocalResult, NaiveDate, TimeZone, Utc};
 use chrono_tz::Tz;
 
 use crate::time::SECOND;
-use crate::{legacy, Format, Rule};
+use crate::{duration, legacy, Format, Rule};
 
 /// Days that are searched for a match. After five years without one (such as 30 February) the search gives up.
 const DAYS_MAX: usize = 5 * 366;
@@ -35,8 +35,10 @@ pub fn wait(schedule: &str, start: i64, now: i64, format: Format) -> Option<i64>
 
 /// Returns `None` if the text is not a valid schedule, and else its first time after `now`, if it has one.
 fn next(schedule: &str, start: i64, now: i64, format: Format) -> Option<Option<i64>> {
+    let parse_interval =
+        if format.has(Rule::CronIntervalIsExact) { parse_interval } else { legacy::cron::parse_interval };
     match format.has(Rule::CronAsInTemporal) {
-        true => Some(Cron::parse(schedule)?.next(start, now, Fields::first_on)),
+        true => Some(Cron::parse(schedule, parse_interval)?.next(start, now, Fields::first_on)),
         false => Some(legacy::cron::parse(schedule)?.next(start, now, legacy::cron::first_on)),
     }
 }
@@ -59,10 +61,10 @@ pub struct Fields {
 
 impl Cron {
     /// Returns `None` if the text is not a valid schedule.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str, parse_interval: fn(&str) -> Option<i64>) -> Option<Self> {
         let (zone, text) = split_zone(text.trim())?;
         if let Some(interval) = text.strip_prefix("@every ") {
-            return Some(Self::Every(parse_duration(interval.trim())?.max(SECOND) / SECOND * SECOND));
+            return Some(Self::Every(parse_interval(interval.trim())?.max(SECOND) / SECOND * SECOND));
         }
         let expanded = match text {
             "@yearly" | "@annually" => "0 0 1 1 *",
@@ -199,33 +201,9 @@ fn field(text: &str, range: (u32, u32), names: &[&str]) -> Option<u64> {
     (bits != 0).then_some(bits)
 }
 
-/// Parses Go's duration format, such as 1h30m, 90s or 1.5h.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
-    let (sign, text) = match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if text == "0" {
-        return Some(0);
-    }
-    let (mut total, mut rest) = (0i64, text);
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
-        let number: f64 = number.parse().ok()?;
-        let (unit, tail) = tail.split_at(tail.find(|letter: char| letter.is_ascii_digit()).unwrap_or(tail.len()));
-        let unit = match unit {
-            "h" => Duration::hours(1),
-            "m" => Duration::minutes(1),
-            "s" => Duration::seconds(1),
-            "ms" => Duration::milliseconds(1),
-            "us" | "µs" | "μs" => Duration::microseconds(1),
-            "ns" => Duration::nanoseconds(1),
-            _ => return None,
-        };
-        total = total.checked_add((number * unit.num_nanoseconds()? as f64) as i64)?;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(sign * total)
+/// Parses the interval after `@every`. Unlike a schedule's interval, it has no unit for days.
+fn parse_interval(text: &str) -> Option<i64> {
+    duration::parse(text).ok().filter(|_| !text.contains('d'))
 }
 
 #[cfg(test)]
@@ -258,11 +236,18 @@ mod tests {
     }
 
     #[test]
+    fn an_interval_with_a_fraction_is_exact_from_the_third_format_on() {
+        let seconds = |format| wait("@every 4.1m", 0, 0, format).map(|nanos| nanos / SECOND);
+        assert_eq!(Format::ALL.map(seconds), [Some(245), Some(245), Some(246)]);
+        assert_eq!(Format::ALL.map(|format| wait("@every 1d", 0, 0, format)), [None; 3]);
+    }
+
+    #[test]
     fn invalid_schedules_are_refused() {
         for text in
             ["", "never", "* * * *", "60 * * * *", "* * 0 * *", "5-1 * * * *", "*/0 * * * *", "@every", "@every x"]
         {
-            assert_eq!(Cron::parse(text), None, "{text}");
+            assert_eq!(Cron::parse(text, parse_interval), None, "{text}");
         }
     }
 

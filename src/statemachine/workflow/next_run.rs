@@ -7,7 +7,7 @@ use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFa
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 
-use super::continue_as_new::{facts_of, inherited};
+use super::continue_as_new::{inherited, metadata_of};
 use super::run::Extras;
 use super::start::NewRun;
 use super::{cron, Run};
@@ -133,7 +133,7 @@ fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decide
         ..inherited(ctx, run)?
     };
     let extras = Extras { user_metadata: event.user_metadata, ..Default::default() };
-    Ok(NewRun { namespace: facts_of(run), request_id, started, extras })
+    Ok(NewRun { namespace: metadata_of(run), request_id, started, extras })
 }
 
 fn last_result(ctx: &Context<'_, '_>, run: &Run) -> Decided<Option<Payloads>> {

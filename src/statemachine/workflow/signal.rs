@@ -42,7 +42,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWorkflow) -> Decided<answer:
 /// Returns the id that a signal is deduplicated by. A call without a request id gets one from its op id.
 pub fn request_id(ctx: &Context<'_, '_>, given: &str) -> String {
     if given.is_empty() && !ctx.op_id.is_empty() {
-        return ctx.op_id.iter().fold("call-".to_owned(), |id, byte| id + &format!("{byte:02x}"));
+        return format!("call-{}", hex::encode(ctx.op_id));
     }
     given.to_owned()
 }

@@ -9,7 +9,7 @@ use proto::temporal::api::workflowservice::v1::{
 use super::run::Extras;
 use super::start::{self, Admitted, Policies};
 use super::{retried_calls, signal, task, terminate, Run};
-use crate::op::{answer, NamespaceFacts, SignalWithStart, StartWorkflowAnswer};
+use crate::op::{answer, NamespaceMetadata, SignalWithStart, StartWorkflowAnswer};
 use crate::reject::Decided;
 use crate::{Context, Fault};
 
@@ -80,7 +80,7 @@ fn answered(run: &Run, started: bool) -> answer::Kind {
 
 fn start_and_signal(
     ctx: &mut Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &SignalWithStartWorkflowExecutionRequest,
     run_id: String,
 ) -> Decided<answer::Kind> {

@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::run::Extras;
 use super::{cron, evolve, retried_calls, task, terminate, Run};
-use crate::op::{answer, NamespaceFacts, StartWorkflow, StartWorkflowAnswer};
+use crate::op::{answer, NamespaceMetadata, StartWorkflow, StartWorkflowAnswer};
 use crate::reject::{code, Decided};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
@@ -27,7 +27,7 @@ const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
 /// The inputs for creating a run.
 #[derive(Debug, Clone)]
 pub struct NewRun {
-    pub namespace: NamespaceFacts,
+    pub namespace: NamespaceMetadata,
     pub request_id: String,
     pub started: WorkflowExecutionStartedEventAttributes,
     pub extras: Extras,
@@ -53,7 +53,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartWorkflow) -> Decided<answer::
     }
 }
 
-fn parts(op: &StartWorkflow) -> Decided<(&NamespaceFacts, &StartWorkflowExecutionRequest)> {
+fn parts(op: &StartWorkflow) -> Decided<(&NamespaceMetadata, &StartWorkflowExecutionRequest)> {
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("start op", "no namespace"))?;
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("start op", "no request"))?;
     Ok((namespace, request))
@@ -61,7 +61,7 @@ fn parts(op: &StartWorkflow) -> Decided<(&NamespaceFacts, &StartWorkflowExecutio
 
 fn start_new(
     ctx: &mut Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     run_id: String,
 ) -> Decided<answer::Kind> {
@@ -128,7 +128,7 @@ pub enum Admitted {
 /// Decides what a start with this workflow id may do.
 pub fn admit(
     ctx: &Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     workflow_id: &str,
     request_id: &str,
     policies: &Policies,
@@ -274,7 +274,7 @@ fn started_link(run: &Run, attached: Option<&str>) -> Link {
 /// Converts a start request to the attributes of the first event, and returns the wait before the first task.
 pub fn from_request(
     ctx: &Context<'_, '_>,
-    namespace: &NamespaceFacts,
+    namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     run_id: &str,
 ) -> (NewRun, i64) {

@@ -10,7 +10,7 @@ use super::commands::{self, Refused, Results, Scope};
 use super::{buffer, close, history_limits, problems, run, task, Run};
 use crate::activity::{self, EagerTarget};
 use crate::op::{
-    self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceFacts,
+    self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata,
     WorkflowTaskStarted,
 };
 use crate::reject::Stop;
@@ -103,7 +103,7 @@ fn after_this_answer(mut started: Box<WorkflowTaskStarted>) -> Box<WorkflowTaskS
 fn complete(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
-    (namespace, op): (&NamespaceFacts, &CompleteWorkflowTask),
+    (namespace, op): (&NamespaceMetadata, &CompleteWorkflowTask),
     request: &Request,
 ) -> Result<answer::Kind, Refused> {
     let task = run.row.task.clone().unwrap_or_default();

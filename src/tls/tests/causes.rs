@@ -32,7 +32,7 @@ async fn peer_port(folder: &TempDir) -> Uri {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mistake_is_named() {
-    let (ours, theirs, expired) = (authority(), authority(), tempfile::tempdir().expect("a folder"));
+    let (ours, theirs, expired) = (ca(), ca(), tempfile::tempdir().expect("a folder"));
     Folder::new(expired.path(), PEER_NAME).at(day(-830)).create(1, &[]).expect("created");
     let (port, expired_port) = (peer_port(&ours).await, peer_port(&expired).await);
     Folder::new(expired.path(), PEER_NAME).add_node(2, &[]).expect("added");
@@ -40,12 +40,12 @@ async fn each_mistake_is_named() {
     let current_port = listen(&current).await;
     let named = TlsFlags { tls_name: Some("orders.test".into()), ..flags(&ours, Some((&ours, "node-2"))) };
     let cases = [
-        (&port, flags(&theirs, None), "the certificate of the server is from an unknown authority"),
+        (&port, flags(&theirs, None), "the certificate of the server is from an unknown CA"),
         (&expired_port, flags(&expired, None), "the certificate of the server expired at 20"),
         (&port, named, "the certificate of the server lacks the name orders.test"),
         (&port, flags(&ours, None), "the server demands a client certificate"),
         (&port, flags(&ours, Some((&ours, "client"))), "the server refuses our certificate: it is not that of a node"),
-        (&port, flags(&ours, Some((&theirs, "node-1"))), "the server refuses our certificate: it is from an authority"),
+        (&port, flags(&ours, Some((&theirs, "node-1"))), "the server refuses our certificate: it is from a CA"),
         (
             &current_port,
             flags(&expired, Some((&expired, "node-1"))),
@@ -67,7 +67,7 @@ async fn a_port_without_tls_is_named() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = format!("http://{}", listener.local_addr().expect("bound")).parse().expect("an address");
     tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
-    for found in explanations(&address, &flags(&authority(), None)).await {
+    for found in explanations(&address, &flags(&ca(), None)).await {
         assert!(found.starts_with("the server does not answer with TLS"), "{found}");
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates over the years: renewal, further holders, another authority, and what a node says about their end.
+//! Certificates over the years: renewal, further holders, another CA, and what a node says about their end.
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
@@ -11,7 +11,7 @@ fn on_day(folder: &TempDir, number: i64) -> Folder {
     Folder::new(folder.path(), PEER_NAME).at(day(number))
 }
 
-/// Returns the settings of a node with the certificate `name` from one folder and the authorities from another.
+/// Returns the settings of a node with the certificate `name` from one folder and the CAs from another.
 fn settings(folder: &TempDir, name: &str, trusted: &TempDir) -> PeerTls {
     let Files { certificate, key, .. } = files(folder.path(), name);
     let ca = Some(trusted.path().join("ca.pem"));
@@ -34,28 +34,28 @@ fn snapshot(folder: &TempDir) -> TempDir {
     kept
 }
 
-/// Writes an authority that ends on a day, and a certificate `node-1` for 825 days without an authority key identifier.
-fn short_authority(name: &str, end: i64, usages: Vec<ExtendedKeyUsagePurpose>) -> TempDir {
+/// Writes a CA that ends on a day, and a certificate `node-1` for 825 days without a CA key identifier.
+fn short_ca(name: &str, end: i64, usages: Vec<ExtendedKeyUsagePurpose>) -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     let write = |name: &str, text: String| fs_err::write(folder.path().join(name), text).expect("written");
     let at = |number| OffsetDateTime::from_unix_timestamp(day(number)).expect("a time");
-    let (mut authority, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
-    authority.distinguished_name.push(DnType::CommonName, name);
-    (authority.is_ca, authority.not_after) = (IsCa::Ca(BasicConstraints::Constrained(0)), at(end));
-    write("ca.pem", authority.self_signed(&key).expect("signed").pem());
+    let (mut ca, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+    ca.distinguished_name.push(DnType::CommonName, name);
+    (ca.is_ca, ca.not_after) = (IsCa::Ca(BasicConstraints::Constrained(0)), at(end));
+    write("ca.pem", ca.self_signed(&key).expect("signed").pem());
     write("ca.key", key.serialize_pem());
     let (mut node, node_key) =
         (CertificateParams::new([PEER_NAME.into()]).expect("a name"), KeyPair::generate().expect("a key"));
     (node.extended_key_usages, node.not_after) = (usages, at(825));
-    write("node-1.pem", node.signed_by(&node_key, &Issuer::new(authority, key)).expect("signed").pem());
+    write("node-1.pem", node.signed_by(&node_key, &Issuer::new(ca, key)).expect("signed").pem());
     write("node-1.key", node_key.serialize_pem());
     folder
 }
 
 #[test]
 fn renewing_at_each_warning_gains_the_full_time_for_twenty_years() {
-    let folder = authority();
-    assert!(on_day(&folder, 0).authorities().expect("readable")[0].1 > day(3650));
+    let folder = ca();
+    assert!(on_day(&folder, 0).cas().expect("readable")[0].1 > day(3650));
     for number in (812..7300).step_by(812) {
         let before = section(&folder, "node-1", &folder);
         assert!(before.check(day(number)).is_ok() && before.check(day(number + 14)).is_err(), "day {number}");
@@ -63,39 +63,39 @@ fn renewing_at_each_warning_gains_the_full_time_for_twenty_years() {
         on_day(&folder, number).renew().expect("renewed");
         let after = section(&folder, "node-1", &folder);
         assert_eq!(after.warnings(day(number)), [""; 0]);
-        after.check(day(number + 824)).expect("the authority lasts as long");
+        after.check(day(number + 824)).expect("the CA lasts as long");
     }
 }
 
 #[test]
-fn an_authority_of_825_days_is_extended_and_its_old_copies_still_fit() {
-    let folder = short_authority("Everstep authority", 825, Vec::new());
+fn an_ca_of_825_days_is_extended_and_its_old_copies_still_fit() {
+    let folder = short_ca("Everstep authority", 825, Vec::new());
     let old = snapshot(&folder);
     assert!(on_day(&folder, 812).renew().expect("renewed"));
     section(&folder, "node-1", &folder).check(day(1600)).expect("valid after the old end");
     section(&old, "node-1", &folder).check(day(813)).expect("the old certificate with the new copy");
     let with_old_copy = section(&folder, "node-1", &old);
     with_old_copy.check(day(813)).expect("the new certificate with the old copy");
-    assert!(with_old_copy.warnings(day(813))[0].contains("an authority expires soon"));
-    assert!(with_old_copy.check(day(826)).expect_err("too late").to_string().contains("its authority expired"));
+    assert!(with_old_copy.warnings(day(813))[0].contains("a CA expires soon"));
+    assert!(with_old_copy.check(day(826)).expect_err("too late").to_string().contains("its CA expired"));
 }
 
 #[test]
-fn no_certificate_outlives_a_foreign_authority() {
-    let folder = short_authority("Our company", 100, Vec::new());
+fn no_certificate_outlives_a_foreign_ca() {
+    let folder = short_ca("Our company", 100, Vec::new());
     assert!(!on_day(&folder, 0).renew().expect("renewed"));
     assert!(on_day(&folder, 0).issued().expect("readable")[0].expires <= day(100));
-    assert!(on_day(&folder, 101).renew().expect_err("too late").to_string().contains("the authority expired"));
+    assert!(on_day(&folder, 101).renew().expect_err("too late").to_string().contains("the CA expired"));
     assert!(on_day(&folder, 0).rotate().expect_err("its key would be lost").to_string().contains("move the key away"));
 }
 
 #[test]
-fn the_metrics_have_the_end_of_the_certificate_and_of_the_authority() {
-    let folder = short_authority("Our company", 100, Vec::new());
+fn the_metrics_have_the_end_of_the_certificate_and_of_the_ca() {
+    let folder = short_ca("Our company", 100, Vec::new());
     let (section, recorder) = (section(&folder, "node-1", &folder), PrometheusBuilder::new().build_recorder());
     metrics::with_local_recorder(&recorder, || crate::tls::reload::record_expiry(&section));
     let page = recorder.handle().render();
-    for (what, number) in [("certificate", 825), ("authority", 100)] {
+    for (what, number) in [("certificate", 825), ("CA", 100)] {
         let series = format!("everstep_tls_{what}_expiry{{section=\"peer_tls\"}} ");
         let value = page.lines().find_map(|line| line.strip_prefix(&series)?.parse::<i64>().ok());
         assert!(value.is_some_and(|value| (value - day(number)).abs() < 600), "{page}");
@@ -127,7 +127,7 @@ fn added_nodes_and_clients_are_renewed_with_the_others() {
 
 #[test]
 fn a_node_follows_a_rotation_and_waits_for_files_that_come_in_the_wrong_order() {
-    let folder = authority();
+    let folder = ca();
     let (old, machine) = (snapshot(&folder), snapshot(&folder));
     let mut node = section(&machine, "node-1", &machine);
     assert!(on_day(&folder, 0).finish_rotation().is_err(), "none has begun");
@@ -138,7 +138,7 @@ fn a_node_follows_a_rotation_and_waits_for_files_that_come_in_the_wrong_order() 
         .reload(day(0))
         .expect_err("too early")
         .to_string()
-        .contains("is not from an authority in peer_tls.ca"));
+        .contains("is not from a CA in peer_tls.ca"));
     copy(&folder, &machine, &["ca.pem"]);
     assert!(node.reload(day(0)).expect("now they fit") && !node.reload(day(0)).expect("unchanged"));
     on_day(&folder, 0).finish_rotation().expect("finished");
@@ -151,7 +151,7 @@ fn a_certificate_that_no_node_accepts_is_refused_at_the_start() {
     let refusal = |folder: &TempDir, name| {
         Section::for_peers(&settings(folder, name, folder)).err().expect("refused").to_string()
     };
-    assert!(refusal(&authority(), "client").ends_with("lacks the DNS name everstep-node (peer_tls.name)"));
-    let servers_only = short_authority("Our company", 100, vec![ExtendedKeyUsagePurpose::ServerAuth]);
+    assert!(refusal(&ca(), "client").ends_with("lacks the DNS name everstep-node (peer_tls.name)"));
+    let servers_only = short_ca("Our company", 100, vec![ExtendedKeyUsagePurpose::ServerAuth]);
     assert!(refusal(&servers_only, "node-1").contains("must allow both server and client authentication"));
 }

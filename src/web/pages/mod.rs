@@ -15,6 +15,7 @@ mod payloads;
 mod quarantine;
 pub(super) mod schedules;
 pub(super) mod settings;
+mod start_fields;
 pub(super) mod task_queues;
 pub(super) mod workers;
 pub(super) mod workflow;

@@ -28,14 +28,14 @@ impl PageOf {
 }
 
 pub(super) fn page_token(text: &str) -> Bytes {
-    format::from_hex(text).unwrap_or_default().into()
+    hex::decode(text).unwrap_or_default().into()
 }
 
 /// Returns the link to the next page of a list, if there is one.
 pub(super) fn older(list: &Link, token: &[u8]) -> Markup {
     html! {
         @if !token.is_empty() {
-            p.more { a href=(list.clone().with("page", &format::hex(token))) rel="next" { "Older" } }
+            p.more { a href=(list.clone().with("page", &hex::encode(token))) rel="next" { "Older" } }
         }
     }
 }
@@ -81,6 +81,16 @@ pub(super) fn taken(start: Option<&Timestamp>, end: Option<&Timestamp>) -> Marku
             (format::between(start, end))
         } @else if let Some(start) = start.and_then(|at| DateTime::<Utc>::from_timestamp(at.seconds, 0)) {
             span data-since=(start.to_rfc3339_opts(SecondsFormat::Secs, true)) { "…" }
+        }
+    }
+}
+
+/// Lists the first `shown` items, and counts the others.
+pub(super) fn short_list<T>(items: &[T], shown: usize, item: impl Fn(&T) -> Markup) -> Markup {
+    html! {
+        ul {
+            @for first in items.iter().take(shown) { li { (item(first)) } }
+            @if items.len() > shown { li { "and " (items.len() - shown) " more" } }
         }
     }
 }

@@ -141,7 +141,8 @@ async fn lost_log_is_noticed_long_before_the_next_snapshot_is_due() {
         until_current(&site).await;
     }
     let log = entries(&entries(&site.storage()).remove(0).join("1/log"));
-    let lost = log.iter().rev().filter(|piece| !piece.to_string_lossy().contains('#')).nth(1).expect("two pieces");
+    let lost =
+        log.iter().rev().filter(|segment| !segment.to_string_lossy().contains('#')).nth(1).expect("two segments");
     fs_err::remove_file(lost).expect("removed");
     let (removed, deadline) = (now(), soon());
     while stored(&site).await.latest() < Some(removed) {

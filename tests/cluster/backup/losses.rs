@@ -50,7 +50,7 @@ fn newest_file(top: &Path) -> PathBuf {
         entries(&top.join("2/snapshots")).iter().map(|path| fs_err::read(path).expect("read")).collect();
     let is_in = |manifest: &Vec<u8>, file: &PathBuf| {
         let name = file.file_name().expect("it has one").to_string_lossy();
-        statemachine::text::hex(manifest).contains(name.as_ref())
+        hex::encode(manifest).contains(name.as_ref())
     };
     let (newest, older) = manifests.split_last().expect("there are some");
     let own = entries(&top.join("2/files")).into_iter();

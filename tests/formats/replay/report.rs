@@ -67,7 +67,7 @@ pub fn rows_differ(
         let table = TABLES.iter().find(|(table, _)| *table as u8 == number);
         let name = table.map_or_else(|| number.to_string(), |(table, _)| format!("{table:?}"));
         let writer = writer.map_or_else(|| "none of these entries".to_owned(), entry);
-        lines.push(format!("  table {name}, key {}, written today by {writer}", hex(key)));
+        lines.push(format!("  table {name}, key {}, written today by {writer}", hex::encode(key)));
         let message = table.map_or(BYTES, |(_, message)| message);
         let fields = row_differences(message, released.rows.get(key), today.rows.get(key));
         lines.extend(fields.iter().take(FIELDS_MAX).map(|field| format!("    {field}")));
@@ -89,7 +89,7 @@ fn find<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
 }
 
 fn row_differences(message: &str, released: Option<&Vec<u8>>, today: Option<&Vec<u8>>) -> Vec<String> {
-    let as_bytes = |row: Option<&Vec<u8>>| row.map_or(Value::Null, |row| hex(row).into());
+    let as_bytes = |row: Option<&Vec<u8>>| row.map_or(Value::Null, |row| hex::encode(row).into());
     let as_message = |row: Option<&Vec<u8>>| row.and_then(|row| decoded(message, row)).unwrap_or_else(|| as_bytes(row));
     let fields = differences("value", &as_message(released), &as_message(today));
     if fields.is_empty() {
@@ -128,8 +128,4 @@ fn shown(value: &Value) -> String {
     let text = if value.is_null() { "nothing".to_owned() } else { value.to_string() };
     let more = if text.chars().count() > LETTERS_MAX { "…" } else { "" };
     text.chars().take(LETTERS_MAX).chain(more.chars()).collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -25,16 +25,16 @@ pub fn check(world: &World) {
             assert!(!stored.is_empty() && folded.ends_with(stored), "{shown}");
         }
     }
-    for facts in &world.namespaces {
+    for metadata in &world.namespaces {
         for schedule in rows::<Schedule>(kv, Table::Schedule, &[]) {
-            no_fault(schedules::describe(kv, &facts.id, &schedule.schedule_id, world.now));
+            no_fault(schedules::describe(kv, &metadata.id, &schedule.schedule_id, world.now));
         }
         for execution in rows::<Execution>(kv, Table::Standalone, &[0]) {
-            let found = activities::resolve(kv, &facts.id, &execution.activity_id, &execution.run_id);
+            let found = activities::resolve(kv, &metadata.id, &execution.activity_id, &execution.run_id);
             no_fault(found.and_then(|found| activities::describe(kv, found, &Default::default())));
         }
-        let search_attributes = facts.search_attributes.clone();
-        let namespace = Namespace { id: facts.id.clone(), search_attributes, ..Default::default() };
+        let search_attributes = metadata.search_attributes.clone();
+        let namespace = Namespace { id: metadata.id.clone(), search_attributes, ..Default::default() };
         for list in [List::Workflows, List::Schedules, List::Batches, List::Activities] {
             no_fault(visibility::list(
                 &[kv],

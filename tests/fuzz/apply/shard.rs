@@ -3,7 +3,7 @@
 use prost::Message;
 use statemachine::op::{answer, op::Kind, Answer, Proposal};
 use statemachine::tables::Table;
-use statemachine::{apply, op_facts, Effect, MemoryKv, Outcome, Txn};
+use statemachine::{apply, op_metadata, Effect, MemoryKv, Outcome, Txn};
 
 use crate::messages::show;
 
@@ -20,7 +20,7 @@ impl Shard {
         show("everstep.op.v1.Proposal", &proposal);
         let op = proposal.op.as_ref().expect("it has an op");
         // What a leader asks about an op before it proposes it.
-        std::hint::black_box((op_facts::completed_run(op), op_facts::purpose(op), op_facts::task_hints(op)));
+        std::hint::black_box((op_metadata::completed_run(op), op_metadata::purpose(op), op_metadata::task_hints(op)));
         let mut txn = Txn::new(&self.kv);
         let outcome = apply(&mut txn, &proposal).unwrap_or_else(|fault| panic!("a Fault: {fault}"));
         show("everstep.op.v1.Answer", &outcome.answer);

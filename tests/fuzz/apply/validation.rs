@@ -15,7 +15,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1::{StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest};
 use statemachine::op::op::Kind;
-use statemachine::op::{CompleteWorkflowTask, NamespaceFacts, UpdateWithStart};
+use statemachine::op::{CompleteWorkflowTask, NamespaceMetadata, UpdateWithStart};
 use statemachine::Reject;
 
 use super::world::World;
@@ -50,14 +50,14 @@ fn ids(workflow_id: &str, run_id: &str) -> Checked {
 #[expect(clippy::too_many_lines, reason = "one arm for each kind, none of them long")]
 pub fn check(kind: &mut Kind, world: &World) -> Checked {
     // The namespaces have the same search attributes.
-    let facts = &world.namespaces[0];
+    let metadata = &world.namespaces[0];
     match kind {
         Kind::StartWorkflow(op) => start(sent(&mut op.request)?, world),
         Kind::SignalWithStart(op) => {
             let request = sent(&mut op.request)?;
             request_id(&request.request_id)?;
             validate::signal_with_start(request, &LIMITS, world.format)?;
-            prepare(&mut request.search_attributes, facts)
+            prepare(&mut request.search_attributes, metadata)
         }
         Kind::UpdateWithStart(op) => update_with_start(op, world),
         Kind::AdmitUpdate(op) => update(sent(&mut op.request)?),
@@ -109,8 +109,8 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
             api::activity_control::check_change(request.restore_original, has_options, mask)?;
             execution(&request.execution)
         }
-        Kind::Schedule(op) => of_schedule(sent(&mut op.kind)?, facts),
-        Kind::Standalone(op) => of_standalone(sent(&mut op.kind)?, facts),
+        Kind::Schedule(op) => of_schedule(sent(&mut op.kind)?, metadata),
+        Kind::Standalone(op) => of_standalone(sent(&mut op.kind)?, metadata),
         Kind::Batch(op) => of_batch(sent(&mut op.kind)?),
         Kind::RegisterNamespace(op) => {
             let request = sent(&mut op.request)?;
@@ -197,21 +197,21 @@ fn complete_task(op: &mut CompleteWorkflowTask) -> Checked {
     request.sticky_attributes.as_mut().map_or(Ok(()), |sticky| validate::task_queue(&mut sticky.worker_task_queue))
 }
 
-fn of_schedule(kind: &mut schedule::v1::op::Kind, facts: &NamespaceFacts) -> Checked {
+fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata) -> Checked {
     use schedule::v1::op::Kind;
     match kind {
         Kind::Create(op) => {
             let request = sent(&mut op.request)?;
             validate::required("ScheduleId", &request.schedule_id).and(request_id(&request.request_id))?;
-            definition(&mut request.schedule, facts)?;
-            prepare(&mut request.search_attributes, facts)?;
+            definition(&mut request.schedule, metadata)?;
+            prepare(&mut request.search_attributes, metadata)?;
             request.initial_patch.as_ref().map_or(Ok(()), |patch| validate::schedule::patch(Some(patch)))
         }
         Kind::Update(op) => {
             let request = sent(&mut op.request)?;
-            definition(&mut request.schedule, facts)?;
+            definition(&mut request.schedule, metadata)?;
             if request.search_attributes.is_some() {
-                prepare(&mut request.search_attributes, facts)?;
+                prepare(&mut request.search_attributes, metadata)?;
                 request.search_attributes.get_or_insert_default();
             }
             request_id(&request.request_id)
@@ -225,19 +225,19 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, facts: &NamespaceFacts) -> Che
     }
 }
 
-fn definition(schedule: &mut Option<Schedule>, facts: &NamespaceFacts) -> Checked {
+fn definition(schedule: &mut Option<Schedule>, metadata: &NamespaceMetadata) -> Checked {
     validate::schedule::definition(schedule, &LIMITS)?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
-    workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, facts))
+    workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, metadata))
 }
 
-fn of_standalone(kind: &mut standalone::v1::op::Kind, facts: &NamespaceFacts) -> Checked {
+fn of_standalone(kind: &mut standalone::v1::op::Kind, metadata: &NamespaceMetadata) -> Checked {
     use standalone::v1::op::Kind;
     match kind {
         Kind::Start(op) => {
             let request = sent(&mut op.request)?;
             request_id(&request.request_id)?;
-            api::standalone::check_start(request, &LIMITS, facts)
+            api::standalone::check_start(request, &LIMITS, metadata)
         }
         Kind::RequestCancel(op) => request_id(&sent(&mut op.request)?.request_id),
         Kind::Terminate(op) => request_id(&sent(&mut op.request)?.request_id),

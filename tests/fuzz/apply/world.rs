@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use statemachine::limits::Limits;
 use statemachine::op::op::Kind;
 use statemachine::op::{
-    answer, Answer, InitCluster, NamespaceFacts, Op, Poller, Proposal, Reservation, Stamp, TaskRef,
+    answer, Answer, InitCluster, NamespaceMetadata, Op, Poller, Proposal, Reservation, TaskRef, TimeAndSeed,
 };
 use statemachine::quarantine::{Refusal, Subject};
 use statemachine::state::{Cluster, Node};
@@ -29,7 +29,7 @@ pub struct World {
     pub now: i64,
     pub format: Format,
     /// `default` and `other`.
-    pub namespaces: [NamespaceFacts; 2],
+    pub namespaces: [NamespaceMetadata; 2],
     /// Tasks that workers have got, the newest first. They are kept when they are outdated.
     pub tokens: Vec<TaskRef>,
     /// Where the next page of a sweep begins.
@@ -42,7 +42,7 @@ impl World {
     pub fn new(format: Format) -> Self {
         let kinds = (1..).map_while(|number| IndexedValueType::try_from(number).ok());
         let attributes: BTreeMap<_, _> = kinds.map(|kind| (type_name(kind).to_owned(), kind as i32)).collect();
-        let facts = |(number, name): (u8, &str)| NamespaceFacts {
+        let metadata = |(number, name): (u8, &str)| NamespaceMetadata {
             id: format!("aaaaaaaa-0000-4000-8000-00000000000{number}"),
             name: name.into(),
             retention: DAY,
@@ -53,7 +53,7 @@ impl World {
             system: Shard::default(),
             now: START,
             format,
-            namespaces: [(1, "default"), (2, "other")].map(facts),
+            namespaces: [(1, "default"), (2, "other")].map(metadata),
             tokens: Vec::new(),
             cursor: bytes::Bytes::new(),
             limits: None,
@@ -81,15 +81,15 @@ impl World {
         Some(Poller { identity: "worker".into(), request_id: self.new_id(), ..Default::default() })
     }
 
-    fn stamp(&mut self) -> Option<Stamp> {
+    fn time_and_seed(&mut self) -> Option<TimeAndSeed> {
         self.proposals += 1;
         self.now += MILLISECOND;
-        Some(Stamp { now: self.now, seed: u128::from(self.proposals).to_be_bytes().to_vec().into() })
+        Some(TimeAndSeed { now: self.now, seed: u128::from(self.proposals).to_be_bytes().to_vec().into() })
     }
 
     fn proposal(&mut self, kind: Kind) -> Proposal {
         Proposal {
-            stamp: self.stamp(),
+            time_and_seed: self.time_and_seed(),
             op: Some(Op { kind: Some(kind) }),
             op_id: self.proposals.to_be_bytes().to_vec().into(),
             limits: self.limits.as_ref().map(Limits::to_proposal),
@@ -149,8 +149,8 @@ impl World {
             if !answer.repeat {
                 break;
             }
-            let stamp = self.stamp();
-            answer = self.data.apply(&Proposal { stamp, reservations: Vec::new(), ..proposal.clone() });
+            let time_and_seed = self.time_and_seed();
+            answer = self.data.apply(&Proposal { time_and_seed, reservations: Vec::new(), ..proposal.clone() });
         }
         answer
     }

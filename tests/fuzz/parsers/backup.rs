@@ -1,8 +1,8 @@
-//! The names of a backup's objects, and its pieces of the log.
+//! The names of a backup's objects, and its segments of the log.
 
 use std::io::Write;
 
-use everstep::backup::log_piece::{read, PieceWriter};
+use everstep::backup::log_segment::{read, SegmentWriter};
 use everstep::backup::objects::ShardObjects;
 use flate2::write::GzEncoder;
 use flate2::Compression;
@@ -19,23 +19,23 @@ pub fn names(input: &[u8]) {
     objects.snapshots.values_mut().for_each(|manifest| *manifest = Some(Default::default()));
     for snapshot in objects.snapshots.keys() {
         let mut last = snapshot.index;
-        for piece in objects.log_after(snapshot.index) {
-            assert!(piece.first.saturating_sub(1) <= last && last < piece.last, "{piece:?} after entry {last}");
-            last = piece.last;
+        for segment in objects.log_after(snapshot.index) {
+            assert!(segment.first.saturating_sub(1) <= last && last < segment.last, "{segment:?} after entry {last}");
+            last = segment.last;
         }
         assert!(objects.snapshots_for(snapshot.time).iter().all(|found| found.time <= snapshot.time));
     }
     assert!(objects.lost_entries().iter().all(|lost| lost.first <= lost.last));
 }
 
-/// Input: a piece, or its content. Entries are read as they were written, and damage never gives other entries.
-pub fn log_piece(input: &[u8]) {
+/// Input: a segment, or its content. Entries are read as they were written, and damage never gives other entries.
+pub fn log_segment(input: &[u8]) {
     read(&input.to_vec().into()).ok();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
     encoder.write_all(input).expect("a vector has room");
     let Ok(mut entries) = read(&encoder.finish().expect("a vector has room").into()) else { return };
     entries.iter_mut().zip(1..).for_each(|(entry, index)| entry.index = index);
-    let mut writer = PieceWriter::new(1);
+    let mut writer = SegmentWriter::new(1);
     writer.add(&entries).expect("the indexes have no gap");
     let (_, _, object) = writer.finish().expect("a vector has room");
     assert_eq!(read(&object).ok().as_ref(), Some(&entries));

@@ -10,7 +10,7 @@ use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecut
 use proto::temporal::api::enums::v1::{IndexedValueType as Type, WorkflowExecutionStatus as Status};
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::op::{op::Kind, MakePostings, NamespaceFacts};
+use statemachine::op::{op::Kind, MakePostings, NamespaceMetadata};
 use statemachine::tables::{id_text, postings_made, List, RunKey, VisibleKey};
 use statemachine::testing::harness::{apply_to, Harness, START};
 use statemachine::time::{timestamp, timestamp_if_set, SECOND};
@@ -133,13 +133,13 @@ pub fn worker_query(input: &[u8]) {
 
 /// Input: the JSON of a value. What the core stores, it accepts again unchanged, and lists can read it.
 pub fn search_attribute(input: &[u8]) {
-    let facts = NamespaceFacts { search_attributes: NAMESPACE.search_attributes.clone(), ..Default::default() };
+    let metadata = NamespaceMetadata { search_attributes: NAMESPACE.search_attributes.clone(), ..Default::default() };
     let payload = Payload { data: input.to_vec().into(), ..Default::default() };
     for (kind, _) in VALUES {
         let sent = SearchAttributes { indexed_fields: [(type_name(kind).to_owned(), payload.clone())].into() };
         let decoded = decode(&payload, kind);
         for format in Format::ALL {
-            let stored = check(&facts, &sent, format);
+            let stored = check(&metadata, &sent, format);
             if kind == Type::Datetime {
                 // The core checks only the shape of a time, so it also stores some that lists leave out.
                 assert!(stored.is_ok() || !matches!(decoded, Ok(Some(_))), "a valid time is refused");
@@ -147,7 +147,7 @@ pub fn search_attribute(input: &[u8]) {
                 assert!(stored.is_err() || decoded.is_ok(), "{kind:?} is stored and cannot be read");
             }
             if let Ok(stored) = stored {
-                assert_eq!(check(&facts, &stored, format), Ok(stored));
+                assert_eq!(check(&metadata, &stored, format), Ok(stored));
             }
         }
     }

@@ -1,42 +1,41 @@
-//! The log's journal, its rows, and the small files of a data directory.
+//! The log's WAL, its rows, and the small files of a data directory.
 
-use everstep::storage::journal::end_before_damage;
 use everstep::storage::log_rows::{self as rows, Payload};
-use everstep::storage::{failpoint, identity, log_mark, LogEntry};
-use statemachine::text::hex;
+use everstep::storage::wal::end_before_damage;
+use everstep::storage::{failpoint, identity, log_watermark, LogEntry};
 
 use crate::input::{text, Choices};
 
 const BLOCK: usize = 32 << 10;
 const HEADER: usize = 7;
 
-/// Input: a journal, and also choices that write one and damage a byte. Only a damaged last write is cut off.
-pub fn journal(input: &[u8]) {
+/// Input: a WAL, and also choices that write one and damage a byte. Only a damaged last write is cut off.
+pub fn wal(input: &[u8]) {
     assert!(end_before_damage(input).is_none_or(|end| end < input.len()));
     let mut choices = Choices(input);
     // Where each write ends, and the places of each fragment with the number of its write.
-    let (mut journal, mut ends, mut fragments) = (Vec::new(), vec![0], Vec::new());
+    let (mut wal, mut ends, mut fragments) = (Vec::new(), vec![0], Vec::new());
     for write in 0..=choices.below(4) {
         let mut left = choices.of(&[1, 100, BLOCK - 20, 2 * BLOCK - 30]) + choices.below(32);
         let mut is_first = true;
         while left > 0 {
-            let room = BLOCK - journal.len() % BLOCK;
+            let room = BLOCK - wal.len() % BLOCK;
             if room < HEADER {
-                journal.resize(journal.len() + room, 0);
+                wal.resize(wal.len() + room, 0);
                 continue;
             }
             let length = left.min(room - HEADER);
             left -= length;
-            fragments.push((write, journal.len(), HEADER + length));
-            journal.extend(fragment([[3, 4], [2, 1]][usize::from(is_first)][usize::from(left == 0)], length));
+            fragments.push((write, wal.len(), HEADER + length));
+            wal.extend(fragment([[3, 4], [2, 1]][usize::from(is_first)][usize::from(left == 0)], length));
             is_first = false;
         }
-        ends.push(journal.len());
+        ends.push(wal.len());
     }
-    assert_eq!(end_before_damage(&journal), None, "nothing is damaged");
+    assert_eq!(end_before_damage(&wal), None, "nothing is damaged");
     let (write, start, length) = choices.of(&fragments);
-    journal[start + choices.number() as usize % length] ^= choices.byte().max(1);
-    assert_eq!(end_before_damage(&journal), (write + 2 == ends.len()).then_some(ends[write]));
+    wal[start + choices.number() as usize % length] ^= choices.byte().max(1);
+    assert_eq!(end_before_damage(&wal), (write + 2 == ends.len()).then_some(ends[write]));
 }
 
 /// Encodes a fragment as RocksDB does.
@@ -70,11 +69,11 @@ pub fn log_rows(input: &[u8]) {
         assert_eq!(rows::decode_vote(&rows::encode_vote(vote)).ok(), Some(vote));
     }
     let text = text(input);
-    if let Some(index) = log_mark::decode(&text) {
-        assert_eq!(log_mark::encode(index), text);
+    if let Some(index) = log_watermark::decode(&text) {
+        assert_eq!(log_watermark::encode(index), text);
     }
     if let Ok(incarnation) = identity::read(&text, 1) {
-        assert_eq!(identity::read(&format!("1 {}", hex(&incarnation)), 1).ok(), Some(incarnation));
+        assert_eq!(identity::read(&format!("1 {}", hex::encode(&incarnation)), 1).ok(), Some(incarnation));
         assert!(identity::read(&text, 2).is_err(), "the directory belongs to two nodes");
     }
     assert!(failpoint::parse(&text).keys().all(|name| text.contains(name)));

@@ -11,7 +11,7 @@ use statemachine::{rfc3339, Format};
 
 use crate::input::text;
 
-/// The four parsers of durations accept different texts, but agree on the value of those that they share.
+/// Settings, forms, schedules and queries accept different spellings of a duration, but agree on the value.
 pub fn duration(input: &[u8]) {
     let text = text(input);
     let of_setting = setting::duration::parse(&text).ok();
@@ -29,11 +29,9 @@ pub fn duration(input: &[u8]) {
     let of_query = duration_nanos(&text).ok();
     let of_setting = of_setting.and_then(|duration| i64::try_from(duration.as_nanos()).ok());
     let exact: Vec<i64> = [of_query, of_schedule, of_setting].into_iter().flatten().collect();
-    // Each fraction may be rounded differently.
-    let error_max = 4 * text.matches('.').count() as u64;
-    assert!(exact.iter().all(|nanos| nanos.abs_diff(exact[0]) <= error_max), "{exact:?}");
+    assert!(exact.iter().all(|nanos| *nanos == exact[0]), "{exact:?}");
     for format in Format::ALL {
-        // That of workflows counts whole seconds, with floating point.
+        // A workflow's cron interval counts whole seconds, and older formats compute it with floating point.
         if let Some((wait, nanos)) = cron::wait(&every, 0, 0, format).zip(exact.first()) {
             assert!(wait.abs_diff(SECOND.max(*nanos)) <= SECOND as u64 + 1_000_000, "{wait} and {nanos}");
         }

@@ -10,7 +10,6 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::history::v1::HistoryEvent;
-use statemachine::text::hex;
 
 use crate::input::{parts, text, texts, Choices};
 use crate::messages::{Generator, Known};
@@ -30,9 +29,6 @@ pub fn input(input: &[u8]) {
     fields.payloads("b").ok();
     for payload in fields.payloads("a").ok().flatten().unwrap_or_default().payloads {
         assert!(payload.data.is_empty() || fields.get("a").contains(&*text(&payload.data)));
-    }
-    if let Some(bytes) = format::from_hex(&entered) {
-        assert_eq!(hex(&bytes), entered.to_lowercase());
     }
 
     let named = ["host", "origin", "cookie"].map(HeaderName::from_static).into_iter().zip(parts(input));

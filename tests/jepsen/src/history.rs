@@ -4,10 +4,11 @@
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -187,7 +188,7 @@ impl Recorder {
 
     pub fn now(&self) -> Nanos {
         let elapsed = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let sleeps = self.sleeps.lock().expect("no panic while held");
+        let sleeps = self.sleeps.lock();
         sleeps.iter().fold(elapsed, |now, sleep| now.saturating_add(sleep.nanos))
     }
 
@@ -195,11 +196,11 @@ impl Recorder {
     pub fn sleep_through(&self, time: std::time::Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let woke = self.now().saturating_add(nanos);
-        self.sleeps.lock().expect("no panic while held").push(Sleep { woke, nanos });
+        self.sleeps.lock().push(Sleep { woke, nanos });
     }
 
     pub fn sleeps(&self) -> Vec<Sleep> {
-        self.sleeps.lock().expect("no panic while held").clone()
+        self.sleeps.lock().clone()
     }
 
     /// An id for an operation, unique in the run.
@@ -208,7 +209,7 @@ impl Recorder {
     }
 
     pub fn push(&self, op: Op) {
-        let mut kept = self.kept.lock().expect("no panic while held");
+        let mut kept = self.kept.lock();
         // The lines are for people and for `jep check`; the run itself works from memory.
         let written = serde_json::to_writer(&mut kept.file, &op).map_err(std::io::Error::from);
         if let Err(error) = written.and_then(|()| kept.file.write_all(b"\n")) {
@@ -219,7 +220,7 @@ impl Recorder {
 
     /// Everything so far, in order of invocation.
     pub fn take(&self) -> anyhow::Result<Vec<Op>> {
-        let mut kept = self.kept.lock().expect("no panic while held");
+        let mut kept = self.kept.lock();
         kept.file.flush()?;
         let mut ops = std::mem::take(&mut kept.ops);
         ops.sort_by_key(|op| (op.invoke, op.id));

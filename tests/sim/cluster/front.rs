@@ -62,7 +62,7 @@ impl Front {
             Ok(op) => {
                 let format = Format::NEWEST.number();
                 op::Proposal {
-                    stamp: Some(self.stamp()),
+                    time_and_seed: Some(self.time_and_seed()),
                     op: Some(op),
                     op_id: request.op_id,
                     format,
@@ -78,13 +78,13 @@ impl Front {
         }
     }
 
-    fn stamp(&self) -> op::Stamp {
+    fn time_and_seed(&self) -> op::TimeAndSeed {
         let (now, seed) = record::with(|record| {
             let words = [record.random.word().to_be_bytes(), record.random.word().to_be_bytes()];
             (record.now, Bytes::from(words.concat()))
         });
         let now = workload::START + now.as_nanos() as i64 + self.skew * MILLISECOND;
-        op::Stamp { now, seed }
+        op::TimeAndSeed { now, seed }
     }
 
     async fn read(&self, group: &Group, workflow_id: &str) -> Reply {
@@ -96,7 +96,7 @@ impl Front {
         if let Err(error) = group.wait_applied(index).await {
             return refused(None, error);
         }
-        match workload::signals(&group.snapshot(), workflow_id) {
+        match workload::signals(&group.read_view(), workflow_id) {
             Ok(signals) => Reply { done: true, signals, ..Default::default() },
             Err(fault) => {
                 record::violated("no_fault", format!("n{} shard {}: {fault}", self.node, group.shard()));

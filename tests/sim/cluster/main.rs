@@ -34,7 +34,6 @@ mod workload;
 
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::PoisonError;
 
 use clap::Parser;
 use rand::rngs::StdRng;
@@ -80,7 +79,7 @@ fn one(seed: u64, trace: bool) -> ExitCode {
     }
     let told = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        run::PANICS.lock().unwrap_or_else(PoisonError::into_inner).push(panic.to_string());
+        run::PANICS.lock().push(panic.to_string());
         told(panic);
     }));
     // A new thread, so that its random seeds for hash maps and the like are derived from this seed.
@@ -93,7 +92,7 @@ fn one(seed: u64, trace: bool) -> ExitCode {
             (format!("seed {seed}: VIOLATION: {violation} ({summary})\nrepeat it with: scripts/sim cluster {seed}"), 1)
         }
         Err(_) => {
-            let panics = std::mem::take(&mut *run::PANICS.lock().unwrap_or_else(PoisonError::into_inner));
+            let panics = std::mem::take(&mut *run::PANICS.lock());
             (format!("seed {seed}: VIOLATION: no_fault: {panics:?}\nrepeat it with: scripts/sim cluster {seed}"), 1)
         }
     };
@@ -132,8 +131,8 @@ fn many(options: &Options, seeds: u64) -> ExitCode {
 /// Runs a seed in its own process. Returns its output, and false if an invariant was violated.
 fn child(seed: u64, twice: bool) -> (String, bool) {
     let run = || {
-        let program = std::env::current_exe()?;
-        let output = Command::new(program).arg(seed.to_string()).output()?;
+        let binary = std::env::current_exe()?;
+        let output = Command::new(binary).arg(seed.to_string()).output()?;
         Ok::<_, std::io::Error>((String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success()))
     };
     let again = if twice { Some(run()) } else { None };

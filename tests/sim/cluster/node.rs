@@ -53,7 +53,7 @@ pub async fn run(node: u64, settings: Arc<Settings>) -> turmoil::Result {
         data_dir: PathBuf::from(format!("/{node}")),
         raft: settings.raft.clone(),
         storage: settings.storage.clone(),
-        program: Default::default(),
+        binary: Default::default(),
     };
     let groups = Groups::open(options, Arc::new(Sink { node }), Arc::new(Directory)).await?;
     for shard in 0..settings.shards {

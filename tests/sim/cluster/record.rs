@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::{LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{LazyLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sim::digest::Digest;
 use sim::{Checked, Random, Violation};
 
@@ -74,7 +75,7 @@ impl Default for Record {
 }
 
 pub fn with<T>(look: impl FnOnce(&mut Record) -> T) -> T {
-    look(&mut RECORD.lock().unwrap_or_else(PoisonError::into_inner))
+    look(&mut RECORD.lock())
 }
 
 pub fn violated(invariant: &'static str, what: String) {

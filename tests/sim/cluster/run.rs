@@ -1,8 +1,9 @@
 //! Runs one seed: starts a cluster, injects faults under load, repairs them, and checks the result.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use sim::{Checked, Random, Violation};
 use turmoil::Sim;
 
@@ -109,7 +110,7 @@ fn build(settings: &Arc<Settings>, random: &mut Random) -> Sim<'static> {
 
 /// Checks that no group has stopped and no task has panicked, and adds the messages in the network to the digest.
 fn check_groups(world: &Sim<'_>) {
-    let panics = std::mem::take(&mut *PANICS.lock().unwrap_or_else(PoisonError::into_inner));
+    let panics = std::mem::take(&mut *PANICS.lock());
     for panic in panics {
         record::violated("no_fault", panic);
     }
@@ -143,7 +144,7 @@ fn final_check(settings: &Settings) -> Checked {
     let missing = || Violation { invariant: "no_fault", what: "n1 is not running".to_owned() };
     let groups = groups.ok_or_else(missing)?;
     for shard in 0..settings.shards {
-        let rows = groups.group(shard).ok_or_else(missing)?.snapshot();
+        let rows = groups.group(shard).ok_or_else(missing)?.read_view();
         for number in 0..settings.workflows {
             let workflow: Workflow = (shard, workload::workflow_id(number));
             let signals = workload::signals(&rows, &workflow.1)

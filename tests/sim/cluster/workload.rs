@@ -6,7 +6,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
 };
-use statemachine::op::{self, op::Kind, NamespaceFacts};
+use statemachine::op::{self, op::Kind, NamespaceMetadata};
 use statemachine::time::DAY;
 use statemachine::workflow::run;
 use statemachine::{tables, Fault, Kv};
@@ -15,8 +15,8 @@ pub use statemachine::testing::harness::START;
 
 const NAMESPACE_ID: &str = "aaaaaaaa-0000-4000-8000-000000000001";
 
-fn namespace() -> Option<NamespaceFacts> {
-    Some(NamespaceFacts { id: NAMESPACE_ID.into(), name: "default".into(), retention: DAY, ..Default::default() })
+fn namespace() -> Option<NamespaceMetadata> {
+    Some(NamespaceMetadata { id: NAMESPACE_ID.into(), name: "default".into(), retention: DAY, ..Default::default() })
 }
 
 pub fn workflow_id(number: u64) -> String {

@@ -10,7 +10,7 @@ const NAME: &str = "standalones";
 
 pub fn check(view: &ShardView<'_>) -> Checked {
     for rows in view.standalones.values() {
-        require(is_whole(rows), NAME, || format!("{rows:?}"))?;
+        require(is_complete(rows), NAME, || format!("{rows:?}"))?;
         let latest = view.standalone_ids.get(&name(&rows.row.namespace_id, &rows.row.activity_id));
         let is_latest = latest.is_some_and(|latest| latest.run_id == rows.row.run_id);
         require(!rows.is_open() || is_latest, NAME, || {
@@ -25,7 +25,7 @@ pub fn check(view: &ShardView<'_>) -> Checked {
     Ok(())
 }
 
-fn is_whole(rows: &StandaloneRows) -> bool {
+fn is_complete(rows: &StandaloneRows) -> bool {
     let row = &rows.row;
     if row.deleted {
         return !rows.has_definition && rows.activities.is_empty() && row.removal_due != 0;

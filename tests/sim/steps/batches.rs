@@ -40,7 +40,7 @@ pub fn start(world: &mut World, random: &mut Random) -> Checked {
         operation: Some(operation(draw)),
         ..Default::default()
     };
-    call(world, random, &target, Kind::Start(Start { namespace: target.facts(), request: Some(request) }))
+    call(world, random, &target, Kind::Start(Start { namespace: target.metadata(), request: Some(request) }))
 }
 
 fn operation(draw: &mut Draw<'_>) -> Operation {

@@ -59,7 +59,7 @@ pub fn start(world: &mut World, random: &mut Random) -> Checked {
     let target = Target::by_name(world, random);
     let request = start_request(&mut target.values(world, random), &target.id);
     let lost = random.percent(world.settings.lost_polls);
-    let kind = Kind::StartWorkflow(op::StartWorkflow { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::StartWorkflow(op::StartWorkflow { namespace: target.metadata(), request: Some(request) });
     if let Some(answer::Kind::StartWorkflow(started)) = target.call(world, random, kind)?.kind {
         if let Some(task) = started.eager_task.and_then(|task| task.task).filter(|_| !lost) {
             world.workers.hand_out(task);
@@ -83,7 +83,7 @@ pub fn signal(world: &mut World, random: &mut Random) -> Checked {
         ..Default::default()
     };
     let run_id = target.run(world)?.map(|run| run.row.run_id).unwrap_or_default();
-    let kind = Kind::SignalWorkflow(op::SignalWorkflow { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::SignalWorkflow(op::SignalWorkflow { namespace: target.metadata(), request: Some(request) });
     if !is_reject(&target.call(world, random, kind)?) {
         world.ledger.remember_signal(run_id, name);
     }
@@ -122,7 +122,7 @@ pub fn signal_with_start(world: &mut World, random: &mut Random) -> Checked {
         priority: start.priority,
         ..Default::default()
     };
-    let kind = Kind::SignalWithStart(op::SignalWithStart { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::SignalWithStart(op::SignalWithStart { namespace: target.metadata(), request: Some(request) });
     if let Some(answer::Kind::StartWorkflow(started)) = target.call(world, random, kind)?.kind {
         world.ledger.remember_signal(started.run_id, name);
     }
@@ -151,7 +151,7 @@ pub fn cancel(world: &mut World, random: &mut Random) -> Checked {
         links: draw.links(),
         ..Default::default()
     };
-    let op = op::RequestCancelWorkflow { namespace: target.facts(), request: Some(request) };
+    let op = op::RequestCancelWorkflow { namespace: target.metadata(), request: Some(request) };
     target.call(world, random, Kind::RequestCancelWorkflow(op)).map(drop)
 }
 
@@ -177,7 +177,7 @@ pub fn terminate_with(
     request: TerminateWorkflowExecutionRequest,
 ) -> Checked {
     let request = Some(TerminateWorkflowExecutionRequest { workflow_execution: target.execution(), ..request });
-    let kind = Kind::TerminateWorkflow(op::TerminateWorkflow { namespace: target.facts(), request });
+    let kind = Kind::TerminateWorkflow(op::TerminateWorkflow { namespace: target.metadata(), request });
     target.call(world, random, kind).map(drop)
 }
 
@@ -185,7 +185,7 @@ pub fn delete(world: &mut World, random: &mut Random) -> Checked {
     let target = workflow(world, random)?;
     // The API always names the run.
     let run_id = target.run(world)?.map_or_else(|| target.run_id.clone(), |run| run.row.run_id);
-    let op = op::DeleteWorkflow { namespace: target.facts(), workflow_id: target.id.clone(), run_id };
+    let op = op::DeleteWorkflow { namespace: target.metadata(), workflow_id: target.id.clone(), run_id };
     target.call(world, random, Kind::DeleteWorkflow(op)).map(drop)
 }
 
@@ -208,7 +208,7 @@ pub fn update(world: &mut World, random: &mut Random) -> Checked {
         first_execution_run_id: first_run_id(world, random, &target)?,
         ..update_request(&mut target.values(world, random), &target)
     };
-    let kind = Kind::AdmitUpdate(op::AdmitUpdate { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::AdmitUpdate(op::AdmitUpdate { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -223,6 +223,6 @@ pub fn update_with_start(world: &mut World, random: &mut Random) -> Checked {
         ..start_request(draw, &target.id)
     };
     let update = update_request(draw, &target);
-    let op = op::UpdateWithStart { namespace: target.facts(), start: Some(start), update: Some(update) };
+    let op = op::UpdateWithStart { namespace: target.metadata(), start: Some(start), update: Some(update) };
     target.call(world, random, Kind::UpdateWithStart(op)).map(drop)
 }

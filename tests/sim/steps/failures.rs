@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use proto::everstep::quarantine::v1::Release;
 use statemachine::op::{op::Kind, AckOutbox, Proposal, Resync};
 use statemachine::quarantine::{FailedDeadline, Refusal, Subject};
-use statemachine::{apply, op_facts, tables, Txn};
+use statemachine::{apply, op_metadata, tables, Txn};
 
 use crate::values::texts;
 use crate::world::Call;
@@ -29,7 +29,7 @@ pub fn refusal(world: &World, random: &mut Random, call: &Call, proposal: &Propo
     let bytes = random.one_of([7, 7, 501]);
     Ok(Refusal {
         index: world.ops,
-        op: op_facts::name(&call.kind),
+        op: op_metadata::name(&call.kind),
         reason: texts::filled(random, "failed ", bytes),
         subject,
         others: others.collect(),

@@ -33,7 +33,7 @@ pub fn pause(world: &mut World, random: &mut Random) -> Checked {
         request_id: draw.fresh("pause"),
         ..Default::default()
     };
-    let kind = Kind::PauseWorkflow(op::PauseWorkflow { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::PauseWorkflow(op::PauseWorkflow { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -52,7 +52,7 @@ pub fn unpause_run(world: &mut World, random: &mut Random, target: &Target) -> C
         request_id: draw.fresh("unpause"),
         ..Default::default()
     };
-    let kind = Kind::UnpauseWorkflow(op::UnpauseWorkflow { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::UnpauseWorkflow(op::UnpauseWorkflow { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -67,7 +67,7 @@ pub fn update_options(world: &mut World, random: &mut Random) -> Checked {
         identity: draw.identity(),
         ..Default::default()
     };
-    let op = op::UpdateWorkflowOptions { namespace: target.facts(), request: Some(request) };
+    let op = op::UpdateWorkflowOptions { namespace: target.metadata(), request: Some(request) };
     target.call(world, random, Kind::UpdateWorkflowOptions(op)).map(drop)
 }
 
@@ -97,7 +97,7 @@ pub fn pause_activity(world: &mut World, random: &mut Random) -> Checked {
         request_id: draw.fresh("pause"),
         ..Default::default()
     };
-    let kind = Kind::PauseActivity(op::PauseActivity { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::PauseActivity(op::PauseActivity { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -115,7 +115,7 @@ pub fn unpause_activity(world: &mut World, random: &mut Random) -> Checked {
         jitter: draw.duration(30),
         ..Default::default()
     };
-    let kind = Kind::UnpauseActivity(op::UnpauseActivity { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::UnpauseActivity(op::UnpauseActivity { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -134,7 +134,7 @@ pub fn reset_activity(world: &mut World, random: &mut Random) -> Checked {
         restore_original_options: draw.percent(30),
         ..Default::default()
     };
-    let kind = Kind::ResetActivity(op::ResetActivity { namespace: target.facts(), request: Some(request) });
+    let kind = Kind::ResetActivity(op::ResetActivity { namespace: target.metadata(), request: Some(request) });
     target.call(world, random, kind).map(drop)
 }
 
@@ -153,6 +153,6 @@ pub fn update_activity_options(world: &mut World, random: &mut Random) -> Checke
         update_mask: update_mask.or(draw.maybe(30, |_| Default::default())),
         ..Default::default()
     };
-    let op = op::UpdateActivityOptions { namespace: target.facts(), request: Some(request) };
+    let op = op::UpdateActivityOptions { namespace: target.metadata(), request: Some(request) };
     target.call(world, random, Kind::UpdateActivityOptions(op)).map(drop)
 }

@@ -21,7 +21,7 @@ pub fn reset(world: &mut World, random: &mut Random) -> Checked {
         .call(
             world,
             random,
-            Kind::ResetWorkflow(op::ResetWorkflow { namespace: target.facts(), request: Some(request) }),
+            Kind::ResetWorkflow(op::ResetWorkflow { namespace: target.metadata(), request: Some(request) }),
         )
         .map(drop)
 }

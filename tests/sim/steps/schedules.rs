@@ -46,7 +46,8 @@ pub fn create(world: &mut World, random: &mut Random) -> Checked {
         search_attributes: draw.maybe(20, Draw::search_attributes),
         ..Default::default()
     };
-    call(world, random, &target, Kind::Create(Create { namespace: target.facts(), request: Some(request) })).map(drop)
+    call(world, random, &target, Kind::Create(Create { namespace: target.metadata(), request: Some(request) }))
+        .map(drop)
 }
 
 fn definition(draw: &mut Draw<'_>) -> Schedule {
@@ -112,7 +113,7 @@ pub fn update(world: &mut World, random: &mut Random) -> Checked {
 pub fn update_with(world: &mut World, random: &mut Random, target: &Target, request: UpdateScheduleRequest) -> Checked {
     let request_id = target.values(world, random).fresh("update");
     let request = Some(UpdateScheduleRequest { schedule_id: target.id.clone(), request_id, ..request });
-    call(world, random, target, Kind::Update(Update { namespace: target.facts(), request })).map(drop)
+    call(world, random, target, Kind::Update(Update { namespace: target.metadata(), request })).map(drop)
 }
 
 pub fn patch(world: &mut World, random: &mut Random) -> Checked {
@@ -128,7 +129,7 @@ pub fn patch(world: &mut World, random: &mut Random) -> Checked {
         ..Default::default()
     };
     let answer =
-        call(world, random, &target, Kind::Patch(Patch { namespace: target.facts(), request: Some(request) }))?;
+        call(world, random, &target, Kind::Patch(Patch { namespace: target.metadata(), request: Some(request) }))?;
     world.coverage.note(Situation::Backfill, backfills && !is_reject(&answer));
     Ok(())
 }
@@ -160,6 +161,6 @@ pub fn delete(world: &mut World, random: &mut Random) -> Checked {
 pub fn delete_schedule(world: &mut World, random: &mut Random, target: &Target) -> Checked {
     // The API reads the schedule first, to name it by its UUID.
     let Some(found) = stored(world, target)? else { return Ok(()) };
-    let op = Delete { namespace: target.facts(), schedule_id: target.id.clone(), id: id_text(&found.key.run) };
+    let op = Delete { namespace: target.metadata(), schedule_id: target.id.clone(), id: id_text(&found.key.run) };
     call(world, random, target, Kind::Delete(op)).map(drop)
 }

@@ -45,7 +45,12 @@ pub fn start(world: &mut World, random: &mut Random) -> Checked {
         start_delay: draw.duration(25),
         ..Default::default()
     };
-    call(world, random, &target, Kind::Start(standalone::Start { namespace: target.facts(), request: Some(request) }))
+    call(
+        world,
+        random,
+        &target,
+        Kind::Start(standalone::Start { namespace: target.metadata(), request: Some(request) }),
+    )
 }
 
 pub fn cancel(world: &mut World, random: &mut Random) -> Checked {
@@ -59,7 +64,12 @@ pub fn cancel(world: &mut World, random: &mut Random) -> Checked {
         reason: draw.text("why"),
         ..Default::default()
     });
-    call(world, random, &target, Kind::RequestCancel(standalone::RequestCancel { namespace: target.facts(), request }))
+    call(
+        world,
+        random,
+        &target,
+        Kind::RequestCancel(standalone::RequestCancel { namespace: target.metadata(), request }),
+    )
 }
 
 pub fn terminate(world: &mut World, random: &mut Random) -> Checked {
@@ -77,7 +87,7 @@ pub fn terminate_run(world: &mut World, random: &mut Random, target: &Target) ->
         reason: draw.text("why"),
         ..Default::default()
     });
-    call(world, random, target, Kind::Terminate(standalone::Terminate { namespace: target.facts(), request }))
+    call(world, random, target, Kind::Terminate(standalone::Terminate { namespace: target.metadata(), request }))
 }
 
 pub fn delete(world: &mut World, random: &mut Random) -> Checked {
@@ -88,7 +98,7 @@ pub fn delete(world: &mut World, random: &mut Random) -> Checked {
     }
     let (activity_id, run_id) = (target.id.clone(), target.run_id.clone());
     let request = Some(DeleteActivityExecutionRequest { activity_id, run_id, ..Default::default() });
-    call(world, random, &target, Kind::Delete(standalone::Delete { namespace: target.facts(), request }))
+    call(world, random, &target, Kind::Delete(standalone::Delete { namespace: target.metadata(), request }))
 }
 
 pub fn pause(world: &mut World, random: &mut Random) -> Checked {
@@ -102,7 +112,7 @@ pub fn pause(world: &mut World, random: &mut Random) -> Checked {
         reason: draw.text("why"),
         ..Default::default()
     });
-    call(world, random, &target, Kind::Pause(standalone::Pause { namespace: target.facts(), request }))
+    call(world, random, &target, Kind::Pause(standalone::Pause { namespace: target.metadata(), request }))
 }
 
 pub fn unpause(world: &mut World, random: &mut Random) -> Checked {
@@ -117,7 +127,7 @@ pub fn unpause(world: &mut World, random: &mut Random) -> Checked {
         jitter: draw.duration(30),
         ..Default::default()
     });
-    call(world, random, &target, Kind::Unpause(standalone::Unpause { namespace: target.facts(), request }))
+    call(world, random, &target, Kind::Unpause(standalone::Unpause { namespace: target.metadata(), request }))
 }
 
 pub fn reset(world: &mut World, random: &mut Random) -> Checked {
@@ -134,7 +144,7 @@ pub fn reset(world: &mut World, random: &mut Random) -> Checked {
         reset_heartbeat: draw.percent(30),
         ..Default::default()
     });
-    call(world, random, &target, Kind::Reset(standalone::Reset { namespace: target.facts(), request }))
+    call(world, random, &target, Kind::Reset(standalone::Reset { namespace: target.metadata(), request }))
 }
 
 pub fn update_options(world: &mut World, random: &mut Random) -> Checked {
@@ -151,5 +161,10 @@ pub fn update_options(world: &mut World, random: &mut Random) -> Checked {
         update_mask,
         ..Default::default()
     });
-    call(world, random, &target, Kind::UpdateOptions(standalone::UpdateOptions { namespace: target.facts(), request }))
+    call(
+        world,
+        random,
+        &target,
+        Kind::UpdateOptions(standalone::UpdateOptions { namespace: target.metadata(), request }),
+    )
 }

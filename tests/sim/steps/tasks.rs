@@ -202,6 +202,6 @@ pub fn reset_sticky(world: &mut World, random: &mut Random) -> Checked {
     let target = clients::workflow(world, random)?;
     let (workflow_id, run_id) = (target.id.clone(), target.run_id.clone());
     target
-        .call(world, random, Kind::ResetSticky(op::ResetSticky { namespace: target.facts(), workflow_id, run_id }))
+        .call(world, random, Kind::ResetSticky(op::ResetSticky { namespace: target.metadata(), workflow_id, run_id }))
         .map(drop)
 }

@@ -12,7 +12,7 @@ pub mod texts;
 mod times;
 
 pub use attributes::CUSTOM_ATTRIBUTES;
-use statemachine::op::NamespaceFacts;
+use statemachine::op::NamespaceMetadata;
 use statemachine::Format;
 
 use crate::known_faults::KnownFault;
@@ -22,14 +22,14 @@ use crate::{Random, World};
 pub struct Draw<'d> {
     pub world: &'d World,
     pub random: &'d mut Random,
-    pub namespace: &'d NamespaceFacts,
+    pub namespace: &'d NamespaceMetadata,
     /// The oldest format by which the call may be applied.
     format: Format,
 }
 
 impl<'d> Draw<'d> {
     /// Draws for a call about the workflow, schedule, batch operation or activity with this id.
-    pub fn new(world: &'d World, random: &'d mut Random, namespace: &'d NamespaceFacts, id: &str) -> Self {
+    pub fn new(world: &'d World, random: &'d mut Random, namespace: &'d NamespaceMetadata, id: &str) -> Self {
         let format = world.shards[world.shard_of(&namespace.id, id)].format();
         Self { world, random, namespace, format }
     }

@@ -3,9 +3,9 @@
 
 use proto::temporal::api::schedule::v1::{IntervalSpec, StructuredCalendarSpec};
 
-use super::{duration, field};
+use super::field;
 use crate::text::truncate;
-use crate::time;
+use crate::{duration, time};
 
 /// What a cron string says.
 #[derive(Debug, PartialEq)]

@@ -9,7 +9,6 @@
 mod calendar;
 mod canonical;
 mod cron;
-mod duration;
 mod field;
 mod interval;
 mod jitter;

@@ -10,7 +10,7 @@ use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Ca
 use super::run::Extras;
 use super::{start::NewRun, Run};
 use crate::activity::{self, EagerTarget};
-use crate::op::{self, NamespaceFacts};
+use crate::op::{self, NamespaceMetadata};
 use crate::reject::Stop;
 use crate::text::pascal_case;
 use crate::update::messages::Messages;
@@ -69,9 +69,9 @@ pub struct Results {
 
 /// The inputs for executing commands.
 pub struct Scope<'s> {
-    pub namespace: &'s NamespaceFacts,
+    pub namespace: &'s NamespaceMetadata,
     /// The namespaces that commands refer to, as far as they exist.
-    pub other_namespaces: &'s [NamespaceFacts],
+    pub other_namespaces: &'s [NamespaceMetadata],
     pub completed_event_id: i64,
     pub identity: &'s str,
     pub eager: Option<EagerTarget>,

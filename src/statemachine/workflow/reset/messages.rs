@@ -7,7 +7,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::child::stored_event;
 use crate::op::op::Kind;
-use crate::op::{AskChild, CancelExternal, ChildRef, NamespaceFacts, SignalExternal, StartChild};
+use crate::op::{AskChild, CancelExternal, ChildRef, NamespaceMetadata, SignalExternal, StartChild};
 use crate::reject::Decided;
 use crate::state::{Child, External};
 use crate::workflow::Run;
@@ -40,9 +40,9 @@ pub fn repeat(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run) -> Decided<(
 }
 
 /// Returns the facts of a target's namespace. Its retention is assumed to be that of the sender's namespace.
-fn facts(run: &Run, id: &str, name: &str) -> NamespaceFacts {
+fn metadata(run: &Run, id: &str, name: &str) -> NamespaceMetadata {
     let name = if name.is_empty() { run.row.namespace.clone() } else { name.to_owned() };
-    NamespaceFacts { id: id.into(), name, retention: run.row.retention, ..Default::default() }
+    NamespaceMetadata { id: id.into(), name, retention: run.row.retention, ..Default::default() }
 }
 
 /// Asks a child for its state: it may have ended after the base run was closed, when no parent was notified.
@@ -72,7 +72,7 @@ pub fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child:
     };
     let own = WorkflowExecution { workflow_id: run.row.workflow_id.clone(), run_id: run.row.run_id.clone() };
     let message = StartChild {
-        namespace: Some(facts(run, &initiated.namespace_id, &initiated.namespace)),
+        namespace: Some(metadata(run, &initiated.namespace_id, &initiated.namespace)),
         parent: Some(external::sender(run, child.initiated_event_id)),
         root: Some(run.row.root.clone().unwrap_or(own)),
         initiated: Some(*initiated),
@@ -97,14 +97,14 @@ pub fn repeat_external(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut ext
     let event = stored_event(ctx, run, external.initiated_event_id)?;
     let (namespace_id, target, message) = match event.attributes {
         Some(Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(initiated)) => {
-            let namespace = Some(facts(run, &initiated.namespace_id, &initiated.namespace));
+            let namespace = Some(metadata(run, &initiated.namespace_id, &initiated.namespace));
             let namespace_id = initiated.namespace_id.clone();
             let target = initiated.workflow_execution.clone().unwrap_or_default().workflow_id;
             let message = SignalExternal { sender, namespace, initiated: Some(initiated), request_id };
             (namespace_id, target, Kind::SignalExternal(message))
         }
         Some(Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(initiated)) => {
-            let namespace = Some(facts(run, &initiated.namespace_id, &initiated.namespace));
+            let namespace = Some(metadata(run, &initiated.namespace_id, &initiated.namespace));
             let namespace_id = initiated.namespace_id.clone();
             let target = initiated.workflow_execution.clone().unwrap_or_default().workflow_id;
             let message = CancelExternal { sender, namespace, initiated: Some(initiated), request_id };

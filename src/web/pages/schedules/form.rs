@@ -4,10 +4,8 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::Extension;
 use maud::{html, Markup};
-use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{IntervalSpec, Schedule, ScheduleSpec};
-use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     CreateScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, UpdateScheduleRequest,
@@ -18,13 +16,14 @@ use tonic::{Code, Status};
 use super::{cron, schedule_link, times};
 use crate::effects::json;
 use crate::web::api::Api;
-use crate::web::format::{self, hex};
-use crate::web::input::{self, required, Fields};
+use crate::web::format;
+use crate::web::input::{self, Fields};
 use crate::web::link::Link;
 use crate::web::notice::done;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::error::{explained, ErrorPage};
 use crate::web::pages::forms::{arguments_area, check_box, choice, hidden, request_id, submit, text_area, text_field};
+use crate::web::pages::start_fields::StartFields;
 use crate::web::User;
 
 const OVERLAPS: [(&str, &str); 6] = [
@@ -48,8 +47,7 @@ pub(in crate::web) async fn edit(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
-    let request = DescribeScheduleRequest { namespace: namespace.clone(), schedule_id: id.clone() };
-    let answer = api.describe_schedule(request).await?;
+    let answer = stored(&api, &namespace, &id).await?;
     let body = html! {
         h1 { "Edit " (id) }
         (form(&namespace, &id, &answer.schedule.unwrap_or_default(), &answer.conflict_token))
@@ -72,7 +70,7 @@ fn form(namespace: &str, id: &str, schedule: &Schedule, token: &[u8]) -> Markup 
         format!("{}{}", input::duration_text(interval.interval.as_ref()), offset.unwrap_or_default())
     });
     let head = html! {
-        (request_id()) (hidden("token", &hex(token))) (hidden("schedule", id))
+        (request_id()) (hidden("token", &hex::encode(token))) (hidden("schedule", id))
         @if id.is_empty() { (text_field("Schedule id", "id", "", "daily-report")) }
     };
     let buttons = html! { p.buttons { (submit(if id.is_empty() { "Create" } else { "Save" })) } };
@@ -131,17 +129,14 @@ fn changed(mut schedule: Schedule, fields: &Fields) -> Result<Schedule, Status> 
     }
     change_times(schedule.spec.get_or_insert_default(), fields)?;
     let mut workflow = workflow_of(&schedule);
-    fields.update("type", &mut workflow.workflow_type, |name| Ok(Some(WorkflowType { name: name.into() })))?;
+    let shared = StartFields {
+        workflow_type: &mut workflow.workflow_type,
+        task_queue: &mut workflow.task_queue,
+        input: &mut workflow.input,
+        execution_timeout: &mut workflow.workflow_execution_timeout,
+    };
+    shared.update(fields)?;
     fields.update("workflow", &mut workflow.workflow_id, |id| Ok(id.into()))?;
-    fields.update("queue", &mut workflow.task_queue, |name| {
-        Ok(Some(TaskQueue { name: name.into(), ..Default::default() }))
-    })?;
-    fields.update_payloads("input", &mut workflow.input)?;
-    fields.update("timeout", &mut workflow.workflow_execution_timeout, |text| {
-        input::duration("Execution timeout", text)
-    })?;
-    required(workflow.workflow_type.as_ref().map_or("", |kind| &kind.name), "Type")?;
-    required(workflow.task_queue.as_ref().map_or("", |queue| &queue.name), "Task queue")?;
     if workflow.workflow_id.is_empty() {
         workflow.workflow_id = if fields.is_set("id") { fields.get("id").into() } else { fields.value("schedule") };
     }
@@ -241,7 +236,7 @@ pub(in crate::web) async fn change(
         conflict_token: if fields.is_set("anyway") {
             before.conflict_token
         } else {
-            format::from_hex(fields.get("token")).unwrap_or_default().into()
+            hex::decode(fields.get("token")).unwrap_or_default().into()
         },
         identity: api.identity(),
         request_id: fields.request_id(),

@@ -22,6 +22,7 @@ use crate::web::notice::done;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::error::{explained, ErrorPage};
 use crate::web::pages::forms::{confirmation, hidden, question, submit_drastic};
+use crate::web::pages::parts::short_list;
 use crate::web::User;
 
 const PAUSED_ALL: &str = "[Pause all]";
@@ -147,10 +148,7 @@ async fn find(
 fn ask(namespace: &str, name: &str, change: Change, targets: &[Target], left: usize) -> Page {
     let effect = format!("{} {}", if change.pauses { "Pause" } else { "Resume" }, counted(targets.len(), "schedule"));
     let content = html! {
-        ul {
-            @for target in targets.iter().take(NAMED_MAX) { li { (target.id) @if !change.pauses { " " span.soft { (target.notes) } } } }
-            @if targets.len() > NAMED_MAX { li { "and " (targets.len() - NAMED_MAX) " more" } }
-        }
+        (short_list(targets, NAMED_MAX, |target| html! { (target.id) @if !change.pauses { " " span.soft { (target.notes) } } }))
         @if left > 0 { p {
             "Left alone: " (counted(left, "schedule"))
             @if change.pauses { ", already paused." } @else if change.is_for_all { ", not paused by \"Pause all\". To resume these, select them." } @else { ", not paused." }

@@ -19,7 +19,7 @@ use crate::web::notice::done;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::error::ErrorPage;
 use crate::web::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
-use crate::web::pages::parts::label;
+use crate::web::pages::parts::{label, short_list};
 use crate::web::User;
 
 /// Number of events that are read at a time.
@@ -91,12 +91,7 @@ fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
 }
 
 fn list(steps: &[Step<'_>]) -> Markup {
-    html! {
-        ul {
-            @for step in steps.iter().take(NAMED_MAX) { li { span.soft { (step.kind.name()) } " " (step.name) } }
-            @if steps.len() > NAMED_MAX { li { "and " (steps.len() - NAMED_MAX) " more" } }
-        }
-    }
+    short_list(steps, NAMED_MAX, |step| html! { span.soft { (step.kind.name()) } " " (step.name) })
 }
 
 /// Returns the end of the last workflow task up to an event, or else that of the first one.

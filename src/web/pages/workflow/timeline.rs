@@ -68,13 +68,13 @@ pub(super) fn latest(
     let (count, newest) = (all.len(), all.split_off(all.len().saturating_sub(LATEST_STEPS)));
     let open = all.into_iter().filter(|step| step.outcome == Outcome::Open).take(EARLIER_OPEN_STEPS);
     let shown: Vec<_> = open.chain(newest).collect();
-    let is_whole = from == 1 && shown.len() == count;
-    let begun = shown.first().filter(|_| !is_whole).map_or(described.info.start_time, |step| step.first.event_time);
+    let is_complete = from == 1 && shown.len() == count;
+    let begun = shown.first().filter(|_| !is_complete).map_or(described.info.start_time, |step| step.first.event_time);
     html! {
         section #steps {
             h2 { "Timeline" }
-            @if !is_whole { p.soft { "The latest steps, and open ones. " a href=(run.link().then("timeline")) { "Show all" } } }
-            @if is_whole || !shown.is_empty() { (Timeline::new(api, run, described, begun, None).draw(shown)) }
+            @if !is_complete { p.soft { "The latest steps, and open ones. " a href=(run.link().then("timeline")) { "Show all" } } }
+            @if is_complete || !shown.is_empty() { (Timeline::new(api, run, described, begun, None).draw(shown)) }
         }
     }
 }

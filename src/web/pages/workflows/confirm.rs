@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use super::change_many::{executions, row, Change};
 use super::search::Search;
+use crate::batches;
 use crate::cluster::now;
 use crate::reads::attention::Reason;
 use crate::web::api::Api;
@@ -19,7 +20,7 @@ use crate::web::input::Fields;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::attention;
 use crate::web::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
-use crate::web::pages::parts::{quoted, workflows_link};
+use crate::web::pages::parts::{quoted, short_list, workflows_link};
 
 /// Number of selected workflows that are described at the same time, and of those that are named.
 const DESCRIBED_TOGETHER: usize = 16;
@@ -99,7 +100,7 @@ fn explanation(change: Change) -> Markup {
 
 /// Counts the runs that a batch operation with this query would change.
 pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &str) -> Result<i64, Status> {
-    let query = if change.needs_open() { format!("({query}) AND ExecutionStatus = 'Running'") } else { query.into() };
+    let query = if change.needs_open() { batches::only_running(query) } else { query.into() };
     Ok(api
         .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
         .await?
@@ -188,13 +189,7 @@ async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status>
 fn named(runs: &[WorkflowExecution], remark: Markup) -> Targets {
     Targets {
         count: runs.len() as i64,
-        description: html! {
-            (remark)
-            ul {
-                @for run in runs.iter().take(NAMED_MAX) { li { (run.workflow_id) } }
-                @if runs.len() > NAMED_MAX { li { "and " (runs.len() - NAMED_MAX) " more" } }
-            }
-        },
+        description: html! { (remark) (short_list(runs, NAMED_MAX, |run| html! { (run.workflow_id) })) },
         fields: html! { @for run in runs { (hidden("run", &row(run))) } },
     }
 }

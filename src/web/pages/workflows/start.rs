@@ -14,12 +14,13 @@ use tonic::Status;
 
 use crate::reads::search_attributes::is_reserved;
 use crate::web::api::Api;
-use crate::web::input::{self, required, Fields};
+use crate::web::input::{self, Fields};
 use crate::web::notice::done;
 use crate::web::page::{Page, Tab};
 use crate::web::pages::error::ErrorPage;
 use crate::web::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
 use crate::web::pages::parts::{workflow_link, workflows_link};
+use crate::web::pages::start_fields::StartFields;
 use crate::web::User;
 
 #[derive(Deserialize, Default)]
@@ -109,17 +110,14 @@ pub(in crate::web) async fn start(
     let again = Again { workflow: fields.value("workflow"), run: fields.value("run") };
     let mut request = earlier(&api, &namespace, &again).await?;
     fields.update("id", &mut request.workflow_id, |id| Ok(id.into()))?;
-    fields.update("type", &mut request.workflow_type, |name| Ok(Some(WorkflowType { name: name.into() })))?;
-    fields.update("queue", &mut request.task_queue, |name| {
-        Ok(Some(TaskQueue { name: name.into(), ..Default::default() }))
-    })?;
-    fields.update_payloads("input", &mut request.input)?;
-    fields.update("timeout", &mut request.workflow_execution_timeout, |text| {
-        input::duration("Execution timeout", text)
-    })?;
+    let shared = StartFields {
+        workflow_type: &mut request.workflow_type,
+        task_queue: &mut request.task_queue,
+        input: &mut request.input,
+        execution_timeout: &mut request.workflow_execution_timeout,
+    };
+    shared.update(&fields)?;
     fields.update("cron", &mut request.cron_schedule, |cron| Ok(cron.into()))?;
-    required(request.workflow_type.as_ref().map_or("", |kind| &kind.name), "Type")?;
-    required(request.task_queue.as_ref().map_or("", |queue| &queue.name), "Task queue")?;
     let request_id = fields.request_id();
     let workflow_id = if request.workflow_id.is_empty() { request_id.clone() } else { request.workflow_id.clone() };
     let conflict = match fields.is_set("replace") {

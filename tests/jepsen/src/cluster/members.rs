@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 impl Cluster {
     /// Starts a node that was never there and lets it join; its id.
     pub async fn admit(&self) -> anyhow::Result<u64> {
-        let id = self.spares.lock().expect("no panic while held").pop_front().context("no spare node is left")?;
+        let id = self.spares.lock().pop_front().context("no spare node is left")?;
         let members: Vec<SocketAddr> = self.ids().into_iter().map(|member| self.admin(member)).collect();
         let node = &self.nodes[&id];
         let text = layout::config(id, &self.plan, &node.addresses, &members);
@@ -34,7 +34,7 @@ impl Cluster {
             status.nodes.iter().any(|node| node.node_id == id && node.up && node.member == "active")
         })
         .await?;
-        self.members.lock().expect("no panic while held").insert(id);
+        self.members.lock().insert(id);
         Ok(id)
     }
 
@@ -60,7 +60,7 @@ impl Cluster {
             gone && status.shards.iter().all(|shard| shard.settled && !shard.voters.contains(&old))
         })
         .await?;
-        self.members.lock().expect("no panic while held").remove(&old);
+        self.members.lock().remove(&old);
         let end = Instant::now() + ASKED;
         while self.alive().await.contains(&old) {
             ensure!(Instant::now() < end, Stuck(format!("node {old} was removed and still runs after {ASKED:?}")));

@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::disk::Disk;
@@ -141,7 +142,7 @@ impl Cluster {
 
     /// The members.
     pub fn ids(&self) -> Vec<u64> {
-        self.members.lock().expect("no panic while held").iter().copied().collect()
+        self.members.lock().iter().copied().collect()
     }
 
     /// All that are, were or may become members.
@@ -229,11 +230,11 @@ impl Cluster {
 
     /// Notes a violation that no checker of histories would see.
     pub fn complain(&self, node: u64, what: String) {
-        self.complaints.lock().expect("no panic while held").push((node, what));
+        self.complaints.lock().push((node, what));
     }
 
     pub fn complaints(&self) -> Vec<(u64, String)> {
-        self.complaints.lock().expect("no panic while held").clone()
+        self.complaints.lock().clone()
     }
 
     pub fn data(&self, id: u64) -> PathBuf {

@@ -29,7 +29,7 @@ pub enum Kind {
 const BACKING: &str = "disk";
 
 pub struct Disk {
-    mounted: Option<std::sync::Mutex<Mounted>>,
+    mounted: Option<parking_lot::Mutex<Mounted>>,
 }
 
 impl Disk {
@@ -42,18 +42,18 @@ impl Disk {
         }
         let mounted = Mounted::new(&data, &folder.join(BACKING))
             .with_context(|| format!("no file system at {}: it needs root and /dev/fuse", data.display()))?;
-        Ok(Self { mounted: Some(std::sync::Mutex::new(mounted)) })
+        Ok(Self { mounted: Some(parking_lot::Mutex::new(mounted)) })
     }
 
     pub fn volume(&self) -> anyhow::Result<std::sync::Arc<Volume>> {
         let mounted = self.mounted.as_ref().context("this node has no disk of its own that could break")?;
-        Ok(mounted.lock().expect("nothing panics while holding a disk").volume.clone())
+        Ok(mounted.lock().volume.clone())
     }
 
     /// Takes the file system away; its files stay in the folder. Nobody may use it any more.
     pub fn remove(&self) {
         let Some(mounted) = &self.mounted else { return };
-        if let Err(error) = mounted.lock().expect("nothing panics while holding a disk").take_down() {
+        if let Err(error) = mounted.lock().take_down() {
             println!("a disk could not be taken away: {error}");
         }
     }

@@ -3,10 +3,11 @@
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::Errno;
+use parking_lot::{Condvar, Mutex};
 
 use super::tree::{Node, Tree};
 
@@ -54,7 +55,7 @@ impl Volume {
 
     /// A power cut: what was not synced is gone (`Tree::lose`), and what waits for the disk fails.
     pub fn lose(&self, torn: Option<u64>) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.cuts += 1;
         state.stalled_until = None;
         self.changed.notify_all();
@@ -62,47 +63,43 @@ impl Volume {
     }
 
     pub fn fail(&self, failing: Failing) {
-        self.lock().failing = failing;
+        self.state.lock().failing = failing;
     }
 
     /// No sync is answered for so long.
     pub fn stall(&self, duration: Duration) {
-        self.lock().stalled_until = Some(Instant::now() + duration);
+        self.state.lock().stalled_until = Some(Instant::now() + duration);
     }
 
     /// No more than so many bytes still fit.
     pub fn fill(&self, room: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.bytes_max = Some(state.tree.used() + room);
     }
 
     pub fn free(&self) {
-        self.lock().bytes_max = None;
+        self.state.lock().bytes_max = None;
     }
 
     pub fn write_out(&self, folder: &Path) -> io::Result<()> {
-        self.lock().tree.write_out(folder)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding a volume")
+        self.state.lock().tree.write_out(folder)
     }
 }
 
 /// For the kernel.
 impl Volume {
     pub fn see(&self, number: u64) -> Result<Seen, Errno> {
-        see(&self.lock().tree, number)
+        see(&self.state.lock().tree, number)
     }
 
     pub fn lookup(&self, directory: u64, name: &OsStr) -> Result<Seen, Errno> {
-        let state = self.lock();
+        let state = self.state.lock();
         see(&state.tree, state.tree.lookup(directory, name)?)
     }
 
     /// The names of a directory, with their numbers and whether they are directories.
     pub fn list(&self, directory: u64) -> Result<Vec<(u64, bool, OsString)>, Errno> {
-        let state = self.lock();
+        let state = self.state.lock();
         let names = state.tree.names(directory)?;
         let one = |(name, &number): (&OsString, &u64)| {
             let is_directory = matches!(state.tree.node(number)?, Node::Directory { .. });
@@ -113,7 +110,7 @@ impl Volume {
 
     /// Changes names. They are written, so they fail as writes do.
     pub fn change<T>(&self, work: impl FnOnce(&mut Tree) -> Result<T, Errno>) -> Result<T, Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failing.writes {
             return Err(Errno::EIO);
         }
@@ -130,16 +127,16 @@ impl Volume {
     }
 
     pub fn open(&self, number: u64) -> Result<(), Errno> {
-        Ok(self.lock().tree.file(number)?.open()?)
+        Ok(self.state.lock().tree.file(number)?.open()?)
     }
 
     pub fn close(&self, number: u64) -> Result<(), Errno> {
-        self.lock().tree.file(number)?.close();
+        self.state.lock().tree.file(number)?.close();
         Ok(())
     }
 
     pub fn read(&self, number: u64, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failing.reads {
             return Err(Errno::EIO);
         }
@@ -147,7 +144,7 @@ impl Volume {
     }
 
     pub fn write(&self, number: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failing.writes {
             return Err(Errno::EIO);
         }
@@ -160,7 +157,7 @@ impl Volume {
     }
 
     pub fn set_size(&self, number: u64, size: u64) -> Result<(), Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.failing.writes {
             return Err(Errno::EIO);
         }
@@ -169,7 +166,7 @@ impl Volume {
 
     /// Syncs a file or a directory and answers, perhaps later and from another thread.
     pub fn sync(self: &Arc<Self>, number: u64, answer: impl FnOnce(Result<(), Errno>) + Send + 'static) {
-        if self.lock().stalled_until.is_none() {
+        if self.state.lock().stalled_until.is_none() {
             return answer(self.sync_now(number));
         }
         let volume = self.clone();
@@ -178,7 +175,7 @@ impl Volume {
     }
 
     fn sync_now(&self, number: u64) -> Result<(), Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let fails = state.failing.syncs;
         match state.tree.file(number) {
             Ok(file) if fails => file.fail_sync(),
@@ -194,7 +191,7 @@ impl Volume {
 
     /// Returns when the stall is over.
     fn outwait(&self) -> Result<(), Errno> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let cuts = state.cuts;
         while state.cuts == cuts {
             let left =
@@ -203,14 +200,14 @@ impl Volume {
                 state.stalled_until = None;
                 return Ok(());
             }
-            state = self.changed.wait_timeout(state, left).expect("nothing panics while holding a volume").0;
+            self.changed.wait_for(&mut state, left);
         }
         Err(Errno::EIO)
     }
 
     /// Bytes there are, and bytes that are free.
     pub fn space(&self) -> (u64, u64) {
-        let state = self.lock();
+        let state = self.state.lock();
         let most = state.bytes_max.unwrap_or(ROOMY_BYTES);
         (most, most.saturating_sub(state.tree.used()))
     }

@@ -115,7 +115,7 @@ fn list(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     for entry in entries {
         match entry.file_type()?.is_dir() {
             true => list(&entry.path(), files)?,
-            // A state store's journal is always empty.
+            // A state store's WAL is always empty.
             false if entry.metadata()?.len() > 0 => files.push(entry.path()),
             false => {}
         }
@@ -130,7 +130,7 @@ enum How {
     Cut,
 }
 
-/// A kind of file first, as there are hundreds of tables and one journal.
+/// A kind of file first, as there are hundreds of tables and one WAL.
 fn choose(files: &[PathBuf], choice: u64) -> Option<(PathBuf, How)> {
     let wanted = ROLES[choice as usize % ROLES.len()];
     let fitting = |wanted| files.iter().filter(move |path| role(path) == Some(wanted)).collect::<Vec<_>>();

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Mutex;
 
 use anyhow::{bail, ensure, Context};
+use parking_lot::Mutex;
 use tokio::process::Command;
 
 use super::links::{Pair, Trouble, Troubles};
@@ -74,7 +74,7 @@ impl Namespaces {
 
     async fn change(&self, change: impl FnOnce(&mut Troubles)) -> anyhow::Result<()> {
         let (before, after) = {
-            let mut troubles = self.troubles.lock().expect("no panic while held");
+            let mut troubles = self.troubles.lock();
             let before = troubles.clone();
             change(&mut troubles);
             (before, troubles.clone())

@@ -102,7 +102,7 @@ async fn digests_once(context: &Arc<Context>) -> BTreeMap<u32, Vec<Replica>> {
             continue;
         };
         for replica in answer.into_inner().shards {
-            let digest: String = replica.digest.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digest = hex::encode(&replica.digest);
             shards.entry(replica.shard).or_default().push((node, replica.applied, digest));
         }
     }

@@ -17,10 +17,11 @@ mod timers;
 mod updates;
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -158,11 +159,11 @@ impl Context {
     /// Remembers a run to be read after the end.
     pub fn remember(&self, workload: &'static str, key: &str, run_id: &str) {
         let known = Known { workload, key: key.into(), run_id: run_id.into() };
-        self.known.lock().expect("no panic while held").push(known);
+        self.known.lock().push(known);
     }
 
     pub fn known(&self) -> Vec<Known> {
-        let mut known = self.known.lock().expect("no panic while held").clone();
+        let mut known = self.known.lock().clone();
         known.sort();
         known.dedup();
         known

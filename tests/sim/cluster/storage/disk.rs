@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::state::StateFiles;
 use super::{LogEntry, LogId, ShardLog, Vote};
@@ -86,7 +88,7 @@ struct Inner {
 }
 
 pub fn of_node(node: u64) -> Arc<Disk> {
-    let mut disks = DISKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut disks = DISKS.lock();
     disks.entry(node).or_insert_with(|| Arc::new(Disk { node, inner: Mutex::default() })).clone()
 }
 
@@ -169,13 +171,13 @@ impl Disk {
         inner.keep(kept);
         inner.unsynced.clear();
         for state in inner.states.values() {
-            state.lock().unwrap_or_else(PoisonError::into_inner).crash();
+            state.lock().crash();
         }
         unsynced - kept
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

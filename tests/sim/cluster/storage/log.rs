@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{self, Disk, LogRows, Write};
 use super::syncer::{self, Done, Job, Queue};
@@ -31,7 +33,7 @@ impl LogStore {
     }
 
     pub fn shard(&self, shard: u32) -> Result<Arc<ShardLog>, StoreError> {
-        let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shards = self.shards.lock();
         if let Some(log) = shards.get(&shard) {
             return Ok(log.clone());
         }
@@ -198,6 +200,6 @@ impl ShardLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 }

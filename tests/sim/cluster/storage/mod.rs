@@ -18,7 +18,7 @@ mod entry;
 mod error;
 pub mod fatal;
 mod log;
-mod log_mark;
+mod log_watermark;
 #[path = "../../../../src/storage/metric.rs"]
 pub mod metric;
 mod options;
@@ -31,9 +31,9 @@ pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};
 pub use error::StoreError;
 pub use log::{LogStore, ShardLog};
-pub use log_mark::LogMark;
+pub use log_watermark::LogWatermark;
 pub use options::{DiskWatch, Resources, StorageConfig};
-pub use rows::Snapshot;
+pub use rows::ReadView;
 pub use state::{StateStore, UnfinishedCheckpoint};
 pub use syncer::Done;
 

@@ -38,7 +38,7 @@ impl DiskWatch {
     }
 
     pub fn state(&self) -> DiskState {
-        DiskState::Room
+        DiskState::Enough
     }
 
     pub fn has_room_for(&self, _bytes: u64) -> bool {

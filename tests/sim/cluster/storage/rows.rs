@@ -1,9 +1,10 @@
 //! Rows with all their versions, so that readers keep a consistent view and a crash can remove the newest versions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use sim::digest::Digest;
 use statemachine::kv::Visit;
 use statemachine::{Fault, Kv};
@@ -116,19 +117,19 @@ impl Rows {
 
 /// The rows as they were when it was taken.
 #[derive(Clone)]
-pub struct Snapshot {
+pub struct ReadView {
     rows: Arc<Mutex<Rows>>,
     version: u64,
 }
 
-impl Snapshot {
+impl ReadView {
     pub fn new(rows: Arc<Mutex<Rows>>) -> Self {
-        let version = rows.lock().unwrap_or_else(PoisonError::into_inner).version;
+        let version = rows.lock().version;
         Self { rows, version }
     }
 
     fn lock(&self) -> MutexGuard<'_, Rows> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rows.lock()
     }
 
     /// Returns some rows of a range, from its front or its back, so that the lock is free while a reader visits them.
@@ -146,7 +147,7 @@ impl Snapshot {
     }
 }
 
-impl Kv for Snapshot {
+impl Kv for ReadView {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         Ok(self.lock().values.get(key).and_then(|values| Rows::at(values, self.version)).cloned())
     }

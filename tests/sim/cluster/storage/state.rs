@@ -1,15 +1,16 @@
 //! Simulated state store: one shard's rows, its last applied entry, and its snapshots.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::peer::v1 as peer;
 
 use super::disk::{self, Disk};
 use super::rows::{Row, Rows};
-use super::{Checkpoint, LogId, Resources, Snapshot, SnapshotReceiver, StoreError};
+use super::{Checkpoint, LogId, ReadView, Resources, SnapshotReceiver, StoreError};
 use crate::record;
 
 /// Files on the disk.
@@ -33,7 +34,7 @@ impl StateFiles {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[derive(Debug, Clone, Default)]
@@ -92,8 +93,8 @@ impl StateStore {
         lock(&self.files).rows.clone()
     }
 
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::new(self.rows())
+    pub fn read_view(&self) -> ReadView {
+        ReadView::new(self.rows())
     }
 
     pub fn write<B: AsRef<[u8]>>(

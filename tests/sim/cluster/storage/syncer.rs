@@ -1,8 +1,9 @@
 //! Simulated syncer: the task that writes a node's log. Everything that arrives during one sync becomes the next batch.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::disk::{Disk, Write};
@@ -39,14 +40,14 @@ pub struct Queue {
 
 impl Queue {
     pub fn push(&self, job: Job) {
-        self.lock().push(job);
+        self.jobs.lock().push(job);
         self.arrived.notify_one();
     }
 
     async fn take(&self) -> Vec<Job> {
         loop {
             let (any, urgent) = {
-                let jobs = self.lock();
+                let jobs = self.jobs.lock();
                 (!jobs.is_empty(), jobs.iter().any(Job::is_urgent))
             };
             let waited = match any {
@@ -58,13 +59,9 @@ impl Queue {
                 }
             };
             if waited {
-                return std::mem::take(&mut *self.lock());
+                return std::mem::take(&mut *self.jobs.lock());
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

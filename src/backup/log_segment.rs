@@ -1,4 +1,4 @@
-//! A piece of a shard's log in one object: encoded entries, each after its length, compressed with gzip, which also has a checksum.
+//! A segment of a shard's log in one object: encoded entries, each after its length, compressed with gzip, which also has a checksum.
 
 use std::io::{Read, Write};
 
@@ -10,20 +10,20 @@ use flate2::Compression;
 use prost::Message;
 use proto::everstep::peer::v1::Entry;
 
-/// Size from which on a piece is full, before compression. One entry or message of the source may exceed it.
+/// Size from which on a segment is full, before compression. One entry or message of the source may exceed it.
 const BYTES_MAX: usize = 16 << 20;
-/// Largest piece that is read.
+/// Largest segment that is read.
 const READ_BYTES_MAX: u64 = 128 << 20;
 
-/// A piece that is being written.
-pub struct PieceWriter {
+/// A segment that is being written.
+pub struct SegmentWriter {
     encoder: GzEncoder<Vec<u8>>,
     bytes: usize,
     first: u64,
     last: u64,
 }
 
-impl PieceWriter {
+impl SegmentWriter {
     pub fn new(first: u64) -> Self {
         Self { encoder: GzEncoder::new(Vec::new(), Compression::fast()), bytes: 0, first, last: first - 1 }
     }
@@ -63,7 +63,7 @@ impl PieceWriter {
     }
 }
 
-/// Reads the entries of a piece.
+/// Reads the entries of a segment.
 pub fn read(object: &Bytes) -> anyhow::Result<Vec<Entry>> {
     let mut data = Vec::new();
     GzDecoder::new(object.as_ref()).take(READ_BYTES_MAX).read_to_end(&mut data).context("damaged")?;
@@ -82,10 +82,10 @@ mod tests {
     fn entries_survive_and_damage_is_noticed() {
         let entries: Vec<Entry> =
             (7..10).map(|index| Entry { index, payload: vec![1; 100].into(), ..Entry::default() }).collect();
-        let mut piece = PieceWriter::new(7);
-        piece.add(&entries).expect("they follow each other");
-        assert!(piece.add(&entries).is_err(), "entry 7 does not follow 9");
-        let (first, last, object) = piece.finish().expect("in memory");
+        let mut segment = SegmentWriter::new(7);
+        segment.add(&entries).expect("they follow each other");
+        assert!(segment.add(&entries).is_err(), "entry 7 does not follow 9");
+        let (first, last, object) = segment.finish().expect("in memory");
         assert_eq!((first, last), (7, 9));
         assert_eq!(read(&object).expect("it is whole"), entries);
         assert!(read(&object.slice(..object.len() - 1)).is_err());

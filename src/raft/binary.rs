@@ -7,7 +7,7 @@
 use std::panic::AssertUnwindSafe;
 
 use statemachine::quarantine::{Subject, REASON_BYTES_MAX};
-use statemachine::{op, op_facts, text, Fault, Outcome, Txn};
+use statemachine::{op, op_metadata, text, Fault, Outcome, Txn};
 
 const VARIABLE: &str = "EVERSTEP_PLANTED_PANICS";
 
@@ -20,13 +20,13 @@ pub(super) enum Cause {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Program {
+pub struct Binary {
     name: String,
     /// Names of ops, with their ids.
     panics: Vec<(String, Option<String>)>,
 }
 
-impl Program {
+impl Binary {
     /// Describes a build, with the panics that the environment asks for.
     pub fn of_build(build: &str) -> Self {
         let planted = std::env::var(VARIABLE).unwrap_or_default();
@@ -84,5 +84,5 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
 
 /// Returns the name of a proposal's op, as in op.proto.
 pub(super) fn op_name(proposal: &op::Proposal) -> String {
-    proposal.op.as_ref().and_then(|op| op.kind.as_ref()).map_or_else(|| "none".to_owned(), op_facts::name)
+    proposal.op.as_ref().and_then(|op| op.kind.as_ref()).map_or_else(|| "none".to_owned(), op_metadata::name)
 }

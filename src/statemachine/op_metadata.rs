@@ -138,8 +138,8 @@ fn answered_queue(op: &op::Op) -> Option<MatchingQueue> {
 fn created_tasks(op: &op::Op) -> Option<TaskHints> {
     use op::op::Kind;
     let wakes = |task: Option<&op::TaskRef>| Some(TaskHints { run: Some(run_of_task(task?)), ..Default::default() });
-    let named = |facts: Option<&op::NamespaceFacts>, execution: Option<&WorkflowExecution>| {
-        let run = execution.map(|execution| run_named(facts, &execution.workflow_id, &execution.run_id));
+    let named = |metadata: Option<&op::NamespaceMetadata>, execution: Option<&WorkflowExecution>| {
+        let run = execution.map(|execution| run_named(metadata, &execution.workflow_id, &execution.run_id));
         Some(TaskHints { run, ..Default::default() })
     };
     match op.kind.as_ref()? {
@@ -179,14 +179,14 @@ fn created_tasks(op: &op::Op) -> Option<TaskHints> {
     }
 }
 
-fn run_named(facts: Option<&op::NamespaceFacts>, workflow_id: &str, run_id: &str) -> RunRef {
-    let namespace_id = facts.map(|facts| facts.id.clone()).unwrap_or_default();
+fn run_named(metadata: Option<&op::NamespaceMetadata>, workflow_id: &str, run_id: &str) -> RunRef {
+    let namespace_id = metadata.map(|metadata| metadata.id.clone()).unwrap_or_default();
     RunRef { namespace_id, workflow_id: workflow_id.into(), run_id: run_id.into() }
 }
 
-fn new_run(facts: Option<&op::NamespaceFacts>, queue: Option<&TaskQueue>) -> TaskHints {
+fn new_run(metadata: Option<&op::NamespaceMetadata>, queue: Option<&TaskQueue>) -> TaskHints {
     TaskHints {
-        namespace_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
+        namespace_id: metadata.map(|metadata| metadata.id.clone()).unwrap_or_default(),
         workflow_queue: queue.map(|queue| queue.name.clone()).unwrap_or_default(),
         ..Default::default()
     }
@@ -196,7 +196,7 @@ fn new_activity(start: &standalone::Start) -> TaskHints {
     let queue =
         start.request.as_ref().filter(|request| request.start_delay.is_none()).and_then(|r| r.task_queue.as_ref());
     TaskHints {
-        namespace_id: start.namespace.as_ref().map(|facts| facts.id.clone()).unwrap_or_default(),
+        namespace_id: start.namespace.as_ref().map(|metadata| metadata.id.clone()).unwrap_or_default(),
         activity_queues: queue.map(|queue| queue.name.clone()).into_iter().collect(),
         ..Default::default()
     }

@@ -1,4 +1,4 @@
-//! Notes in a file beside the shard's rows how far its log has come, to detect lost entries at the next start. The journal alone cannot
+//! Notes in a file beside the shard's rows how far its log has come, to detect lost entries at the next start. The WAL alone cannot
 //! show a loss: without its end, it looks as if the node had never finished those writes.
 //!
 //! The note is the index of an entry that was synced and applied. It is updated about once a second and never synced itself. After a power
@@ -6,57 +6,54 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::{LogId, ShardLog, StoreError};
 
 const FILE: &str = "LOGGED";
 
 /// The note of one shard.
-pub struct LogMark {
+pub struct LogWatermark {
     path: PathBuf,
-    noted: Mutex<Option<u64>>,
+    watermark: Mutex<Option<u64>>,
 }
 
-impl LogMark {
+impl LogWatermark {
     /// Reads the note in `directory`. Fails if the log ends before it.
     pub fn open(directory: &Path, log: &ShardLog) -> Result<Self, StoreError> {
         let path = directory.join(FILE);
-        let noted = fs_err::read_to_string(&path).ok().and_then(|text| decode(&text));
+        let watermark = fs_err::read_to_string(&path).ok().and_then(|text| decode(&text));
         let end = log.bounds().1.map(|id| id.index);
-        if noted > end {
+        if watermark > end {
             let end = end.map_or_else(|| "is empty".to_owned(), |end| format!("ends at entry {end}"));
-            let (shard, noted) = (log.shard(), noted.unwrap_or_default());
+            let (shard, watermark) = (log.shard(), watermark.unwrap_or_default());
             return Err(StoreError::corrupt(
                 "log",
                 format!(
-                    "shard {shard}'s log {end} but had reached entry {noted}: acknowledged entries are lost; replace this \
+                    "shard {shard}'s log {end} but had reached entry {watermark}: acknowledged entries are lost; replace this \
                      node"
                 ),
             ));
         }
-        Ok(Self { path, noted: Mutex::new(noted) })
+        Ok(Self { path, watermark: Mutex::new(watermark) })
     }
 
     /// Updates the note if more of the log has been synced and applied.
-    pub fn note(&self, log: &ShardLog, applied: Option<LogId>) -> std::io::Result<()> {
-        let mut noted = self.lock();
+    pub fn advance(&self, log: &ShardLog, applied: Option<LogId>) -> std::io::Result<()> {
+        let mut watermark = self.watermark.lock();
         let now = certain(log, applied);
-        let Some(index) = now.filter(|_| now > *noted) else { return Ok(()) };
+        let Some(index) = now.filter(|_| now > *watermark) else { return Ok(()) };
         // Overwritten in place: cheaper than a rename, which also changes the directory.
         let mut file = fs_err::File::options().write(true).create(true).truncate(false).open(&self.path)?;
         file.write_all(encode(index).as_bytes())?;
-        *noted = now;
+        *watermark = now;
         Ok(())
     }
 
     /// Returns true if the note can be updated.
     pub fn is_behind(&self, log: &ShardLog, applied: Option<LogId>) -> bool {
-        certain(log, applied) > *self.lock()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
-        self.noted.lock().expect("nothing panics while holding the note")
+        certain(log, applied) > *self.watermark.lock()
     }
 }
 

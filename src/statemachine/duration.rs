@@ -1,4 +1,7 @@
-//! Durations in Go's format, such as `1h30m`, with days (`d`) as Temporal adds them.
+//! Parses durations in Go's format, such as `1h30m`, with days (`d`) as Temporal adds them.
+//!
+//! Schedules, queries, settings and flags all use this parser. Its results and error messages are part of the released formats,
+//! so a change needs a `Rule`.
 
 use crate::text::truncate;
 use crate::time::{DAY, HOUR, MILLISECOND, MINUTE, SECOND};

@@ -23,9 +23,9 @@ self_cell::self_cell!(
 
 /// The rows as they were when the snapshot was taken. Cheap to clone, but holding one for long keeps old versions of rows on disk.
 #[derive(Clone)]
-pub struct Snapshot(Arc<Frozen>);
+pub struct ReadView(Arc<Frozen>);
 
-impl Snapshot {
+impl ReadView {
     pub(super) fn new(generation: Arc<Generation>) -> Self {
         Self(Arc::new(Frozen::new(generation, |generation| generation.db.snapshot())))
     }
@@ -76,7 +76,7 @@ fn fault(error: rocksdb::Error) -> Fault {
     }
 }
 
-impl Kv for Snapshot {
+impl Kv for ReadView {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         self.0.borrow_dependent().get(key).map_err(fault)
     }

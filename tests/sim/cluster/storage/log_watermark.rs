@@ -6,22 +6,25 @@ use std::sync::Arc;
 use super::disk::{self, Disk};
 use super::{LogId, ShardLog, StoreError};
 
-pub struct LogMark {
+pub struct LogWatermark {
     disk: Arc<Disk>,
     shard: u32,
 }
 
-impl LogMark {
+impl LogWatermark {
     pub fn open(directory: &Path, log: &ShardLog) -> Result<Self, StoreError> {
         let (disk, shard) = (disk::of(directory), log.shard());
-        let (noted, end) = (disk.noted(shard), log.bounds().1.map(|id| id.index));
-        if noted > end {
-            return Err(StoreError::corrupt("log", format!("shard {shard} ends at {end:?} and had come to {noted:?}")));
+        let (watermark, end) = (disk.noted(shard), log.bounds().1.map(|id| id.index));
+        if watermark > end {
+            return Err(StoreError::corrupt(
+                "log",
+                format!("shard {shard} ends at {end:?} and had come to {watermark:?}"),
+            ));
         }
         Ok(Self { disk, shard })
     }
 
-    pub fn note(&self, _log: &ShardLog, applied: Option<LogId>) -> std::io::Result<()> {
+    pub fn advance(&self, _log: &ShardLog, applied: Option<LogId>) -> std::io::Result<()> {
         self.disk.note(self.shard, self.certain(applied).max(self.disk.noted(self.shard)));
         Ok(())
     }

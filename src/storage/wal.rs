@@ -1,10 +1,10 @@
-//! Removes an unfinished write from the end of the log's journal after a power cut.
+//! Removes an unfinished write from the end of the log's WAL after a power cut.
 //!
 //! The pages of the last write reach the disk in any order, so a later one may be there without an earlier one. RocksDB treats that as
 //! corruption and refuses to open the log. If nothing follows the damage, it is safe to remove that write: each write waits for the sync of
 //! the one before it, so the last one was never acknowledged.
 //!
-//! The journal is RocksDB's write-ahead log (see its `db/log_format.h`): blocks of 32 KiB with fragments, which are checksum u32 | length
+//! The WAL is RocksDB's write-ahead log (see its `db/log_format.h`): blocks of 32 KiB with fragments, which are checksum u32 | length
 //! u16 | kind u8 | bytes. A write is one whole fragment, or a first one, middle ones and a last one.
 
 use std::io;
@@ -24,16 +24,16 @@ enum Kind {
 /// Removes the last write if it is damaged. Returns `false` if nothing is damaged, or if another write follows the damage.
 pub(super) fn cut_unfinished_write(directory: &Path) -> io::Result<bool> {
     let Some(path) = newest(directory)? else { return Ok(false) };
-    let journal = fs_err::read(&path)?;
-    let Some(end) = end_before_damage(&journal) else { return Ok(false) };
+    let wal = fs_err::read(&path)?;
+    let Some(end) = end_before_damage(&wal) else { return Ok(false) };
     let file = fs_err::File::options().write(true).open(&path)?;
     file.set_len(end as u64)?;
     file.sync_all()?;
-    tracing::warn!(journal = %path.display(), bytes = journal.len() - end, "removed an unfinished write from the end of the log");
+    tracing::warn!(wal = %path.display(), bytes = wal.len() - end, "removed an unfinished write from the end of the log");
     Ok(true)
 }
 
-/// Returns the newest journal that is not empty. Their names are increasing numbers.
+/// Returns the newest WAL that is not empty. Their names are increasing numbers.
 fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
     for entry in fs_err::read_dir(directory)? {
@@ -48,17 +48,17 @@ fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Returns the end of the last complete write, if only damaged bytes follow it and no other write begins among them.
-pub fn end_before_damage(journal: &[u8]) -> Option<usize> {
+pub fn end_before_damage(wal: &[u8]) -> Option<usize> {
     let (mut at, mut end) = (0, 0);
-    while at < journal.len() {
+    while at < wal.len() {
         let left_in_block = BLOCK - at % BLOCK;
         if left_in_block < HEADER {
             at += left_in_block;
             continue;
         }
-        let Some((kind, length)) = fragment(journal, at) else {
-            let begins = |at| matches!(fragment(journal, at), Some((Kind::Whole | Kind::First, _)));
-            return (!(at + 1..journal.len()).any(begins)).then_some(end);
+        let Some((kind, length)) = fragment(wal, at) else {
+            let begins = |at| matches!(fragment(wal, at), Some((Kind::Whole | Kind::First, _)));
+            return (!(at + 1..wal.len()).any(begins)).then_some(end);
         };
         at += HEADER + length;
         if matches!(kind, Kind::Whole | Kind::Last) {
@@ -69,8 +69,8 @@ pub fn end_before_damage(journal: &[u8]) -> Option<usize> {
 }
 
 /// Returns the kind and length of the fragment at `at`; `None` if there is none or it is damaged.
-fn fragment(journal: &[u8], at: usize) -> Option<(Kind, usize)> {
-    let block = &journal[at..journal.len().min(at - at % BLOCK + BLOCK)];
+fn fragment(wal: &[u8], at: usize) -> Option<(Kind, usize)> {
+    let block = &wal[at..wal.len().min(at - at % BLOCK + BLOCK)];
     let header = block.get(..HEADER)?;
     let kind = match header[6] {
         1 => Kind::Whole,

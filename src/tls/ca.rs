@@ -1,4 +1,4 @@
-//! An authority of Everstep's own: its files in a folder, and the certificates that it signs.
+//! A CA of Everstep's own: its files in a folder, and the certificates that it signs.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -10,54 +10,53 @@ use fs_err::os::unix::fs::OpenOptionsExt;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use statemachine::text::hex;
 use time::OffsetDateTime;
 
 use super::certificate::{date, in_pem, Certificate, DAY};
 
-/// Validity of an authority: ten years.
+/// Validity of a CA: ten years.
 const AUTHORITY_DAYS: i64 = 3653;
 /// Validity of other certificates: the longest that Apple's systems accept.
 const CERTIFICATE_DAYS: i64 = 825;
-/// Beginning of the names of our authorities.
+/// Beginning of the names of our CAs.
 const NAME: &str = "Everstep authority";
-/// The trusted authorities: the one that signs, and during a rotation its predecessors.
-pub(super) const AUTHORITIES: &str = "ca.pem";
+/// The trusted CAs: the one that signs, and during a rotation its predecessors.
+pub(super) const CA_FILE: &str = "ca.pem";
 pub(super) const KEY: &str = "ca.key";
 
-pub(super) struct Authority {
+pub(super) struct Ca {
     folder: PathBuf,
     key: KeyPair,
     pub(super) certificate: Certificate,
-    /// Authorities that are still trusted, but sign no more.
+    /// CAs that are still trusted, but sign no more.
     pub(super) former: Vec<Certificate>,
     /// Seconds since the epoch.
     now: i64,
 }
 
-impl Authority {
-    /// Creates an authority. Its name is unique, so that programs can tell it from others that they trust.
+impl Ca {
+    /// Creates a CA. Its name is unique, so that programs can tell it from others that they trust.
     pub(super) fn create(folder: &Path, former: Vec<Certificate>, now: i64) -> anyhow::Result<Self> {
         let key = KeyPair::generate()?;
-        let certificate = self_signed(&format!("{NAME} {}", hex(&rand::random::<[u8; 4]>())), &key, now)?;
-        let authority = Self { folder: folder.into(), key, certificate, former, now };
+        let certificate = self_signed(&format!("{NAME} {}", hex::encode(rand::random::<[u8; 4]>())), &key, now)?;
+        let ca = Self { folder: folder.into(), key, certificate, former, now };
         // The certificate goes first: after an interruption, the key in the folder still has its certificate.
-        authority.save()?;
-        write(&folder.join(KEY), &authority.key.serialize_pem(), 0o600)?;
-        Ok(authority)
+        ca.save()?;
+        write(&folder.join(KEY), &ca.key.serialize_pem(), 0o600)?;
+        Ok(ca)
     }
 
     pub(super) fn open(folder: &Path, now: i64) -> anyhow::Result<Self> {
-        let mut former = read(&folder.join(AUTHORITIES))?;
+        let mut former = read(&folder.join(CA_FILE))?;
         let path = folder.join(KEY);
         let key = KeyPair::from_pem(&fs_err::read_to_string(&path)?);
         let key = key.with_context(|| format!("{}: contains no usable private key", path.display()))?;
         let own = former.iter().position(|certificate| certificate.public_key == key.public_key_raw());
-        let own = own.with_context(|| format!("{}: belongs to no authority in {AUTHORITIES}", path.display()))?;
+        let own = own.with_context(|| format!("{}: belongs to no CA in {CA_FILE}", path.display()))?;
         Ok(Self { folder: folder.into(), key, certificate: former.remove(own), former, now })
     }
 
-    /// Gives the authority ten more years if it would end before a new certificate. Name and key stay, so certificates of before
+    /// Gives the CA ten more years if it would end before a new certificate. Name and key stay, so certificates of before
     /// and after are valid with either version. Returns true if it has changed.
     pub(super) fn extend(&mut self) -> anyhow::Result<bool> {
         let is_short = self.certificate.expires < self.now + CERTIFICATE_DAYS * DAY;
@@ -68,16 +67,16 @@ impl Authority {
         self.save().map(|()| true)
     }
 
-    /// Writes the trusted authorities.
+    /// Writes the trusted CAs.
     pub(super) fn save(&self) -> anyhow::Result<()> {
         let all: String = std::iter::once(&self.certificate).chain(&self.former).map(pem).collect();
-        write(&self.folder.join(AUTHORITIES), &all, 0o644)
+        write(&self.folder.join(CA_FILE), &all, 0o644)
     }
 
-    /// Writes `FILE.pem` and `FILE.key`. A certificate without hosts is for clients only. None outlives the authority.
+    /// Writes `FILE.pem` and `FILE.key`. A certificate without hosts is for clients only. None outlives the CA.
     pub(super) fn issue(&self, file: &str, common_name: &str, hosts: &[String]) -> anyhow::Result<()> {
         let end = self.certificate.expires;
-        ensure!(end > self.now, "the authority expired at {}: run `everstep tls renew` or `rotate`", date(end));
+        ensure!(end > self.now, "the CA expired at {}: run `everstep tls renew` or `rotate`", date(end));
         let mut params = params(common_name, hosts, self.now, end.min(self.now + CERTIFICATE_DAYS * DAY))?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -93,9 +92,9 @@ impl Authority {
     }
 }
 
-/// Returns true if Everstep has made this authority.
-pub(super) fn is_ours(authority: &Certificate) -> bool {
-    authority.common_name.starts_with(NAME)
+/// Returns true if Everstep has made this CA.
+pub(super) fn is_ours(ca: &Certificate) -> bool {
+    ca.common_name.starts_with(NAME)
 }
 
 /// Reads the certificates in a file: at least one.
@@ -108,7 +107,7 @@ fn self_signed(name: &str, key: &KeyPair, now: i64) -> anyhow::Result<Certificat
     let mut params = params(name, &[], now, now + AUTHORITY_DAYS * DAY)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    // The default is derived from the key, but two versions of an authority must not share a serial number.
+    // The default is derived from the key, but two versions of a CA must not share a serial number.
     params.serial_number = Some(rand::random::<u64>().max(1).into());
     Certificate::parse(params.self_signed(key)?.der())
 }
