@@ -1,4 +1,9 @@
-//! Entry point of the core: applies a proposal completely or not at all.
+//! The state machine's entry point: applies one proposal atomically.
+//!
+//! [`apply`] determines the entry's time and format, gives the entry a budget, and passes its op to the module that
+//! decides it. If the op succeeds, its writes and effects are kept. If the op returns a Reject or exceeds the budget,
+//! they are rolled back. An entry that carries the replicas' agreed refusal is not decided at all: see
+//! [`crate::quarantine`].
 
 use crate::budget::{Budget, Cost};
 use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask};
@@ -18,7 +23,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Answer to an entry that does not decode. Its bytes are the same on every replica, so all replicas refuse it.
+    /// Returns the outcome of a log entry that cannot be decoded. The entry's bytes are the same on every replica, so
+    /// all replicas reject it.
     pub fn unreadable(why: &dyn std::fmt::Display) -> Self {
         Self::refused(Reject::new(code::INVALID_ARGUMENT, format!("the log entry cannot be decoded: {why}")))
     }
@@ -69,7 +75,8 @@ fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal) -> Result<Outcome, F
     Ok(outcome)
 }
 
-/// Decides an op, unless its subject is quarantined.
+/// Decides an op, unless the workflow or other entity that it addresses is quarantined. Fails with `Fault::OverBudget`
+/// if the op has exceeded the entry's budget.
 fn decide_within_budget(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
     let answer = quarantine::guard(ctx, kind, |ctx| decide(ctx, kind))?;
     ctx.txn.budget.check()?;
@@ -103,8 +110,11 @@ fn keep_or_roll_back(ctx: &mut Context<'_, '_>, decided: Decided<answer::Kind>) 
     }
 }
 
-/// Starts the waiting tasks that the proposal takes along for pollers, whatever became of its op. A task that is gone is
-/// left out of the answer. So is one that does not fit into the budget; it stays ready.
+/// Starts the ready tasks that the proposal names for waiting pollers, whether its own op succeeded or was rejected.
+/// Sharing an entry saves each task a `StartTask` entry of its own.
+///
+/// A task that is no longer ready is left out of the answer. A task that does not fit into the budget is left out too,
+/// and stays ready.
 fn start_waiting_tasks(
     ctx: &mut Context<'_, '_>,
     reservations: &[Reservation],
@@ -131,11 +141,13 @@ fn start_waiting_tasks(
     Ok(())
 }
 
-/// Returns the time and format by which a proposal is applied to a shard that has reached those of `shard`.
+/// Returns the time and format under which a proposal is applied, given the shard's current time and format in `shard`.
+/// Neither of them ever goes backwards.
 pub fn shard_row_for(proposal: &Proposal, shard: tables::ShardRow) -> Result<tables::ShardRow, Fault> {
     let proposed = proposal.time_and_seed.as_ref().map(|given| given.now).unwrap_or_default();
     let format = Format::from_number(proposal.format)?.max(shard.format);
-    // The replicas refuse an entry of an older format only if all of them know this rule.
+    // Replicas agree to refuse an entry only if all of them know `Rule::Quarantine`, so a refusal may raise the format
+    // to that rule's.
     let format = if proposal.refusal.is_some() { format.max(Rule::Quarantine.since()) } else { format };
     Ok(tables::ShardRow { time: outbox::not_before_sent(proposed.max(shard.time), format, proposal), format })
 }
@@ -145,7 +157,7 @@ fn unknown() -> Reject {
     Reject::new(code::UNIMPLEMENTED, "unknown operation: this node may run an older version of Everstep")
 }
 
-/// Returns the rule that introduced an op, unless the first format had it.
+/// Returns the rule that introduced an op, or `None` if the op exists in every format.
 fn rule_of(kind: &Kind) -> Option<Rule> {
     match kind {
         Kind::Schedule(_) => Some(Rule::Schedules),
@@ -237,7 +249,8 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
     }
 }
 
-/// Planted bug: nanoseconds of the local clock past the last whole millisecond, as if `apply` had read the clock.
+/// Planted bug: returns the local clock's nanoseconds within the current millisecond, to simulate an `apply` that reads
+/// the clock.
 #[cfg(feature = "bug-local-clock-in-apply")]
 #[expect(clippy::disallowed_methods, reason = "a planted bug")]
 fn local_clock_error() -> i64 {
@@ -269,7 +282,8 @@ mod tests {
         Kind::StartWorkflow(StartWorkflow { namespace, request: Some(request) })
     }
 
-    /// Applies an op together with the start of a waiting task. Returns its answer and the workflow whose task started.
+    /// Applies an op whose proposal also starts a waiting task. Returns the op's answer and the id of the workflow
+    /// whose task started.
     fn with_start(harness: &mut Harness, kind: Kind, task: TaskRef, poll: &str) -> (answer::Kind, Option<String>) {
         let mut proposal = harness.proposal(kind);
         proposal.reservations = vec![Reservation {
@@ -286,7 +300,7 @@ mod tests {
         (answer.kind.expect("an answer"), started.map(|task| task.workflow_id))
     }
 
-    /// Returns a shard on which the task of the workflow "first" waits.
+    /// Returns a shard in which the workflow "first" has a ready workflow task, and that task.
     fn with_waiting_task(format: Format) -> (Harness, TaskRef) {
         let mut harness = Harness::default();
         harness.format = format;
@@ -316,7 +330,7 @@ mod tests {
         assert_eq!(started.as_deref(), Some("first"));
     }
 
-    /// A node of format 1 would not start it.
+    /// A node that knows only format 1 would not start the task, so newer nodes must not start it either.
     #[test]
     fn no_waiting_task_starts_with_another_op_in_format_1() {
         let (mut harness, task) = with_waiting_task(Format::V1);

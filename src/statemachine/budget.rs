@@ -7,8 +7,9 @@
 //!
 //! * Work that can continue in a later entry stops once the budget [is low](Budget::is_low): ticks, sweeps, resets, closing
 //!   and deleting runs, searches for the times of a schedule.
-//! * Once the budget is spent, every read fails with [`Fault::OverBudget`], and `apply` rolls the entry back. A client's call
-//!   is refused. Work that the leader would propose again puts its subject in quarantine.
+//! * Once the budget is spent, every read fails with [`Fault::OverBudget`], and `apply` rolls the entry back. A client's
+//!   request is rejected. If the leader would propose the same work again, the workflow or other entity that causes it
+//!   is quarantined.
 //!
 //! Released formats depend on the prices below. `benches/costly_entries` measures what they amount to.
 
@@ -19,18 +20,19 @@ use proto::weight::Shape;
 use crate::limits::Limits;
 use crate::{Fault, Reject};
 
-/// Steps of looking a row up or of beginning a scan, of each row in a scan, and of writing or deleting a row.
+/// Prices in steps: for a lookup or the start of a scan, for each row that is read, and for each write or delete.
 const SEEK_STEPS: u64 = 20;
 const VISIT_STEPS: u64 = 5;
 const WRITE_STEPS: u64 = 25;
-/// Bytes that are read, and written, in one step.
+/// Number of bytes that one step pays for, when reading and when writing.
 const READ_BYTES_PER_STEP: u64 = 128;
 const WRITTEN_BYTES_PER_STEP: u64 = 48;
 /// A written row is in memory three times: in the transaction, in the store's batch and in its memtable.
 const COPIES_OF_WRITES: u64 = 3;
-/// Memory of a decoded message for each unit of its weight (`proto::weight`).
+/// Estimated memory of a decoded message, in bytes per unit of weight. Weight measures how many parts an encoded
+/// message has (`proto::weight`).
 const BYTES_PER_WEIGHT: u64 = 160;
-/// Rows are weighed only once an entry has spent this many bytes. Most entries never do.
+/// The cost of decoding rows is counted only after an entry has spent this many bytes. Most entries never do.
 const UNWEIGHED_BYTES: u64 = 32 << 10;
 
 const TOO_MANY_PARTS: &str = "the request has too many parts, such as payloads, fields and commands";
@@ -45,12 +47,12 @@ pub struct Cost {
 impl Cost {
     pub const UNLIMITED: Self = Self { steps: u64::MAX, bytes: u64::MAX };
 
-    /// Returns the budget of an entry with these limits.
+    /// Returns the budget that these limits give one log entry.
     pub fn of_entry(limits: &Limits) -> Self {
         Self { steps: limits.entry_steps, bytes: limits.entry_bytes }
     }
 
-    /// Returns one of so many equal parts.
+    /// Returns this cost divided by `parts`.
     pub fn part(self, parts: u64) -> Self {
         Self { steps: self.steps / parts, bytes: self.bytes / parts }
     }
@@ -64,11 +66,11 @@ impl Cost {
     }
 }
 
-/// What an entry has spent, and what it may spend. Reads spend too, so it changes through a shared reference.
+/// What a log entry has spent, and what it may spend. Reads cost too and take `&self`, so the counters are `Cell`s.
 #[derive(Debug)]
 pub struct Budget {
     size: Cost,
-    /// The size, unless the budget was extended.
+    /// The cost above which [`Budget::check`] fails. Equal to `size` unless the budget was extended or lifted.
     limit: Cell<Cost>,
     spent: Cell<Cost>,
 }
@@ -115,28 +117,32 @@ impl Budget {
         }
     }
 
-    /// Returns whether work that can wait should stop. The rest of the budget is for the piece of work that is under way.
+    /// Returns whether more than a quarter of the budget is spent. Work that can continue in a later entry stops then,
+    /// which leaves the rest of the budget for finishing the item in progress.
     pub fn is_low(&self) -> bool {
         self.spent().exceeds(self.size.part(4))
     }
 
-    /// Returns whether work that can be left out should stop.
+    /// Returns whether more than half of the budget is spent. Optional work stops then.
     pub fn is_half_spent(&self) -> bool {
         self.spent().exceeds(self.size.part(2))
     }
 
-    /// Makes sure that a quarter of the budget is left, to record that work was rolled back.
+    /// Raises the limit, if necessary, so that a quarter of the budget is left. After rolling back costly work, an op
+    /// needs this reserve to record the failure.
     pub fn extend(&self) {
         let (limit, more) = (self.limit.get(), self.spent().plus(self.size.part(4)));
         self.limit.set(Cost { steps: limit.steps.max(more.steps), bytes: limit.bytes.max(more.bytes) });
     }
 
-    /// Lets the entry finish, whatever it spends. Work that can wait still stops once the budget is low.
+    /// Removes the hard limit, so that the entry finishes whatever it costs. [`Budget::is_low`] is not affected, so
+    /// work that can be deferred still stops.
     pub fn lift(&self) {
         self.limit.set(Cost::UNLIMITED);
     }
 
-    /// Returns what the entry has too much of, with the setting that allows more.
+    /// Returns a phrase for error messages that names the exceeded limit (steps or bytes) and the setting that raises
+    /// it.
     pub fn excess(&self) -> String {
         match self.spent().steps > self.size.steps {
             true => format!("more than {} steps of work (limits.entry_steps)", self.size.steps),
@@ -167,14 +173,15 @@ impl Budget {
     }
 }
 
-/// Refuses an encoded op with so many parts that decoding it would be too costly. This is checked before the op is proposed,
-/// because an entry is decoded before its budget can count.
+/// Rejects an encoded op that has so many parts (payloads, fields, commands) that decoding it would be too costly. The
+/// check runs before the op is proposed, because replicas decode an entry before its budget starts counting.
 pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Result<(), Reject> {
     use crate::op::op::Kind;
-    // These have long lists by their nature. The parts of other ops may be stored in rows that many entries read.
+    // Task completions, schedules and batch operations contain long lists by nature, so their limit is higher. Other
+    // ops get less because their parts may be stored in rows that many later entries read.
     let has_lists = matches!(op.kind, Some(Kind::CompleteWorkflowTask(_) | Kind::Schedule(_) | Kind::Batch(_)));
     let most = limits.entry_steps / if has_lists { 6 } else { 30 };
-    // No part weighs more than three for each of its bytes.
+    // An encoded byte adds at most 3 to the weight, so a short op need not be weighed.
     if encoded.len() as u64 * 3 <= most {
         return Ok(());
     }
@@ -186,12 +193,12 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
     }
 }
 
-/// Returns whether a refusal is that of [`check_weight`].
+/// Returns whether a Reject comes from [`check_weight`].
 pub fn is_too_heavy(reject: &Reject) -> bool {
     reject.message().starts_with(TOO_MANY_PARTS)
 }
 
-/// Returns whether a refusal names a setting of the budget, which an operator can raise.
+/// Returns whether a Reject's message names one of the budget's settings, which an operator can raise.
 pub fn is_too_costly(reject: &Reject) -> bool {
     ["limits.entry_steps)", "limits.entry_bytes)"].iter().any(|setting| reject.message().contains(setting))
 }

@@ -4,26 +4,26 @@ use crate::limits::Limits;
 use crate::time::MILLISECOND;
 use crate::{op, txn, Format, QueueKey, Reject, Rule, Txn};
 
-/// A proposal that is being applied.
+/// The state of a proposal while it is being applied.
 pub struct Context<'a, 'b> {
     pub txn: &'a mut Txn<'b>,
-    /// Nanoseconds since the epoch; never earlier than for any op applied before on this shard.
+    /// The entry's time in nanoseconds since the epoch. Never earlier than the time of the shard's previous entries.
     pub now: i64,
-    /// Format that the op is applied by; never lower than for any op applied before on this shard.
+    /// The format under which the op is applied. Never older than the format of the shard's previous entries.
     pub format: Format,
     pub limits: Limits,
-    /// Identifies the client's call; the same for each of its retries.
+    /// Identifies the client's request. All retries of a request have the same op id.
     pub op_id: Vec<u8>,
     /// Parked pollers that can receive tasks created by this op.
     pub reservations: Vec<op::Reservation>,
     pub reserved: Vec<op::ReservationAnswer>,
-    /// Set for a client's call, which is refused if it makes the history of a run too long.
+    /// Whether the op is a client's request that must be rejected if it pushes a run's history over a limit.
     pub refuses_over_limit: bool,
-    /// The refusal of a call that made a history too long.
+    /// The Reject to return because this request has pushed a run's history over a limit.
     pub over_limit: Option<Reject>,
     /// Set if the op is unfinished, and must be proposed again.
     pub repeat: bool,
-    /// Whether anything in the shard is quarantined; `None` until that is known.
+    /// Caches whether anything in the shard is quarantined; `None` until the first lookup.
     pub(crate) any_quarantined: Option<bool>,
     ids: Ids,
 }
@@ -59,7 +59,7 @@ impl<'a, 'b> Context<'a, 'b> {
         self.format.has(rule)
     }
 
-    /// Returns how many of the wanted items an op should list, so that listing them takes a small part of the budget.
+    /// Caps the number of items that an op lists, so that listing them takes only a small part of the entry's budget.
     pub fn items_max(&self, wanted: usize) -> usize {
         const STEPS_PER_ITEM: u64 = 256;
         wanted.min((self.txn.budget.size().steps / STEPS_PER_ITEM).max(1).try_into().unwrap_or(usize::MAX))
@@ -95,12 +95,12 @@ impl<'a, 'b> Context<'a, 'b> {
         crate::tables::id_text(&bytes)
     }
 
-    /// Returns an id for the client's call: the same for each of its retries.
+    /// Returns a UUID derived from the op id, so that all retries of a client's request get the same UUID.
     pub fn call_id(&self) -> String {
         crate::tables::id_text(&Ids::new(&self.op_id).next())
     }
 
-    /// Returns a number in [0, bound) derived from the stamp's seed, for jitter.
+    /// Returns a number in [0, bound) derived from the proposal's seed, for jitter.
     pub fn jitter(&mut self, bound: u64) -> u64 {
         if bound == 0 {
             return 0;
@@ -109,7 +109,7 @@ impl<'a, 'b> Context<'a, 'b> {
     }
 }
 
-/// Generates ids from a seed with splitmix64 over its two halves.
+/// A deterministic id generator: splitmix64 over the two halves of a 16-byte seed.
 struct Ids {
     a: u64,
     b: u64,

@@ -18,7 +18,7 @@ const UNITS: [(&str, i64); 9] = [
     ("d", DAY),
 ];
 
-/// Parses a duration and returns nanoseconds. Errors have Go's words.
+/// Parses a duration and returns nanoseconds. Error messages match Go's.
 pub fn parse(text: &str) -> Result<i64, String> {
     let shown = truncate(text, 40);
     let invalid = || format!("time: invalid duration {shown:?}");
@@ -58,7 +58,7 @@ fn scaled(number: &str, unit: i64) -> Option<i64> {
         return None;
     }
     let integer = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<i64>().ok() };
-    // Later digits are less than a nanosecond of any unit.
+    // Digits after the 15th decimal place amount to less than a nanosecond in every unit.
     let kept = truncate(fraction, 15);
     let part = i128::from(integer(kept)?) * i128::from(unit) / 10_i128.pow(kept.len() as u32);
     integer(whole)?.checked_mul(unit)?.checked_add(i64::try_from(part).ok()?)
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_gos_words() {
+    fn error_messages_match_go() {
         for (text, expected) in [
             ("", r#"time: invalid duration """#),
             ("x", r#"time: invalid duration "x""#),

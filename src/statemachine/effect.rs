@@ -1,4 +1,5 @@
-//! Hints to the leader after a commit. Any of them may be lost: recovery finds the same facts in the tables.
+//! Effects: hints to the shard's leader after a commit. Any effect may be lost, because recovery finds the same work in
+//! the tables.
 
 use proto::everstep::quarantine::v1::{Quarantine, Refusal};
 use proto::temporal::api::common::v1::Priority;
@@ -24,14 +25,14 @@ impl TaskType {
     }
 }
 
-/// What is counted about schedules.
+/// An occurrence in a schedule that metrics count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScheduleEvent {
     /// An action was started, this many nanoseconds after it was due.
     Started { late: i64 },
-    /// An action was due longer ago than the catch-up window.
+    /// An action was skipped because it was overdue by more than the catch-up window.
     MissedCatchupWindow,
-    /// An action was dropped because too many wait.
+    /// An action was dropped because the schedule's buffer of waiting actions is full.
     BufferOverrun,
 }
 
@@ -66,12 +67,12 @@ pub enum Effect {
         next_event_id: i64,
         closed: bool,
     },
-    /// A run closed. Only for counters, like `ActivityTimedOut`.
+    /// A run closed. Used only for metrics, like `ActivityTimedOut`.
     RunEnded {
         namespace: String,
         status: WorkflowExecutionStatus,
     },
-    /// Something to count happened in a schedule.
+    /// A schedule started or dropped an action. Used only for metrics.
     ScheduleCounted {
         namespace: String,
         what: ScheduleEvent,
@@ -100,7 +101,7 @@ pub enum Effect {
     CallbackReady,
     /// A batch operation has targets to process.
     BatchReady,
-    /// An entry was refused because no replica could apply it. Only for the log and counters, like `Quarantined`.
+    /// An entry was refused because no replica could apply it. Used only for logging and metrics, like `Quarantined`.
     EntryRefused(Box<Refusal>),
     Quarantined(Box<Quarantine>),
 }

@@ -6,15 +6,15 @@ use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, ServerF
 
 use crate::text;
 
-/// Message of a failure that replaces one that is too large.
+/// Message of the failure that replaces an oversized failure.
 pub const TOO_LARGE: &str = "Failure exceeds size limit.";
 /// Maximum bytes of the failure that a retried activity keeps (Temporal: limit.mutableStateActivityFailureSize.error).
 const RETRY_MAX: usize = 4096;
-/// Bytes that remain of a failure that is too large for an event (Temporal: limit.blobSize.warn).
+/// Size to which a failure is truncated if it is too large for an event (Temporal: limit.blobSize.warn).
 const EVENT_MAX: usize = 512 * 1024;
-/// Bytes that a field is counted with in addition to its text.
+/// Bytes that each field of a failure counts for, in addition to its text.
 const FIELD_OVERHEAD: usize = 4;
-/// Depth from which on causes are dropped when a failure is truncated.
+/// Maximum number of nested causes that a truncated failure keeps.
 const DEPTH_MAX: usize = 20;
 
 /// Returns the failure for a payload that is too large. It is not retryable: a retry would not make the payload
@@ -38,7 +38,7 @@ pub fn for_event(failure: &Failure, blob_bytes: usize) -> Option<Failure> {
     (failure.encoded_len() > blob_bytes).then(replacement)
 }
 
-/// Returns a failure as a retried activity keeps it: truncated if it is too large.
+/// Returns the failure that an activity stores for its next attempt, truncated if the original is too large.
 pub fn for_retry(failure: &Failure) -> Failure {
     if failure.encoded_len() <= RETRY_MAX {
         return failure.clone();
@@ -46,8 +46,8 @@ pub fn for_retry(failure: &Failure) -> Failure {
     Failure { cause: Some(Box::new(truncate(failure, RETRY_MAX))), ..server(TOO_LARGE, false) }
 }
 
-/// Truncates a failure to `room` bytes. Details are dropped; the type takes its share first, then source, message,
-/// stack trace and causes (Temporal: common/failure/failure.go, Truncate).
+/// Truncates a failure to `room` bytes. Details are dropped. The space goes first to the failure's type, then to its
+/// source, message, stack trace and causes (Temporal: common/failure/failure.go, Truncate).
 fn truncate(failure: &Failure, room: usize) -> Failure {
     truncate_to_depth(failure, &mut { room }, DEPTH_MAX)
 }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_source_takes_its_share_before_the_message_and_few_causes_stay() {
+    fn truncation_keeps_the_source_before_the_message_and_limits_cause_depth() {
         let mut failure = application("m".repeat(2000));
         failure.source = "s".repeat(900);
         let cause = for_event(&failure, 1000).and_then(|failure| failure.cause).expect("it is too large");

@@ -1,6 +1,7 @@
-//! Failures of this node, as opposed to refusals that all replicas share.
+//! Faults: failures of this node. A Reject, in contrast, is the same on every replica.
 
-/// I/O error or corruption found while applying an entry. The replica does not go on, because it could diverge.
+/// An I/O error or corruption found while applying an entry. The replica stops applying entries, because it could
+/// otherwise diverge from the others.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("storage: {0}")]
@@ -8,7 +9,7 @@ pub enum Fault {
     /// A row or log entry does not decode, or rows contradict each other.
     #[error("corrupt {what}: {why}")]
     Corrupt { what: &'static str, why: String },
-    /// The cluster uses a format that is newer than this program.
+    /// The cluster uses a newer format than this binary knows.
     #[error(
         "the data has format {found} and this version of everstep knows formats up to {known}: start a newer version"
     )]
@@ -23,7 +24,8 @@ impl Fault {
         Self::Corrupt { what, why: why.to_string() }
     }
 
-    /// Returns whether the entry may be the cause, so that every replica fails alike.
+    /// Returns whether the log entry itself may have caused the fault, in which case every replica fails in the same
+    /// way.
     pub fn may_be_shared(&self) -> bool {
         match self {
             Self::Corrupt { .. } | Self::OverBudget => true,

@@ -1,9 +1,9 @@
 //! Formats: numbered sets of the rules that `apply` follows and of the rows that it writes.
 //!
-//! All replicas of a shard must apply an entry alike, even while half of the nodes run an older version. So each entry
-//! names the format it is applied by, and new rules, ops, fields and tables are used only from their format on. A
-//! cluster switches to a newer format by an entry of the system shard, once every node knows it. A shard never returns
-//! to an older one.
+//! All replicas of a shard must apply an entry in the same way, even while half of the nodes run an older version. So
+//! each entry names the format under which it is applied, and new rules, ops, fields and tables are used only in the
+//! format that introduced them and in later formats. Once every node knows a newer format, an entry in the system shard
+//! switches the cluster to it. A shard never returns to an older format.
 //!
 //! Code asks for a [`Rule`] by its name and never compares formats: `ctx.has(Rule::ListIndex)`. A released format is
 //! frozen and never retires, because logs and backups of any age must stay readable. Old behaviour that takes more than
@@ -11,10 +11,10 @@
 
 use crate::Fault;
 
-/// Defines [`Rule`] from a table of names, each with a sentence and its first format.
+/// Defines [`Rule`] from a table in which each rule has a description, a name and the format that introduced it.
 macro_rules! rules {
     ($($(#[$sentence:meta])+ $name:ident since $format:ident;)*) => {
-        /// A change of behaviour. It holds in its first format and in all later ones.
+        /// A change in behaviour. A rule holds in the format that introduced it and in all later formats.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Rule {
             $($(#[$sentence])+ $name,)*
@@ -45,17 +45,17 @@ rules! {
     NamespaceLimits since V2;
     /// Visibility rows have postings, the index for lists.
     ListIndex since V2;
-    /// An entry also starts the waiting tasks that its reservations name.
+    /// A log entry starts the ready tasks that its poll reservations name, in addition to applying its op.
     WaitingTasksStartWithOps since V2;
 
     // Storage and cluster
     /// Log entries and the shard's row name their format, so that older versions refuse them.
     FormatIsStored since V2;
-    /// New files of snapshots are hashed with BLAKE3 instead of SHA-256.
+    /// New snapshot files are hashed with BLAKE3 instead of SHA-256.
     Blake3Hashes since V2;
-    /// Every call between nodes must identify its cluster.
+    /// Every RPC between nodes must carry the cluster's origin.
     OriginRequired since V2;
-    /// A message between shards is never applied with a time before it was sent.
+    /// A message between shards is never applied at a time earlier than its send time.
     DeliveryNotBeforeSending since V2;
 
     // Workflows
@@ -65,15 +65,15 @@ rules! {
     CronIntervalIsExact since V3;
     /// Null fields of a new run's memo are not stored.
     NullMemoFieldsDropped since V2;
-    /// The minimum gap between two runs counts from the end of the first one's start delay.
+    /// The minimum gap between two runs of a chain counts from the end of the earlier run's start delay.
     RunGapFromExecutionTime since V2;
-    /// The call that makes a history exceed its limit gets an error.
+    /// The request that pushes a history over its limit gets an error.
     CallOverHistoryLimitRefused since V2;
     /// After a reset, the new run asks its started children whether they have closed.
     ResetAsksChildren since V2;
-    /// A search attribute keeps the type that its caller named.
+    /// A search attribute value keeps the type that the client sent with it.
     SentAttributeTypeKept since V2;
-    /// A single text is not a valid KeywordList.
+    /// A single string is not a valid value for a KeywordList search attribute.
     KeywordListMustBeList since V2;
     /// The search attribute TemporalReportedProblems marks workflows whose tasks keep failing.
     ReportedProblems since V2;
@@ -83,7 +83,7 @@ rules! {
     // Workflow tasks
     /// Events caused by a task's own commands do not keep that task from closing the run.
     OwnEventsDoNotPreventClosing since V2;
-    /// A task that fails or times out ends the refusal of signals to a closing run.
+    /// A run that tried to close accepts signals again once its workflow task fails or times out.
     FailedTaskEndsCloseAttempt since V2;
     /// A sticky task that moves to the normal queue keeps its schedule-to-start timeout.
     UnqueuedTaskKeepsDeadline since V2;
@@ -93,21 +93,21 @@ rules! {
     OversizedResultCause since V2;
 
     // Updates
-    /// An update gets a workflow task even while the run waits for its first one.
+    /// An update gets a workflow task at once, even during the run's start delay.
     UpdatesSkipStartDelay since V2;
-    /// A speculative task that no worker takes is replaced by a normal one.
+    /// A speculative workflow task that no worker takes times out and is replaced by a normal task.
     SpeculativeTaskTimesOut since V2;
     /// The first task of a run is recorded even if it only rejects updates.
     FirstTaskNeverDiscarded since V2;
     /// The task that closes a run can still reject updates.
     ClosingTaskRejectsUpdates since V2;
-    /// A worker can accept or reject an update that it knows from a lost task.
+    /// A worker can accept or reject an update that it received with a workflow task that has since been lost.
     UnsentUpdateAnswerable since V2;
     /// A malformed or oversized message about an update fails the workflow task.
     UpdateMessagesValidated since V2;
 
     // Activities
-    /// A paused activity whose task comes back from a lost poller does not become ready.
+    /// A paused activity does not become ready when its task is returned because the poller has gone.
     ReturnedActivityStaysPaused since V2;
     /// A heartbeat updates the identity of the activity's last worker.
     HeartbeatSetsIdentity since V2;
@@ -115,9 +115,10 @@ rules! {
     RestoreAllowsEmptyMask since V2;
 
     // Bounded work
-    /// An entry has a budget of steps and bytes. What does not fit continues in a later entry, or is refused.
+    /// A log entry has a budget of steps and bytes. Work that does not fit continues in a later entry or is rejected.
     EntryBudget since V3;
-    /// An entry that no replica can apply is refused, and what it is about is quarantined.
+    /// An entry that no replica can apply is refused, and the workflow or other entity that it addresses is
+    /// quarantined.
     Quarantine since V3;
     /// Commands cannot name a task queue or a cron schedule of more than 1000 bytes.
     CommandNamesLimited since V3;
@@ -125,29 +126,32 @@ rules! {
     OversizedResetRefused since V3;
     /// A workflow task that a worker fails with the cause RESET_WORKFLOW does not count as a reset.
     WorkerCannotClaimReset since V3;
-    /// The end of an execution timeout does not overflow after a cron schedule's wait of centuries.
+    /// A workflow's expiration time saturates instead of overflowing when its cron schedule first fires centuries
+    /// later.
     ExpirationSaturates since V3;
 
     // Resets
-    /// A repeated reset without a run id is recognised after its workflow has got yet another run.
+    /// A retried reset without a run id is recognised even if the workflow id has had another run since the reset.
     ResetFoundInEarlierRuns since V3;
-    /// A reset cannot keep the start of an activity without its end.
+    /// A reset point cannot lie between an activity's Started event and its closing event.
     ResetKeepsActivitiesWhole since V3;
-    /// The new run of a reset learns of the end of every child that it takes over, whichever runs are deleted or reset again.
+    /// The run that a reset creates is notified when an inherited child closes, even if runs in between were deleted or
+    /// reset again.
     ResetFollowsChildren since V3;
-    /// A reset that terminates another chain with the same workflow id tells that chain's parent.
+    /// A reset that terminates a run of another chain with the same workflow id notifies that chain's parent.
     ResetNotifiesOtherParent since V3;
 
     // Standalone activities
-    /// A closed activity whose task comes back from a lost poller does not become ready.
+    /// A closed standalone activity does not become ready when its task is returned because the poller has gone.
     ReturnedActivityStaysClosed since V3;
-    /// Deleting an earlier run of an activity leaves no row for its id.
+    /// Deleting an earlier run of a standalone activity leaves no row behind for the activity id.
     DeletedActivityLeavesNoRow since V3;
 
     // Lost entries
-    /// The id of a message between shards is at least its time, so a shard that lost entries never uses an id again.
+    /// An outbox message's id is at least its send time, so a shard that has lost log entries never reuses an id.
     MessageIdsFromTime since V3;
-    /// Workflows and schedules can ask again for what they wait for, and ignore reports about something else.
+    /// After shards have lost log entries, workflows and schedules can resend the messages whose replies they await,
+    /// and ignore replies that do not match those messages.
     Resync since V3;
 
     // Load
@@ -159,11 +163,11 @@ rules! {
     PauseEndsBackfills since V3;
 
     // Backups
-    /// The cluster's record says that it was restored, and whether it is frozen.
+    /// The cluster's record says whether the cluster was restored from a backup, and whether it is frozen.
     RestoreIsRecorded since V3;
 }
 
-/// A format. New rules belong to the newest one, until a release freezes it.
+/// A format version. New rules are added to the newest format until a release freezes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Format {
     /// Released with version 0.1.0.
@@ -187,8 +191,8 @@ impl Format {
         self as u32
     }
 
-    /// Returns the format that a row, an entry or another node names. 0 is the first format, which was stored without a
-    /// number.
+    /// Returns the format for a number from a row, a log entry or another node. 0 means the first format, which was
+    /// stored without a number.
     pub fn from_number(number: u32) -> Result<Self, Fault> {
         let known = Self::ALL.into_iter().find(|format| format.number() == number.max(1));
         known.ok_or(Fault::NewerFormat { found: number, known: Self::NEWEST.number() })
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_format_keeps_its_bytes() {
+    fn the_shard_row_of_format_1_contains_only_the_time() {
         let mut harness = Harness::default();
         after_tick(&mut harness, Format::V1);
         let row = harness.kv.rows.values().find(|row| **row == harness.now.to_be_bytes());

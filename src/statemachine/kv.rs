@@ -1,4 +1,4 @@
-//! The store as the core sees it: rows of bytes in key order. In the server this is RocksDB, in tests a map.
+//! The state machine's view of storage: rows of bytes in key order. The server uses RocksDB, and tests use a map.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ impl MemoryKv {
 
 #[cfg(any(test, feature = "testing"))]
 impl MemoryKv {
-    /// Encodes all rows, each key and value after its length.
+    /// Encodes all rows as a sequence of length-prefixed keys and values.
     pub fn dump(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for part in self.rows.iter().flat_map(|(key, value)| [key, value]) {

@@ -1,4 +1,4 @@
-//! The deterministic core: every replica applies each entry of its log with it.
+//! The deterministic state machine, with which every replica applies its shard's log entries.
 //!
 //! ```text
 //!   Proposal { TimeAndSeed, Op } ──► apply(&mut Txn) ──► Outcome { Answer, Effects }
@@ -7,12 +7,15 @@
 //!                          evolve: event ─► rows, as soon as it is recorded
 //! ```
 //!
-//! The core depends on the stored rows and the proposal only: no clock, randomness, I/O, threads or hash-ordered maps.
-//! The time comes from the stamp and never goes backwards within a shard; ids derive from the stamp's seed. A
-//! [`Reject`] is a refusal that is the same on every replica; whatever the op has written is rolled back. (A refused
-//! call may change a run on purpose, such as one that fails its workflow task: it returns `answer::Kind::Reject` as its
-//! answer, and the writes stay.) A [`Fault`] or a panic stops the replica, so that it does not diverge; if all replicas
-//! stop at the same entry, they refuse it and go on ([`quarantine`]). The work of an entry has a [`budget`].
+//! The state machine depends only on the stored rows and the proposal: it has no clock, randomness, I/O, threads or
+//! hash-ordered maps. The current time is the proposal's time, and never goes backwards within a shard. New ids are
+//! derived from the proposal's seed. The work of each entry is bounded by a [`budget`].
+//!
+//! An op can fail in two ways. A [`Reject`] is a refusal that is the same on every replica; whatever the op has written
+//! is rolled back. (Some refused requests change a run on purpose, for example by failing its workflow task. Such an op
+//! succeeds with `answer::Kind::Reject` as its answer, and its writes stay.) A [`Fault`] or a panic stops the replica,
+//! so that it does not diverge. If all replicas stop at the same entry, they agree to refuse that entry and continue
+//! ([`quarantine`]).
 //!
 //! An [`Effect`] is a hint to the leader. No work is lost if effects are lost, because all state in memory can
 //! be rebuilt from the tables.

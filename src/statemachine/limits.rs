@@ -1,9 +1,10 @@
-//! Limits on the sizes and counts of a run. They travel with each proposal, so that all replicas use the same ones.
+//! Size and count limits for runs. Each proposal carries the limits, so that all replicas apply it with the same
+//! values.
 
 use crate::op;
 use crate::time::{MINUTE, SECOND};
 
-/// Defines the limits with their defaults. A proposal carries each in the field of `op::Limits` with the same name.
+/// Defines [`Limits`] and its defaults. A proposal carries each limit in the `op::Limits` field of the same name.
 macro_rules! limits {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $default:expr;)*) => {
         #[derive(Debug, Clone, PartialEq)]

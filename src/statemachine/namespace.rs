@@ -1,4 +1,4 @@
-//! Deletes what a deleted namespace has on a data shard.
+//! Removes a deleted namespace's executions from a data shard, page by page.
 
 use crate::op::{answer, DropNamespace, SweepAnswer};
 use crate::quarantine::{SubjectKind, Swept};
@@ -11,8 +11,8 @@ use crate::{batch, paging, quarantine, schedule, standalone, tables, visibility,
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;
 
-/// Deletes a page of the lists of a deleted namespace and prevents new executions. A run that a closing run starts between
-/// two pages (by cron or retry) is deleted by a later page.
+/// Deletes one page of a deleted namespace's schedules, batch operations, standalone activities and workflows, and
+/// prevents new executions. If cron or a retry starts a run between two pages, a later page deletes that run.
 pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, &op.namespace_id)?;
     if !here.dropped {
@@ -27,7 +27,7 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
         }
     }
     let removed = paging::each_item(ctx, &keys, |ctx, key| {
-        // The other rows of a subject that is left out stay in quarantine.
+        // If deleting an execution keeps failing, the sweep skips it and removes only its visibility row.
         match quarantine::remove_with_namespace(ctx, key, |ctx| remove(ctx, *key))? {
             Swept::Yes => {}
             Swept::LeftOut => visibility::set(ctx, Some(*key), None)?,
@@ -37,7 +37,7 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
     })?;
     let mut next = paging::next_page(&keys, removed, is_cut);
     if next.is_empty() && quarantine::remove_ids_with_namespace(ctx, &op.namespace_id)? {
-        // Every page begins at the start, so any cursor will do.
+        // Every page scans from the start of the lists, so any non-empty cursor will do to ask for another page.
         next = vec![0];
     }
     Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: removed as u32 }))
@@ -56,12 +56,13 @@ fn remove(ctx: &mut Context<'_, '_>, key: VisibleKey) -> Decided<()> {
     Ok(())
 }
 
-/// Deletes a subject that the pages have left out. Its row in the list is gone.
+/// Deletes an execution that [`drop()`] skipped because deleting it kept failing. Its visibility row is already gone.
 pub fn remove_left_out(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     remove_subject(ctx, SubjectKind::try_from(key.entity as i32).unwrap_or_default(), key.run).map(|_| ())
 }
 
-/// Returns false for a workflow without a run.
+/// Deletes a schedule, batch operation, standalone activity or workflow run. Returns `false` if the workflow run does
+/// not exist.
 fn remove_subject(ctx: &mut Context<'_, '_>, kind: SubjectKind, key: RunKey) -> Decided<bool> {
     match kind {
         SubjectKind::Schedule => schedule::remove(ctx, key)?,

@@ -1,5 +1,5 @@
-//! Facts about an op that its leader needs before it proposes it. All other code outside the core that did not create an
-//! op treats it as opaque.
+//! Metadata about an op that the leader needs before proposing it. Outside the state machine, only the code that
+//! creates an op looks inside it; all other code uses these functions.
 
 use proto::everstep::peer::v1::{MatchingQueue, RunRef, TaskHints};
 use proto::everstep::standalone::v1 as standalone;
@@ -11,7 +11,7 @@ use crate::quarantine;
 use crate::standalone::has_task;
 use crate::{op, schedule, Format};
 
-/// Maximum number of activity queues in the hints of one op.
+/// Maximum number of activity task queues in one op's `TaskHints`.
 const ACTIVITY_QUEUES_MAX: usize = 16;
 
 /// Purpose of an op, which decides whether a nearly full disk still accepts it.
@@ -25,7 +25,7 @@ pub enum Purpose {
     Upkeep,
 }
 
-/// Returns the start of a standalone activity.
+/// Returns the op's payload if the op starts a standalone activity.
 fn standalone_start(op: &op::op::Kind) -> Option<&standalone::Start> {
     match op {
         op::op::Kind::Standalone(standalone::Op { kind: Some(standalone::op::Kind::Start(start)) }) => Some(start),
@@ -50,7 +50,7 @@ pub fn completed_run(op: &op::Op) -> Option<RunRef> {
     Some(run_of_task(task))
 }
 
-/// Returns whether the op concerns only the nodes of the cluster or who may call it, and none of its users' data.
+/// Returns whether the op concerns only the cluster itself (nodes, shard placement, format, API keys) and no user data.
 pub fn is_about_cluster(op: &op::Op) -> bool {
     use op::op::Kind;
     matches!(
@@ -118,8 +118,8 @@ pub fn purpose(op: &op::Op) -> Purpose {
     }
 }
 
-/// Returns the runs or queues for which the op may create tasks, as far as the op itself shows, and the queue that a
-/// worker polls next.
+/// Predicts, from the op alone, the runs or task queues for which it may create tasks, and the queue that its worker
+/// will poll next. The leader uses these hints to reserve waiting polls.
 pub fn task_hints(op: &op::Op) -> Option<TaskHints> {
     let created = created_tasks(op);
     match answered_queue(op) {
@@ -128,7 +128,7 @@ pub fn task_hints(op: &op::Op) -> Option<TaskHints> {
     }
 }
 
-/// Returns the queue of the workflow task that the op completes. Tokens of older versions do not name it.
+/// Returns the task queue of the workflow task that the op completes. Task tokens from older versions do not name it.
 fn answered_queue(op: &op::Op) -> Option<MatchingQueue> {
     let op::op::Kind::CompleteWorkflowTask(op) = op.kind.as_ref()? else { return None };
     let task = op.task.as_ref().filter(|task| !task.queue.is_empty())?;
@@ -230,7 +230,7 @@ pub fn run_of_task(task: &op::TaskRef) -> RunRef {
 
 /// Returns the name of an op, as in op.proto.
 pub fn name(kind: &op::op::Kind) -> String {
-    /// Keeps the first word that is written to it, and then ends the formatting.
+    /// A writer that keeps the first string written to it, which is the variant's name, and then aborts the formatting.
     struct FirstWord(String);
     impl std::fmt::Write for FirstWord {
         fn write_str(&mut self, text: &str) -> std::fmt::Result {

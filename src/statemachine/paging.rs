@@ -4,10 +4,10 @@ use crate::reject::{Decided, Stop};
 use crate::tables::{prefix_end, ListId, VisibleKey};
 use crate::{Context, Fault, Kv};
 
-/// Maximum number of rows that are read at a time, and the size after which no further one is read.
+/// A page ends after this many rows, or once its values reach this many bytes.
 const PAGE_ROWS_MAX: u64 = 64;
 const PAGE_BYTES: usize = 256 << 10;
-/// A page has one row for every so many steps of the budget.
+/// Scales the page size with the budget: a page has one row per this many steps.
 const STEPS_PER_PAGE_ROW: u64 = 8192;
 
 /// Calls `each` with key and value of the rows that have a prefix, from the key `from` on. Handles one page, and more while
@@ -40,8 +40,11 @@ pub fn each_row<'a, 'b>(
     }
 }
 
-/// Calls `each` for independent items, such as due deadlines, and returns how many it has handled. The first item has the
-/// whole budget. A later one that does not fit is rolled back, and is the first item of the next entry.
+/// Calls `each` for independent items, such as due deadlines, while the budget lasts, and returns how many it has
+/// handled.
+///
+/// A later item that exceeds the budget is rolled back alone. It becomes the first item of the next entry, where it has
+/// the whole budget. If the first item exceeds the budget, the error is returned.
 pub fn each_item<'a, 'b, T>(
     ctx: &mut Context<'a, 'b>,
     items: &[T],
@@ -64,8 +67,8 @@ pub fn each_item<'a, 'b, T>(
     Ok(items.len())
 }
 
-/// Adds the keys of a list's rows after the encoded key `after`, until there are `max` keys or a small part of the
-/// budget is spent. Returns whether the list may have more rows.
+/// Appends to `keys` the keys of a visibility list that follow the encoded key `after`, until there are `max` keys or
+/// 1/16 of the budget is spent. Returns whether the list may have more rows.
 pub fn list_keys(
     ctx: &Context<'_, '_>,
     list: &ListId,
@@ -85,7 +88,8 @@ pub fn list_keys(
     bad.map_or(Ok(is_cut), Err)
 }
 
-/// Returns the cursor of a sweep that has handled the first of these keys; it is empty after the last row.
+/// Returns the cursor for a sweep's next page, after the first `handled` of `keys` were processed. An empty cursor
+/// means that the sweep is complete.
 pub fn next_page(keys: &[VisibleKey], handled: usize, is_cut: bool) -> Vec<u8> {
     let last = keys.get(handled.wrapping_sub(1)).filter(|_| is_cut || handled < keys.len());
     last.map(VisibleKey::encode).unwrap_or_default()

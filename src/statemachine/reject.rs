@@ -7,7 +7,7 @@ use proto::temporal::api::errordetails::v1 as details;
 
 use crate::op;
 
-/// The numbers of google.rpc.Code that are in use.
+/// The google.rpc.Code values that Everstep uses.
 pub mod code {
     pub const UNKNOWN: i32 = 2;
     pub const INVALID_ARGUMENT: i32 = 3;
@@ -23,7 +23,7 @@ pub mod code {
     pub const UNAVAILABLE: i32 = 14;
 }
 
-/// A refusal that every replica returns alike.
+/// An error for the caller that is the same on every replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reject(pub Box<op::Reject>);
 
@@ -72,7 +72,7 @@ impl Reject {
         )
     }
 
-    /// A limit is reached that lifts once work gets done: the caller should back off and retry.
+    /// A limit is reached that will clear as work completes: the caller should back off and retry.
     pub fn resource_exhausted(cause: ResourceExhaustedCause, message: impl Into<String>) -> Self {
         Self::with_detail(
             code::RESOURCE_EXHAUSTED,
@@ -100,14 +100,14 @@ impl Reject {
     }
 }
 
-/// A Reject as the answer of an op whose writes stay.
+/// Turns a Reject into an ordinary answer, for an op that refuses the request but keeps its writes.
 impl From<Reject> for op::answer::Kind {
     fn from(reject: Reject) -> Self {
         Self::Reject(*reject.0)
     }
 }
 
-/// Reason why deciding an op stopped: the caller's fault (Reject) or this node's (Fault).
+/// Why deciding an op stopped: the request is refused (Reject), or this node has failed (Fault).
 #[derive(Debug)]
 pub enum Stop {
     Reject(Reject),

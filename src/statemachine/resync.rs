@@ -1,8 +1,12 @@
-//! Lets open workflows and schedules ask again for what they wait for, after shards have lost their latest entries.
+//! Repairs the exchange of messages between workflows after shards have lost their latest log entries.
 //!
-//! Each shard then ends at another moment. A message that its source has deleted may never have reached its target, and the
-//! target may have forgotten a child that the source knows as started. So every open run repeats its messages, with the same
-//! request ids. A target that has seen one only answers again.
+//! After such a loss, each shard's state dates from a different moment. A message that the sender has already deleted
+//! from its outbox may never have reached its target, and a shard may have forgotten a child that the parent has
+//! recorded as started. Without repair, the sender would wait forever.
+//!
+//! So every open run and schedule resends the messages whose replies it still awaits. The messages keep their request
+//! ids, so a target that has already applied a message only replies again. The scan for open runs is driven by
+//! deadlines, one page per entry.
 
 use crate::op::{answer, Done};
 use crate::reject::Decided;
@@ -12,11 +16,11 @@ use crate::workflow::reset::messages::{repeat_external, repeat_start};
 use crate::workflow::Run;
 use crate::{child, outbox, Context};
 
-/// Maximum number of rows that one entry looks at. Their own deadlines then fire before the next ones are looked for, and so do
-/// all other deadlines that have become due.
+/// Maximum number of visibility rows that one entry scans. The deadlines that it sets for those rows, and all other due
+/// deadlines, fire before the next page is scanned.
 const PAGE_MAX: usize = 256;
 
-/// Begins the search for open runs and schedules, from the start if one is under way.
+/// Starts the scan for open runs and schedules. A scan that is in progress starts over.
 pub fn begin(ctx: &mut Context<'_, '_>) -> answer::Kind {
     continue_from(ctx, Vec::new());
     answer::Kind::Done(Done {})
@@ -27,7 +31,8 @@ fn continue_from(ctx: &mut Context<'_, '_>, position: Vec<u8>) {
     DeadlineKey::new(ctx.now, DeadlineKind::Resync, RunKey::NONE).put(ctx.txn, "");
 }
 
-/// Gives the next open runs and schedules a deadline each, so that each has the budget of an entry to itself.
+/// Scans the next page, and sets a deadline for each open run and schedule in it. Each of them resends its messages
+/// when its deadline fires, and can then have an entry's whole budget.
 pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
     let Some(mut position) = tables::resync_position(ctx.txn)? else { return Ok(()) };
     for _ in 0..PAGE_MAX {
@@ -40,7 +45,7 @@ pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
             List::Schedules => Some(DeadlineKind::ResyncSchedule),
             List::Batches | List::Activities => None,
         };
-        // A list has its open rows first.
+        // Open rows sort first in a visibility list, so the first closed row ends the scan of that list.
         position = match kind.filter(|_| !key.closed) {
             Some(kind) => {
                 DeadlineKey::new(ctx.now, kind, key.run).put(ctx.txn, "");
@@ -56,7 +61,7 @@ pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
     Ok(())
 }
 
-/// Repeats the messages of an open run, in the order of their events.
+/// Resends an open run's child starts, signals and cancel requests, in the order of their Initiated events.
 pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(run) = tables::run(ctx.txn, key.run)?.map(|row| Run::new(key.run, row)).filter(Run::is_open) else {
         return Ok(());
@@ -90,7 +95,7 @@ pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> 
     }
 }
 
-/// Returns the first row of a run's table whose initiated event is at least `event_id`.
+/// Returns the run's first row in `table` whose initiated event id is at least `event_id`.
 fn first_from<M: prost::Message + Default>(
     ctx: &Context<'_, '_>,
     run: &Run,
@@ -102,7 +107,8 @@ fn first_from<M: prost::Message + Default>(
     Ok(row.map(|(_, value)| tables::decode("row of a message", &value)).transpose()?)
 }
 
-/// Tells the parent again that a child waits for its first task. A parent that does not know the child ends it.
+/// Reports again to the parent that this child exists and waits for its first workflow task. A parent that does not
+/// know the child terminates it.
 fn report_start(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     let Some(parent) = child::end::parent_of(run) else { return Ok(()) };
     child::start::report(ctx, &parent, child::start::reference(run), 0)

@@ -10,7 +10,7 @@ use crate::time::{duration, nanos_of, nanos_or_zero, SECOND, TIMEOUT_MAX};
 
 const INITIAL_INTERVAL: i64 = SECOND;
 const BACKOFF_COEFFICIENT: f64 = 2.0;
-/// Default maximum interval as a multiple of the initial one.
+/// The default maximum interval, as a multiple of the initial interval.
 const MAXIMUM_FACTOR: i64 = 100;
 /// Prefix of the entries in `non_retryable_error_types` that name a kind of timeout.
 const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
@@ -29,7 +29,7 @@ pub fn fill_in(policy: &mut RetryPolicy) {
     }
 }
 
-/// Validates a policy. One that allows a single attempt is always valid.
+/// Validates a retry policy. A policy that allows only one attempt is always valid.
 pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     if policy.maximum_attempts == 1 {
         return Ok(());
@@ -60,7 +60,7 @@ pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the name of a timeout as messages and error types have it.
+/// Returns a timeout type's name as it appears in failure messages and in `non_retryable_error_types`.
 pub fn timeout_name(kind: TimeoutType) -> &'static str {
     match kind {
         TimeoutType::Unspecified => "Unspecified",
@@ -100,7 +100,7 @@ pub fn is_retryable(failure: Option<&Failure>, policy: &RetryPolicy) -> bool {
     }
 }
 
-/// Returns the delay that the failure itself requests; 0 counts as none.
+/// Returns the failure's `next_retry_delay`, or `None` if it is unset or not positive.
 pub fn requested_delay(failure: Option<&Failure>) -> Option<i64> {
     match failure?.failure_info.as_ref()? {
         FailureInfo::ApplicationFailureInfo(info) => {
@@ -110,8 +110,8 @@ pub fn requested_delay(failure: Option<&Failure>) -> Option<i64> {
     }
 }
 
-/// Limits a delay to the policy's maximum interval. Workflows do this with the delay that a failure requests,
-/// activities don't.
+/// Caps a delay at the policy's maximum interval. The cap applies to a failure's `next_retry_delay` for workflows, but
+/// not for activities.
 pub fn limit_delay(policy: &RetryPolicy, delay: i64) -> i64 {
     match nanos_or_zero(policy.maximum_interval.as_ref()) {
         maximum if maximum > 0 => delay.min(maximum),
@@ -141,8 +141,8 @@ pub fn interval(policy: &RetryPolicy, attempt: i32) -> i64 {
     (delay as i64).min(maximum)
 }
 
-/// Returns the delay between `attempt` and the next one, or the reason why there is no next one. Retries end at
-/// `expires`; 0 means never.
+/// Returns the delay between `attempt` and the next attempt, or the reason not to retry. No retry may start after the
+/// time `expires`; 0 means no limit.
 pub fn backoff(
     policy: &RetryPolicy,
     attempt: i32,
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_in_a_policy_has_its_text() {
+    fn invalid_policies_get_specific_error_messages() {
         let listed =
             |kind: &str| RetryPolicy { non_retryable_error_types: vec![kind.into()], ..policy(SECOND, 2.0, 0, 0) };
         let cases = [
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_outermost_failure_decides() {
+    fn only_the_outermost_failure_determines_retryability() {
         let strict = RetryPolicy {
             non_retryable_error_types: vec!["Fatal".into(), "TemporalTimeout:StartToClose".into()],
             ..Default::default()

@@ -1,15 +1,15 @@
 //! Parses times in RFC 3339 format, as Go does.
 //!
-//! chrono does the calendar arithmetic, but its parser accepts other texts than Go's: a space or a lower-case letter as separator,
-//! and leap seconds, but no comma before the fraction. The list index stores what this function returns, so the accepted texts are
-//! part of the released formats.
+//! chrono does the calendar arithmetic, but its parser differs from Go's: it accepts leap seconds and a space or a
+//! lower-case letter as the separator, and it refuses a comma before the fraction. The list index stores the parsed
+//! times, so the set of accepted strings is part of the released formats.
 
 use chrono::NaiveDate;
 
 use crate::time::SECOND;
 
 /// Parses an RFC 3339 time with a zone, as Go's time.RFC3339Nano does, and returns nanoseconds since the epoch. Times
-/// outside the range of 64 bits (years 1677 to 2262) become the nearest one within it.
+/// outside the 64-bit range (years 1677 to 2262) are clamped to it.
 pub fn nanos(text: &str) -> Option<i64> {
     let bytes = text.as_bytes();
     if !text.is_ascii() || bytes.len() < "2006-01-02T15:04:05Z".len() {

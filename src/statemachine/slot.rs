@@ -3,10 +3,12 @@
 /// Number of slots in a cluster; it can never change.
 pub const SLOTS: u16 = 4096;
 
-/// First part of the keys of rows that are ordered over the whole shard, not within a slot.
+/// The pseudo-slot that prefixes the keys of shard-wide rows, which are ordered across the shard instead of within a
+/// slot.
 pub const SHARD_WIDE: u16 = u16::MAX;
 
-/// Returns the slot of a workflow id: FNV-1a over namespace id, a zero byte and workflow id, folded. A test freezes it.
+/// Returns a workflow's slot: the FNV-1a hash of namespace id, a zero byte and workflow id, folded to 12 bits. Row keys
+/// contain the slot, so this function must never change; a test pins its results.
 pub fn slot_of(namespace_id: &str, workflow_id: &str) -> u16 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in namespace_id.bytes().chain([0]).chain(workflow_id.bytes()) {

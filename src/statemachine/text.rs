@@ -1,12 +1,12 @@
-//! Helpers for texts.
+//! String helpers.
 
-/// Returns the beginning of a text, at most `bytes_max` bytes long and without a part of a character.
+/// Returns the longest prefix of `text` that has at most `bytes_max` bytes and ends at a character boundary.
 pub fn truncate(text: &str, bytes_max: usize) -> &str {
     let end = (0..=bytes_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     text.get(..end.unwrap_or_default()).unwrap_or_default()
 }
 
-/// Converts the name of an enum's value: `EVENT_TYPE_TIMER_FIRED` without its prefix is `TimerFired`.
+/// Converts a protobuf enum value's name to PascalCase without `prefix`: `EVENT_TYPE_TIMER_FIRED` becomes `TimerFired`.
 pub fn pascal_case(name: &str, prefix: &str) -> String {
     let lowered = |(at, letter): (usize, char)| if at == 0 { letter } else { letter.to_ascii_lowercase() };
     name.strip_prefix(prefix)
@@ -26,7 +26,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_values_lose_their_prefix() {
+    fn enum_names_become_pascal_case_without_their_prefix() {
         assert_eq!(pascal_case("EVENT_TYPE_TIMER_FIRED", "EVENT_TYPE_"), "TimerFired");
         assert_eq!(pascal_case("RPS_LIMIT", "RESOURCE_EXHAUSTED_CAUSE_"), "RpsLimit");
     }

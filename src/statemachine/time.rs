@@ -7,14 +7,14 @@ pub const SECOND: i64 = 1_000_000_000;
 pub const MINUTE: i64 = 60 * SECOND;
 pub const HOUR: i64 = 60 * MINUTE;
 pub const DAY: i64 = 24 * HOUR;
-/// Maximum of all timeouts: longer ones are shortened to it, as in Temporal (100 years of 365 days).
+/// The longest timeout, 100 years of 365 days. Longer timeouts are capped at this value, as in Temporal.
 pub const TIMEOUT_MAX: i64 = 100 * 365 * DAY;
 
 pub fn timestamp(nanos: i64) -> Timestamp {
     Timestamp { seconds: nanos.div_euclid(SECOND), nanos: nanos.rem_euclid(SECOND) as i32 }
 }
 
-/// Returns `None` for 0.
+/// Converts nanoseconds since the epoch to a timestamp. 0 means unset and gives `None`.
 pub fn timestamp_if_set(nanos: i64) -> Option<Timestamp> {
     (nanos != 0).then(|| timestamp(nanos))
 }
@@ -23,17 +23,17 @@ pub fn duration(nanos: i64) -> Duration {
     Duration { seconds: nanos / SECOND, nanos: (nanos % SECOND) as i32 }
 }
 
-/// Returns `None` for 0.
+/// Converts nanoseconds to a duration. 0 means unset and gives `None`.
 pub fn duration_if_set(nanos: i64) -> Option<Duration> {
     (nanos != 0).then(|| duration(nanos))
 }
 
-/// Returns nanoseconds, at most what 64 bits can hold (292 years).
+/// Converts a duration to nanoseconds, saturating at the 64-bit limit (292 years).
 pub fn nanos_of(duration: &Duration) -> i64 {
     duration.seconds.saturating_mul(SECOND).saturating_add(i64::from(duration.nanos))
 }
 
-/// Returns 0 if the duration is absent.
+/// Converts a duration to nanoseconds, or returns 0 if it is absent.
 pub fn nanos_or_zero(duration: Option<&Duration>) -> i64 {
     duration.map(nanos_of).unwrap_or_default()
 }

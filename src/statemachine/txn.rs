@@ -1,4 +1,5 @@
-//! A transaction: holds the writes of a batch of log entries over a store until they are written together.
+//! Transactions: the writes of a batch of log entries are buffered in memory, on top of the store, until they are
+//! written together.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +12,18 @@ use crate::{Effect, Fault};
 /// New value of a key; `None` deletes the key.
 type Change = Option<Vec<u8>>;
 
-/// Writes of a batch of proposals, visible to reads at once. A savepoint per proposal lets a Reject undo its writes.
+/// The buffered writes of a batch of proposals. Reads see these writes at once. Each proposal begins with a savepoint,
+/// so that a Reject undoes only that proposal's writes.
 pub struct Txn<'a> {
     base: &'a dyn Kv,
     writes: BTreeMap<Vec<u8>, Change>,
-    /// The previous entry in `writes` of each key that was changed since the last savepoint.
+    /// The undo log: for each write since the last savepoint, the key and its previous entry in `writes`.
     undo: Vec<(Vec<u8>, Option<Change>)>,
     effects: Vec<Effect>,
     /// The budget of the entry that is being applied. Reads fail once it is spent.
     pub budget: Budget,
-    /// What that entry is working on. It outlives a panic.
+    /// The workflow or other entity that the current entry is working on. Still readable after a panic, so that the
+    /// entity can be quarantined.
     pub suspect: Suspect<'a>,
 }
 

@@ -1,5 +1,6 @@
-//! The command that requests the cancellation of an activity. An activity that no worker has started closes at once,
-//! after all other events of the task's commands. A started one learns of the request from its next heartbeat.
+//! The command that requests an activity's cancellation. An activity that no worker has started is canceled at once;
+//! its Canceled event follows the events of the task's other commands. A started activity learns of the request in its
+//! next heartbeat response.
 
 use bytes::Bytes;
 use proto::temporal::api::command::v1::RequestCancelActivityTaskCommandAttributes;
@@ -60,7 +61,8 @@ pub fn decide(
     Ok(true)
 }
 
-/// Returns whether the activity has closed while this task was running, so that the worker could not know.
+/// Returns whether the activity's closing event is buffered: the activity closed while this workflow task was running,
+/// so the worker could not know.
 fn end_is_buffered(ctx: &Context<'_, '_>, run: &Run, scheduled_event_id: i64) -> Decided<bool> {
     use Attributes as A;
     if run.row.buffered_events == 0 {

@@ -78,8 +78,8 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseActivity) -> Decided<answer::K
     each(ctx, run, target, |ctx, run, activity| pause_one(ctx, run, activity, &info))
 }
 
-/// Pauses an activity. A waiting one is not handed out; a running one learns of the pause from its heartbeat, and its
-/// next attempt waits. All timeouts stop. Pausing a paused activity changes nothing.
+/// Pauses an activity and stops all its timeouts. A waiting activity is not handed to workers. A running attempt learns
+/// of the pause in its heartbeat response, and the next attempt waits. Pausing a paused activity changes nothing.
 pub fn pause_one(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, mut activity: Activity, info: &PauseInfo) {
     if activity.pause.is_some() {
         return;
@@ -104,7 +104,7 @@ pub fn unpause(ctx: &mut Context<'_, '_>, op: &UnpauseActivity) -> Decided<answe
     each(ctx, run, target, |ctx, run, activity| unpause_one(ctx, run, activity, request))
 }
 
-/// Unpauses an activity. A waiting one becomes ready at once, or after a random delay up to the request's jitter.
+/// Unpauses an activity. A waiting activity becomes ready at once, or after a random delay up to the request's jitter.
 pub fn unpause_one(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -140,9 +140,9 @@ pub fn reset(ctx: &mut Context<'_, '_>, op: &ResetActivity) -> Decided<answer::K
     each(ctx, run, target, |ctx, run, activity| reset_one(ctx, run, activity, request))
 }
 
-/// Resets an activity to attempt 1. A waiting one becomes ready at once. A running first attempt goes on and learns of
-/// the reset from its heartbeat. The worker of a later attempt is cut off, because its token names an attempt that is
-/// gone.
+/// Resets an activity to attempt 1. A waiting activity becomes ready at once. A running first attempt continues, and
+/// learns of the reset in its heartbeat response. The worker of a later attempt gets NotFound, because its task token
+/// has the old attempt number.
 pub fn reset_one(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -167,7 +167,7 @@ pub fn reset_one(
     transitions::reschedule(ctx, owner, &mut activity, at);
 }
 
-/// Applies a change to each activity that a request names, unless this call was applied before.
+/// Applies a change to each activity that a request names, unless the request was already applied.
 fn each(
     ctx: &mut Context<'_, '_>,
     mut run: Run,

@@ -1,6 +1,8 @@
-//! Due times of an activity: four timeouts and the end of its retry backoff. Only the earliest one has a deadline row.
-//! A heartbeat does not rewrite that row: when the row comes due, the real due time is computed again, and armed if it
-//! is later.
+//! An activity's due times: its four timeouts and the end of its retry backoff.
+//!
+//! Only the earliest due time has a row in the deadline table. A heartbeat postpones the heartbeat timeout without
+//! rewriting that row, so a row can fire too early. When a row fires, the real due time is therefore computed again,
+//! and a new row is stored if that time is still in the future.
 
 use proto::temporal::api::enums::v1::{RetryState, TimeoutType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
@@ -15,7 +17,7 @@ use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::workflow::Run;
 use crate::{retry_policy, Context, Effect};
 
-/// The event that is due next.
+/// What happens at an activity's next due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Due {
     Retry,
@@ -59,9 +61,11 @@ fn key(owner: &impl Owner, activity: &Activity) -> DeadlineKey {
     }
 }
 
-/// Returns the earliest due time. Of two equal ones, it returns the timeout that workflows see on Temporal:
-/// schedule-to-start while no worker has the activity, then schedule-to-close, because on Temporal an attempt never
-/// starts in the instant it is scheduled. A paused activity has no due time: all timeouts stop.
+/// Returns an activity's earliest due time. A paused activity has none, because all its timeouts stop.
+///
+/// Ties go to the timeout that workflows see on Temporal. For a waiting activity that is schedule-to-start. For a
+/// started activity it is schedule-to-close, because on Temporal an attempt never starts in the instant it is
+/// scheduled.
 fn next(activity: &Activity) -> Option<(i64, Due)> {
     if activity.pause.is_some() {
         return None;
@@ -87,7 +91,7 @@ fn next(activity: &Activity) -> Option<(i64, Due)> {
     candidates.into_iter().flatten().min_by_key(|(at, _)| *at)
 }
 
-/// Returns the open run and the activity of a deadline row that came due, or `None` if the row is stale.
+/// Returns the open run and the activity that a fired deadline belongs to, or `None` if the deadline is stale.
 fn due(ctx: &Context<'_, '_>, key: &DeadlineKey) -> Decided<Option<(Run, Activity)>> {
     let Some(run) = tables::run(ctx.txn, key.run)?.map(|row| Run::new(key.run, row)).filter(Run::is_open) else {
         return Ok(None);
@@ -95,7 +99,7 @@ fn due(ctx: &Context<'_, '_>, key: &DeadlineKey) -> Decided<Option<(Run, Activit
     Ok(due_activity(ctx, key)?.map(|activity| (run, activity)))
 }
 
-/// Returns the activity of a deadline row that came due, or `None` if the row is stale.
+/// Returns the activity that a fired deadline belongs to, or `None` if the deadline is stale.
 pub fn due_activity(ctx: &Context<'_, '_>, key: &DeadlineKey) -> Decided<Option<Activity>> {
     let activity = tables::activity(ctx.txn, key.run, key.entity)?;
     let current = activity.filter(|activity| activity.stamp == key.stamp && activity.deadline == key.due);
@@ -116,7 +120,8 @@ pub fn fire_retry(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     Ok(())
 }
 
-/// Handles the deadline of an activity. Heartbeats may have moved the real due time.
+/// Handles an activity's fired deadline: times the attempt out or ends the retry backoff. If heartbeats have postponed
+/// the due time, stores a new deadline instead.
 pub fn fire(ctx: &mut Context<'_, '_>, mut owner: impl Owner, mut activity: Activity) -> Decided<()> {
     match next(&activity) {
         Some((at, Due::Timeout(kind))) if at <= ctx.now => return time_out(ctx, owner, activity, kind),
@@ -163,8 +168,8 @@ fn time_out(
     owner.close(ctx, &activity, End::TimedOut { failure, retry_state })
 }
 
-/// Returns the failure of a timeout. As on Temporal, that of a standalone activity has no source, and a workflow always
-/// reads that there was no time for a retry if schedule-to-close ends its activity.
+/// Returns the failure for an activity timeout. As on Temporal, a standalone activity's failure has no source, and a
+/// workflow activity's schedule-to-close timeout always has the message that there was not enough time for a retry.
 fn timeout_failure(kind: TimeoutType, is_standalone: bool) -> Failure {
     let message = match kind {
         TimeoutType::ScheduleToClose if !is_standalone => texts::NO_TIME_LEFT.to_owned(),

@@ -1,4 +1,4 @@
-//! Applies the events of activities to their rows. The row of a pending activity also holds state that has no event:
+//! Applies activity events to the activities' rows. A pending activity's row also holds state that has no event:
 //! attempts, starts, heartbeats, pauses, options and stamps.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -19,7 +19,7 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(
             tables::put_activity_id(txn, run.key, &activity.activity_id, activity.scheduled_event_id);
             run.row.pending_activities += 1;
         }
-        // Written together with the closing event, which removes the row.
+        // The Started event changes nothing: it is written together with the closing event, which removes the row.
         Some(A::ActivityTaskStartedEventAttributes(_)) => {}
         Some(A::ActivityTaskCancelRequestedEventAttributes(a)) => {
             if let Some(mut activity) = tables::activity(txn, run.key, a.scheduled_event_id)? {

@@ -1,4 +1,4 @@
-//! Ends an attempt with the worker's answer: completed, failed or canceled.
+//! Ends an activity attempt with the worker's response: completed, failed or canceled.
 
 use prost::Message;
 use proto::temporal::api::failure::v1::Failure;
@@ -32,7 +32,8 @@ pub fn cancel(ctx: &mut Context<'_, '_>, op: &CancelActivity) -> Decided<answer:
     cancel_of(ctx, run, op)
 }
 
-/// Completes the running attempt. By activity id, a worker can also complete an activity that has not started.
+/// Completes the running attempt. A request that names the activity by id can also complete an activity that has not
+/// started.
 pub fn complete_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &CompleteActivity) -> Decided<answer::Kind> {
     if owner.seen_before(&ctx.op_id) {
         return DONE;
@@ -77,7 +78,7 @@ pub fn fail_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &FailActivi
     Ok(answer)
 }
 
-/// Cancels the running attempt, as a worker answers a cancellation request.
+/// Cancels the running attempt. A worker sends this to confirm a cancellation request.
 pub fn cancel_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &CancelActivity) -> Decided<answer::Kind> {
     if owner.seen_before(&ctx.op_id) {
         return DONE;

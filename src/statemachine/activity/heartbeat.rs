@@ -1,4 +1,4 @@
-//! Heartbeats of activities. They write no event, and no row but the activity's own.
+//! Activity heartbeats. A heartbeat writes no event and changes only the activity's row.
 
 use prost::Message;
 

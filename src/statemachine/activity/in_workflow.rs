@@ -1,4 +1,4 @@
-//! Activities of workflows: their events, and the refusals that workers get.
+//! Implements [`Owner`] for a workflow run: the history events of its activities, and the errors that workers get.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
@@ -88,7 +88,8 @@ fn by_id(ctx: &Context<'_, '_>, run: &Run, activity_id: &str) -> Decided<Activit
     Ok(found.ok_or_else(|| Reject::not_found(texts::unknown_id(activity_id)))?)
 }
 
-/// Records the start of the last attempt. Returns the id of the event; 0 if there is none, or none yet.
+/// Records the Started event of the last attempt. Returns the event's id, or 0 if the activity has not started or the
+/// event was buffered.
 fn record_started(ctx: &mut Context<'_, '_>, run: &mut Run, activity: &Activity) -> Decided<i64> {
     if !is_started(activity) {
         return Ok(0);

@@ -1,4 +1,4 @@
-//! Finds the activity that a worker's answer belongs to.
+//! Finds the activity that a worker's response belongs to.
 
 use super::owner::Owner;
 use super::transitions::is_started;
@@ -14,7 +14,8 @@ pub fn run(ctx: &Context<'_, '_>, task: Option<&TaskRef>) -> Decided<Run> {
     Run::load(ctx, &task.namespace_id, &task.workflow_id, &task.run_id)
 }
 
-/// Returns the started activity that a worker answers: by token exactly that attempt, by activity id any attempt.
+/// Returns the started activity that a worker's response is for. A task token must match the running attempt; an
+/// activity id matches any attempt.
 pub fn started(ctx: &Context<'_, '_>, owner: &impl Owner, task: Option<&TaskRef>) -> Decided<Activity> {
     let activity = owner.pending(ctx, reference(task)?)?;
     if !is_started(&activity) {
@@ -23,8 +24,9 @@ pub fn started(ctx: &Context<'_, '_>, owner: &impl Owner, task: Option<&TaskRef>
     Ok(activity)
 }
 
-/// Returns whether a token belongs to the running attempt. After a reset two attempts can have the same number, so the
-/// start time counts too. The stamp doesn't, because it changes with the options, which don't affect a running attempt.
+/// Returns whether a task token belongs to the running attempt. After an activity reset two attempts can have the same
+/// number, so the start time is compared too. The stamp is not compared: it changes with the activity's options, which
+/// don't affect a running attempt.
 pub fn is_attempt(activity: &Activity, task: &TaskRef) -> bool {
     if cfg!(feature = "bug-stale-token") {
         return is_started(activity); // Planted bug: accepts tokens of earlier attempts.

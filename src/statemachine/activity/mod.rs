@@ -1,4 +1,4 @@
-//! Activities: one row each while pending, one file per operation.
+//! Activities. Each pending activity is one row, and each operation on activities has its own file.
 //!
 //! ```text
 //!                 schedule (a command)
@@ -42,7 +42,8 @@ use crate::state::Activity;
 use crate::workflow::Run;
 use crate::{tables, task_queue, Context};
 
-/// A worker that completes a workflow task and receives activities of that task with the answer (eager execution).
+/// The worker that is completing a workflow task, and can receive that task's activities in the response (eager
+/// execution).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EagerTarget {
     pub identity: String,
@@ -63,7 +64,7 @@ pub fn withhold_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Makes ready the activities that [`withhold_all`] removed, if the run is not paused.
+/// Puts the activities that [`withhold_all`] removed back into the ready table, unless the run is paused.
 pub fn hand_out_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if run.row.pending_activities == 0 {
         return Ok(());
@@ -78,7 +79,7 @@ pub fn hand_out_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Makes ready the activities of a run that a reset has rebuilt from events.
+/// Makes all pending activities ready, in a run that a reset has rebuilt from events.
 pub fn make_all_ready(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     for mut activity in tables::activities(ctx.txn, run.key)? {
         transitions::make_ready(ctx, run, &mut activity);

@@ -1,4 +1,4 @@
-//! Validates the options of an activity and fills in missing ones (Temporal: chasm/lib/activity/validator.go).
+//! Validates an activity's options and fills in the defaults (Temporal: chasm/lib/activity/validator.go).
 
 use prost_types::Duration;
 use proto::temporal::api::common::v1::Priority;
@@ -31,7 +31,7 @@ pub struct Timeouts {
 pub struct NoTimeout;
 
 impl Timeouts {
-    /// Reads the four timeouts in the order of the fields. A negative one is an error.
+    /// Converts the four timeouts, given in the order of this struct's fields. A negative timeout is an error.
     pub fn read(given: [Option<&Duration>; 4]) -> Result<Self, String> {
         let names = ["ScheduleToCloseTimeout", "ScheduleToStartTimeout", "StartToCloseTimeout", "HeartbeatTimeout"];
         let mut read = [0; 4];
@@ -45,7 +45,8 @@ impl Timeouts {
         Ok(Self { schedule_to_close, schedule_to_start, start_to_close, heartbeat })
     }
 
-    /// Derives missing timeouts and shortens those that exceed another one. `run_timeout` is 0 if there is none.
+    /// Derives the missing timeouts, and caps each timeout at the timeouts that enclose it. `run_timeout` is 0 if the
+    /// run has none.
     pub fn filled_in(mut self, run_timeout: i64) -> Result<Self, NoTimeout> {
         if self.schedule_to_close > 0 {
             self.schedule_to_start = capped(self.schedule_to_start, self.schedule_to_close);
@@ -69,7 +70,7 @@ impl Timeouts {
     }
 }
 
-/// Returns the smaller of the two, or `limit` if `given` is 0.
+/// Returns the smaller of `given` and `limit`, or `limit` if `given` is 0 (unset).
 fn capped(given: i64, limit: i64) -> i64 {
     match given {
         0 => limit,
@@ -77,7 +78,7 @@ fn capped(given: i64, limit: i64) -> i64 {
     }
 }
 
-/// Validates the task queue of a command. Its kind is normal by default.
+/// Validates a command's task queue, and defaults its kind to normal.
 pub fn queue(given: Option<&TaskQueue>) -> Result<TaskQueue, String> {
     let mut queue = given.ok_or("taskQueue is not set")?.clone();
     if queue.name.is_empty() {
@@ -95,7 +96,8 @@ pub fn queue(given: Option<&TaskQueue>) -> Result<TaskQueue, String> {
     Ok(queue)
 }
 
-/// Refuses a task queue or a cron schedule of a new run that is too long. The API does the same for the start of a workflow.
+/// Rejects a command that starts a run with too long a task queue name or cron schedule. The API checks the same limits
+/// when a client starts a workflow.
 pub fn check_names_of_run(ctx: &Context<'_, '_>, queue: Option<&TaskQueue>, cron_schedule: &str) -> Result<(), String> {
     let queue = queue.map_or("", |queue| queue.name.as_str());
     let too_long = [("TaskQueue", queue), ("CronSchedule", cron_schedule)]
@@ -145,7 +147,7 @@ pub fn check_priority(priority: Option<&Priority>) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Returns the priority of an activity's task: its own, with missing fields from the workflow's.
+/// Returns an activity task's priority: the activity's own, with unset fields taken from the workflow's priority.
 pub fn merged_priority(own: Option<&Priority>, workflow: Option<&Priority>) -> Option<Priority> {
     let (Some(own), Some(workflow)) = (own, workflow) else { return own.or(workflow).cloned() };
     let mut merged = own.clone();
@@ -170,8 +172,8 @@ mod tests {
         Timeouts { schedule_to_close, schedule_to_start, start_to_close, heartbeat }
     }
 
-    /// Timeouts as given, run timeout, timeouts as filled in. Golden: activity.timeouts_are_filled_in and
-    /// activity.run_timeout_caps_activity_timeouts.
+    /// Each case has the given timeouts, the run timeout and the expected timeouts. Golden:
+    /// activity.timeouts_are_filled_in and activity.run_timeout_caps_activity_timeouts.
     #[test]
     fn missing_timeouts_are_derived_and_long_ones_cut() {
         let cases = [

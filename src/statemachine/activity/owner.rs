@@ -11,30 +11,30 @@ use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::{Context, Txn};
 
-/// Facts about the owner that its activities, their tasks and their deadlines need.
+/// Metadata of an activity's owner, which the activity's tasks and deadlines need.
 #[derive(Debug, Clone, Copy)]
 pub struct Metadata<'o> {
-    /// Key of the rows of the activities.
+    /// The key under which the owner's activity rows are stored.
     pub key: RunKey,
     pub namespace_id: &'o str,
     pub namespace: &'o str,
     /// The workflow id, or the id of a standalone activity.
     pub id: &'o str,
     pub run_id: &'o str,
-    /// Empty for a standalone activity.
+    /// The workflow type; empty for a standalone activity.
     pub workflow_type: &'o str,
-    /// Priority that fills in the missing fields of an activity's own.
+    /// The owner's priority, which supplies the fields that an activity's priority leaves unset.
     pub priority: Option<&'o Priority>,
     pub is_standalone: bool,
     /// The workflow is paused, so no activity is handed out.
     pub is_paused: bool,
-    /// Maximum of all timeouts; 0 means none.
+    /// The run timeout, which caps all activity timeouts; 0 means none.
     pub run_timeout: i64,
-    /// Time at which the owner closes anyway; 0 means never. Later deadlines need no row.
+    /// The time at which the owner times out; 0 means never. Activity deadlines at or after this time are not stored.
     pub run_deadline: i64,
 }
 
-/// The end of an activity.
+/// How an activity closed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum End {
     Completed { result: Option<Payloads>, identity: String },
@@ -48,23 +48,24 @@ pub trait Owner: Sized {
 
     fn next_stamp(&mut self) -> u64;
 
-    /// Returns whether this call was applied before, and remembers it if not.
+    /// Returns whether the request with this op id was already applied, and remembers the id if not.
     fn seen_before(&mut self, op_id: &[u8]) -> bool;
 
-    /// Returns the open activity that a worker answers: by token exactly that attempt, by activity id any, started or
-    /// not.
+    /// Returns the pending activity that a worker's response is for. A task token must match the running attempt; an
+    /// activity id matches the activity whether or not it has started.
     fn pending(&self, ctx: &Context<'_, '_>, task: &TaskRef) -> Decided<Activity>;
 
-    /// Returns the refusal of an answer to an attempt that is not running.
+    /// Returns the error for a worker that responds to an attempt that is not running.
     fn not_running(&self) -> Stop;
 
-    /// Returns the refusal of a cancellation that nobody has requested.
+    /// Returns the error for a worker that reports an activity as canceled although no cancellation was requested.
     fn cancel_not_requested(&self) -> Stop;
 
     /// Stores the row of an activity.
     fn save(&mut self, txn: &mut Txn<'_>, activity: &Activity);
 
-    /// Closes a released activity and stores all changes.
+    /// Closes an activity and stores all changes. The caller has removed its ready and deadline rows with
+    /// `transitions::release`.
     fn close(self, ctx: &mut Context<'_, '_>, activity: &Activity, end: End) -> Decided<()>;
 
     /// Stores all changes to the owner.

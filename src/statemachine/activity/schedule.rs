@@ -17,7 +17,8 @@ use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{op, retry_policy, tables, task_queue, Context, Fault};
 
-/// Schedules an activity. Returns its task if the worker that completes the workflow task takes it along.
+/// Schedules an activity. Returns the activity task if it starts eagerly, on the worker that is completing the workflow
+/// task.
 pub fn decide(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
@@ -51,7 +52,8 @@ pub fn decide(
     }
 }
 
-/// Starts the activity for a parked poller that came with the proposal. Without one, puts it in the ready table.
+/// Starts the activity for a parked poller that the proposal has reserved, or else puts the activity in the ready
+/// table.
 pub fn offer(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,

@@ -24,7 +24,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind
     Ok(answer::Kind::ActivityTaskStarted(answer(&run, &activity, &scheduled)))
 }
 
-/// Starts the attempt that a poller wants, unless this poller has it already.
+/// Starts the attempt that the op names for the op's poller. Idempotent: a poll that already has the attempt gets it
+/// again.
 pub fn hand_out(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -52,7 +53,7 @@ pub fn return_task(ctx: &mut Context<'_, '_>, given: &TaskRef) -> Decided<answer
     Ok(answer::Kind::Done(op::Done {}))
 }
 
-/// Makes an attempt ready again whose poller has gone before it got the task.
+/// Makes a started attempt ready again, because its poller went away before receiving the task.
 pub fn take_back(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -73,7 +74,8 @@ fn is_given(activity: &Activity, request_id: &str) -> bool {
     transitions::is_started(activity) && !request_id.is_empty() && activity.request_id == request_id
 }
 
-/// Returns the tasks that a worker took along with this request and still works on, to answer a repeated call.
+/// Returns the running activity tasks that this request started eagerly, so that a retry of the request gets them
+/// again.
 pub fn eager_tasks(ctx: &Context<'_, '_>, run: &Run, request_id: &str) -> Decided<Vec<op::ActivityTaskStarted>> {
     let mut tasks = Vec::new();
     for activity in tables::activities(ctx.txn, run.key)?.iter().filter(|activity| is_given(activity, request_id)) {
@@ -85,7 +87,7 @@ pub fn eager_tasks(ctx: &Context<'_, '_>, run: &Run, request_id: &str) -> Decide
     Ok(tasks)
 }
 
-/// Removes the retry policy. As on Temporal, only a polled task carries it.
+/// Removes the retry policy from an eager activity task. As on Temporal, only a polled task carries the policy.
 pub(super) fn remove_retry_policy(started: &mut op::ActivityTaskStarted) {
     if let Some(response) = started.response.as_mut() {
         response.retry_policy = None;
@@ -100,8 +102,8 @@ fn scheduled_event(kv: &dyn Kv, run: RunKey, event_id: i64) -> Result<ActivityTa
     }
 }
 
-/// Returns the worker's view of a started attempt. A workflow's activity has the timeouts of its event, even if the
-/// options were changed later; the retry policy is the current one (golden: activity.options_can_be_updated).
+/// Returns the poll response for a started attempt. A workflow's activity has the timeouts from its Scheduled event,
+/// even if its options were changed later, but the current retry policy (golden: activity.options_can_be_updated).
 pub fn answer(
     owner: &impl Owner,
     activity: &Activity,

@@ -1,8 +1,8 @@
-//! Error texts of activities in Temporal 1.31's words (tests/golden/expected/activity.*.json).
+//! Activity error messages, worded as in Temporal 1.31 (tests/golden/expected/activity.*.json).
 
-/// For a token: its attempt is not the running one, or the activity does not exist.
+/// The error for a task token whose attempt is not running or whose activity does not exist.
 pub const NOT_RUNNING: &str = "invalid activityID or activity already timed out or invoking workflow is completed";
-/// For pause, unpause, reset and changed options.
+/// The error for a pause, unpause, reset or options update that matches no pending activity.
 pub const NOT_PENDING: &str =
     "Can't find pending activity with such ID. Invalid activityID or activity already completed";
 pub const NO_TARGET: &str = "Either Activity.Id or Activity.Type should be set on request.";
@@ -25,7 +25,7 @@ pub const QUEUE_MISSING: &str = "TaskQueue is not provided";
 pub const POLICY_MISSING: &str = "RetryPolicy is not provided";
 pub const PRIORITY_MISSING: &str = "Priority is not provided";
 
-/// For an activity id that no pending activity has.
+/// Returns the error message for an activity id that matches no pending activity.
 pub fn unknown_id(activity_id: &str) -> String {
     format!(
         "cannot find pending activity with ActivityID {activity_id}, check workflow execution history for more details"

@@ -1,5 +1,8 @@
-//! Steps that the operations on activities share. Rows in the ready and deadline tables are found by the activity's
-//! current fields, so the order matters: release the activity, change it, then make it ready or arm its deadline again.
+//! State transitions that the activity operations share.
+//!
+//! The keys of an activity's ready row and deadline row are computed from the activity's current fields. So the order
+//! matters: first remove both rows with [`release`], then change the activity, then make it ready or arm its deadline
+//! again. Changing the activity first would leave the old rows behind.
 
 use proto::temporal::api::enums::v1::RetryState;
 use proto::temporal::api::failure::v1::Failure;
@@ -58,8 +61,8 @@ pub fn begin(
     owner.save(ctx.txn, activity);
 }
 
-/// Makes the current attempt ready again, because the worker that should have it never received it, unless the activity
-/// was paused since. Stores the row.
+/// Undoes the start of an attempt whose worker never received the task. The attempt becomes ready again, unless the
+/// activity has been paused in the meantime. Stores the row.
 pub fn undo_start(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity) {
     release(ctx, owner, activity);
     if activity.first_attempt_started_time == activity.started_time {
@@ -74,8 +77,8 @@ pub fn undo_start(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &
     make_ready(ctx, owner, activity);
 }
 
-/// Schedules the next attempt after a failed one, or returns the reason why there is none. The next attempt of a paused
-/// activity waits until the activity is unpaused. Stores the row and uses the owner's next stamp.
+/// Schedules the next attempt after a failure, or returns the reason not to retry. A paused activity's next attempt
+/// waits until the activity is unpaused. Gives the activity a new stamp and stores its row.
 pub fn retry(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -111,7 +114,7 @@ pub fn retry(
     Ok(())
 }
 
-/// Turns the row into that of the next attempt. The heartbeat details stay, and the next attempt gets them (golden:
+/// Advances the activity's row to the next attempt, which inherits the heartbeat details (golden:
 /// activity.heartbeat_timeout_keeps_details).
 fn next_attempt(owner: &mut impl Owner, activity: &mut Activity, failure: Option<&Failure>) {
     activity.attempt += 1;
@@ -122,8 +125,8 @@ fn next_attempt(owner: &mut impl Owner, activity: &mut Activity, failure: Option
     forget_reset(activity);
 }
 
-/// Clears a reset request of the attempt that has ended, since it doesn't apply to the next one. Clears the heartbeat
-/// details too, if the reset asked for that.
+/// Clears the reset flag, which applied only to the attempt that has ended. Also clears the heartbeat details if the
+/// reset asked for that.
 fn forget_reset(activity: &mut Activity) {
     activity.reset_requested = false;
     if std::mem::take(&mut activity.reset_heartbeats) {
@@ -136,8 +139,8 @@ pub fn forget_heartbeats(activity: &mut Activity) {
     activity.last_heartbeat_time = 0;
 }
 
-/// Moves the start of the current attempt, which no worker has, on an operator's request. The activity must be
-/// released. As on Temporal, its last failure is forgotten. Stores the row.
+/// Reschedules a waiting attempt for the time `at`, on an operator's request, and stores the row. The caller has called
+/// [`release`]. As on Temporal, the activity's last failure is cleared.
 pub fn reschedule(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity, at: i64) {
     let at = if has_start_delay(owner, activity) { at.max(activity.scheduled_time) } else { at };
     activity.stamp = owner.next_stamp();
@@ -153,13 +156,13 @@ pub fn reschedule(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &
     owner.save(ctx.txn, activity);
 }
 
-/// Returns whether the scheduled time is the end of a start delay, which no attempt precedes. Only standalone activities
-/// have one.
+/// Returns whether `scheduled_time` is the end of a start delay, before which no attempt may start. That is the case
+/// for a standalone activity that has never started.
 pub fn has_start_delay(owner: &impl Owner, activity: &Activity) -> bool {
     owner.metadata().is_standalone && activity.first_attempt_started_time == 0
 }
 
-/// Returns the delay that the retry policy has for the current attempt.
+/// Returns the retry policy's backoff interval for the current attempt.
 fn interval(activity: &Activity) -> i64 {
     activity.retry_policy.as_ref().map(|policy| retry_policy::interval(policy, activity.attempt)).unwrap_or_default()
 }

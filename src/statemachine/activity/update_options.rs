@@ -1,4 +1,4 @@
-//! Changes the options of pending activities, or restores the original ones.
+//! Updates the options of pending activities, or restores their original options.
 
 use prost_types::FieldMask;
 use proto::temporal::api::activity::v1::ActivityOptions;
@@ -54,7 +54,7 @@ pub fn change_asked(request: &UpdateActivityOptionsRequest, format: Format) -> R
     }
 }
 
-/// Changes the fields in the mask, or restores the original options. The schedule of a waiting activity follows.
+/// Changes the options in the mask, or restores the original options. A waiting activity is rescheduled accordingly.
 pub fn change(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -85,8 +85,8 @@ pub fn change(
     Ok(())
 }
 
-/// Returns the end of the last attempt plus the policy's delay. The end is computed from the time the next attempt was
-/// scheduled for.
+/// Returns when the next attempt is due under the changed retry policy: the end of the last attempt plus the new
+/// interval. That end is computed by subtracting the old interval from the attempt's scheduled time.
 fn next_start(activity: &Activity) -> i64 {
     let ended = activity.attempt_scheduled_time.saturating_sub(activity.current_retry_interval);
     let policy = activity.retry_policy.clone().unwrap_or_default();
@@ -191,7 +191,7 @@ fn merge_priority(priority: &mut Priority, from: &Priority, field: &str) {
     }
 }
 
-/// Converts a path of a mask to snake case; clients send both forms.
+/// Converts a field mask path to snake case. Clients send both camel case and snake case.
 pub fn snake_case(path: &str) -> String {
     let mut snake = String::with_capacity(path.len() + 4);
     for letter in path.chars() {
@@ -203,7 +203,8 @@ pub fn snake_case(path: &str) -> String {
     snake
 }
 
-/// Returns all options for the answer. As on Temporal, the queue's kind is set only after a change.
+/// Returns an activity's options for the response. As on Temporal, the task queue's kind is set after an update, but
+/// not after a restore.
 pub fn answered_options(activity: &Activity, restored: bool) -> ActivityOptions {
     let kind = if restored { TaskQueueKind::Unspecified } else { TaskQueueKind::Normal };
     let retry_policy =
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_may_be_in_either_case() {
+    fn mask_paths_may_be_camel_case_or_snake_case() {
         assert_eq!(snake_case("retryPolicy.initialInterval"), "retry_policy.initial_interval");
         assert_eq!(snake_case("start_to_close_timeout"), "start_to_close_timeout");
     }

@@ -1,5 +1,9 @@
-//! Runs at the child: answers a start that its parent repeats, because one of their shards has lost entries or the parent was
-//! reset.
+//! Runs on the child's shard: handles a `StartChild` message that the parent has resent, because the parent was reset
+//! or one of the two shards has lost log entries.
+//!
+//! The child must not run twice, and the parent must not wait forever. If the child exists, its start or close is
+//! reported again. If this shard has lost a child that the parent has recorded as started, the child is created again
+//! with the same run id. If the child may have run and been deleted instead, it is reported as terminated.
 
 use super::{ask, end, start};
 use crate::op::{ChildRef, ScheduleFirstTask, Sender, StartChild};
@@ -8,7 +12,8 @@ use crate::state::NamespaceHere;
 use crate::workflow::{run, Run};
 use crate::{tables, Context, Rule};
 
-/// Handles a start unless it is the first one for this child. `child` has no run ids yet. Returns whether it was handled.
+/// Handles a resent `StartChild` and returns `true`, or returns `false` if the caller must treat the message as a first
+/// start. The run ids in `child` are still empty.
 pub(super) fn handle(
     ctx: &mut Context<'_, '_>,
     message: &StartChild,
@@ -39,8 +44,8 @@ pub(super) fn handle(
     Ok(true)
 }
 
-/// Answers a parent that has recorded the start. A child that this shard has lost begins again, with the run id that the parent
-/// knows.
+/// Replies to a parent that has already recorded the child's start. If this shard has lost the child, the child starts
+/// over with the run id that the parent knows.
 fn answer_about_started(
     ctx: &mut Context<'_, '_>,
     message: &StartChild,
@@ -57,7 +62,8 @@ fn answer_about_started(
     start::schedule_first_task(ctx, &ScheduleFirstTask { child: Some(child) })
 }
 
-/// Returns whether a child without rows must have been lost. One that may have been deleted instead has run, and must not run again.
+/// Returns whether a child that has no rows was certainly lost, and not deleted on request or by retention. A deleted
+/// child has already run, and must not run again.
 fn is_lost(ctx: &Context<'_, '_>, message: &StartChild, child: &ChildRef) -> Decided<bool> {
     let created = tables::id_time(&child.run_id);
     let retention = message.namespace.as_ref().map_or(0, |namespace| namespace.retention);
@@ -65,7 +71,8 @@ fn is_lost(ctx: &Context<'_, '_>, message: &StartChild, child: &ChildRef) -> Dec
     Ok(!may_have_expired && created > tables::namespace_here(ctx.txn, &child.namespace_id)?.latest_deleted_child)
 }
 
-/// Notes the deletion of a run, if it is a child.
+/// When a child run is deleted, raises the namespace's `latest_deleted_child` watermark to the child's creation time.
+/// The watermark distinguishes children that may have been deleted from children that the shard has lost.
 pub fn note_deleted(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     if run.row.parent.is_none() || !ctx.has(Rule::Resync) {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Runs at the child: answers a parent that was reset. The new run of the parent knows that the child has started and
-//! asks whether it has closed, since that may have been reported while no run of the parent was open.
+//! Runs on the child's shard: replies to a parent that was reset. The parent's new run knows that the child has started
+//! and asks whether it has closed, because the child may have reported its close while the parent had no open run.
 
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
@@ -9,10 +9,10 @@ use crate::reject::Decided;
 use crate::workflow::{run, Run};
 use crate::{outbox, tables, Context, Rule};
 
-/// Maximum number of runs of the child's workflow id that are searched for its chain, from the latest one back.
+/// Maximum number of runs with the child's workflow id that are searched for the child's chain, newest first.
 const RUNS_MAX: usize = 100;
 
-/// Reports the end of a closed child again. A running child will report its end itself.
+/// Reports a closed child's result again. A running child needs no reply, because it reports when it closes.
 pub fn decide(ctx: &mut Context<'_, '_>, message: &AskChild) -> Decided<()> {
     let child = message.child.clone().unwrap_or_default();
     let parent = message.parent.clone().unwrap_or_default();
@@ -31,7 +31,8 @@ pub(super) fn report_gone(ctx: &mut Context<'_, '_>, parent: &Sender, child: Chi
     Ok(())
 }
 
-/// Reports the end of a chain again, given its last run.
+/// Reports a child's result to its parent again if `last`, the last run of the child's chain, has closed without a
+/// successor.
 pub(super) fn report_if_closed(ctx: &mut Context<'_, '_>, last: &Run, parent: Sender) -> Decided<()> {
     let has_successor = !last.row.successor_run_id.is_empty() || !last.row.reset_run_id.is_empty();
     if last.is_open() || has_successor {

@@ -116,7 +116,7 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -
 fn check_limits(ctx: &Context<'_, '_>, run: &Run, sent: &Command) -> Result<(), Refused> {
     let sizes = [
         (" Input", sent.input.as_ref().map(Message::encoded_len), ctx.limits.blob_bytes),
-        // Temporal's text has no space here.
+        // Temporal's error message has a space before "Input" but none before "Memo".
         ("Memo", sent.memo.as_ref().map(Message::encoded_len), ctx.limits.memo_bytes),
     ];
     for (field, size, limit) in sizes {

@@ -1,4 +1,4 @@
-//! The end of a run as its parent and its children learn of it, and the parent close policy.
+//! What a closing run sends to its relatives: its result to its parent, and the parent close policy to its children.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::ParentClosePolicy;
@@ -19,14 +19,14 @@ use crate::{external, outbox, Context, Rule};
 
 const REASON: &str = "by parent close policy";
 
-/// Reports the end of a chain to its parent.
+/// Reports the result of a chain's last run to its parent, if it has a parent.
 pub fn report_to_parent(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     let Some(parent) = parent_of(run) else { return Ok(()) };
     let closing = run.new_events().filter_map(|event| event.attributes.as_ref()).filter(|a| is_closing(a)).last();
     report(ctx, run, parent, closing)
 }
 
-/// Returns the parent of a run, with the event that started the child.
+/// Returns a run's parent, with the id of the parent's event that initiated the child.
 pub fn parent_of(run: &Run) -> Option<Sender> {
     let parent = run.row.parent.clone()?;
     Some(Sender {
@@ -38,7 +38,7 @@ pub fn parent_of(run: &Run) -> Option<Sender> {
     })
 }
 
-/// Sends a child's end to a parent. `run` is the last run of the child's chain.
+/// Sends a child's result to its parent. `run` is the last run of the child's chain.
 pub fn report(ctx: &mut Context<'_, '_>, run: &Run, parent: Sender, closing: Option<&Attributes>) -> Decided<()> {
     use Attributes as A;
     let mut report = ReportChildClose { child: Some(reference(run)), status: run.row.status, ..Default::default() };
@@ -70,8 +70,8 @@ fn is_closing(attributes: &Attributes) -> bool {
     )
 }
 
-/// Applies the parent close policy to a child of a closed run, even if the run has a successor. A child that was not started
-/// yet is not started any more.
+/// Applies the parent close policy to a closed run's child, even if the run has a successor. If the child's start is
+/// not recorded yet, the `StartChild` message is withdrawn from the outbox instead.
 pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> {
     if child.run_id.is_empty() {
         outbox::withdraw(ctx, child.outbox_id);

@@ -1,4 +1,4 @@
-//! Applies the events of children to their parent's state.
+//! Applies child workflow events to the parent's state.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;

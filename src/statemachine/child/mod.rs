@@ -1,4 +1,5 @@
-//! Child workflows, on the side of the parent and of the child. Every arrow is a message through the outbox.
+//! Child workflows, on both the parent's and the child's side. The two may be on different shards, so every arrow below
+//! is a message through the outbox.
 //!
 //! ```text
 //!   parent: command ─ Initiated ──StartChild──────────► child: created, without a first task
@@ -8,6 +9,9 @@
 //!           the parent closes ─────EndChild───────────► child: terminated or asked to cancel, as its policy says
 //!           the parent was reset ──AskChild───────────► child: reports its end again, if it has closed
 //! ```
+//!
+//! A child is created without a workflow task, and gets its first task only after the parent has recorded the start. If
+//! the parent closes in between, the child is an orphan, and is terminated before any of its code has run.
 
 pub(crate) mod again;
 pub mod ask;

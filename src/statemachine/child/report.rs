@@ -1,4 +1,4 @@
-//! Runs at the parent: records what its children report.
+//! Runs on the parent's shard: records the starts and results that children report.
 
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
@@ -40,20 +40,19 @@ pub fn start(ctx: &mut Context<'_, '_>, message: &ReportChildStart) -> Decided<(
     wake(ctx, run)
 }
 
-/// Returns the open run of the parent, which may be a run created by a reset, and the pending child that a message is
-/// about.
+/// Returns the parent's open run, which a reset may have created, and the pending child that a report is about.
 fn pending(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
     let (namespace_id, workflow_id, event_id) = (&parent.namespace_id, &parent.workflow_id, parent.initiated_event_id);
     let found = run::open_run_for_event(ctx.txn, namespace_id, workflow_id, &parent.run_id, event_id)?;
     let Some(run) = found else { return Ok(None) };
     let child = tables::child(ctx.txn, run.key, parent.initiated_event_id)?;
-    // A parent that has lost entries may have started another child with the same event since.
+    // A parent whose shard has lost log entries may have reused the event id for a different child.
     let is_reported = |child: &Child| !ctx.has(Rule::Resync) || child.workflow_id == reported.workflow_id;
     Ok(child.filter(is_reported).map(|child| (run, child)))
 }
 
-/// Returns the latest run of the parent's id if a reset has given it this child. The runs that lead there may be deleted, or may
-/// have been reset again.
+/// Returns the latest run with the parent's workflow id, and the child's row, if that run inherited the child through a
+/// reset. This finds the parent even if the runs in between were deleted or reset again.
 fn taken_over(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
     let latest = run::find(ctx.txn, &parent.namespace_id, &parent.workflow_id, "")?;
     let Some(run) = latest.filter(|run| run.is_open() && run.row.last_reset_time != 0) else { return Ok(None) };
@@ -61,7 +60,8 @@ fn taken_over(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> De
     Ok(child.filter(|child| child.run_id == reported.first_run_id).map(|child| (run, child)))
 }
 
-/// Ends a child that was created while its parent was closing. No run waits for it, and it never ran.
+/// Terminates an orphan: a child that was created while its parent was closing. No run waits for the orphan, and it has
+/// never had a workflow task.
 fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Decided<()> {
     if child.run_id.is_empty() {
         return Ok(());
@@ -69,14 +69,15 @@ fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Dec
     let (namespace_id, workflow_id) = (child.namespace_id.clone(), child.workflow_id.clone());
     let orphan = ctx.has(Rule::Resync);
     if let Some((run, recorded)) = orphan.then(|| recorded_by_closed(ctx, &parent, &child)).transpose()?.flatten() {
-        // The report is a repeated one. What the parent has sent since may be lost.
+        // The closed parent had recorded the start, so this report is a repeat and the child is no orphan. The parent's
+        // later messages may have been lost, so they are sent again.
         outbox::send(
             ctx,
             &namespace_id,
             &workflow_id,
             Kind::ScheduleFirstTask(ScheduleFirstTask { child: Some(child) }),
         )?;
-        // A run that was reset has left its children to the new run.
+        // The parent close policy does not apply to a parent that was reset: its children belong to the new run.
         return if run.row.reset_run_id.is_empty() { end::apply_policy(ctx, &run, recorded) } else { Ok(()) };
     }
     let message = EndChild { child: Some(child), parent: Some(parent), cancel: false, orphan };
@@ -84,7 +85,7 @@ fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Dec
     Ok(())
 }
 
-/// Returns the closed parent and its row of the child, if it had recorded the start.
+/// Returns the closed parent run and its row for the child, if the parent had recorded the child's start.
 fn recorded_by_closed(ctx: &Context<'_, '_>, parent: &Sender, reported: &ChildRef) -> Decided<Option<(Run, Child)>> {
     let found = run::find(ctx.txn, &parent.namespace_id, &parent.workflow_id, &parent.run_id)?;
     let Some(run) = found.filter(|run| !run.is_open()) else { return Ok(None) };
@@ -136,7 +137,7 @@ fn record_failed_start(ctx: &mut Context<'_, '_>, run: &mut Run, child: &Child, 
     Ok(())
 }
 
-/// Records the end of a child's chain.
+/// Records a child's result in the parent's history.
 pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<()> {
     let parent = message.parent.clone().unwrap_or_default();
     let reference = message.child.clone().unwrap_or_default();
@@ -146,7 +147,7 @@ pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<(
     };
     let Some((mut run, mut child)) = found else { return Ok(()) };
     if child.run_id.is_empty() {
-        // The report of the end arrived before the report of the start.
+        // The child's close report arrived before its start report, so the start is recorded first.
         outbox::withdraw(ctx, child.outbox_id);
         record_start(ctx, &mut run, &child, &reference.first_run_id)?;
         child = tables::child(ctx.txn, run.key, child.initiated_event_id)?.unwrap_or(child);
@@ -159,7 +160,7 @@ pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<(
     wake(ctx, run)
 }
 
-/// Returns the closing event with the id of the child's last run.
+/// Returns the parent's event for a closed child. The event names the last run of the child's chain.
 fn event(child: &Child, namespace: String, last: ChildRef, message: &ReportChildClose) -> Attributes {
     let namespace_id = child.namespace_id.clone();
     let workflow_execution = Some(WorkflowExecution { workflow_id: last.workflow_id, run_id: last.run_id });

@@ -1,5 +1,5 @@
-//! Runs at the child: creates it without a first workflow task. The task is scheduled once the parent has recorded the
-//! start.
+//! Runs on the child's shard: creates the child without a workflow task. The first task is scheduled once the parent
+//! has recorded the start.
 
 use proto::temporal::api::common::v1::{Priority, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -57,13 +57,14 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
     report(ctx, parent, child, failed)
 }
 
-/// Reports a child whose start is dropped as terminated, since a failed start has no cause for this.
+/// Discards a `StartChild` message and reports the child as terminated, because none of Temporal's causes for a failed
+/// start fits.
 pub fn discard(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
     let namespace_id = message.namespace.as_ref().map(|namespace| namespace.id.clone()).unwrap_or_default();
     let workflow_id = message.initiated.as_ref().map(|initiated| initiated.workflow_id.clone()).unwrap_or_default();
     let parent = message.parent.clone().unwrap_or_default();
     let latest = run::find(ctx.txn, &namespace_id, &workflow_id, "")?;
-    // A repeated start does not end a child that exists.
+    // If the child already exists, the message was a repeat, and the child must not be reported as terminated.
     if latest
         .is_some_and(|run| end::parent_of(&run).as_ref() == Some(&parent) || run.row.first_run_id == message.run_id)
     {
@@ -77,7 +78,7 @@ pub(super) fn is_namespace_deleted(ctx: &Context<'_, '_>, child: &ChildRef) -> D
     Ok(tables::namespace_here(ctx.txn, &child.namespace_id)?.dropped)
 }
 
-/// Reports to the parent that a child was created, or else the cause why it was not.
+/// Reports to the parent that a child was created (`failed_cause` is 0), or why it was not.
 pub fn report(ctx: &mut Context<'_, '_>, parent: &Sender, child: ChildRef, failed_cause: i32) -> Decided<()> {
     let report = ReportChildStart { parent: Some(parent.clone()), child: Some(child), failed_cause };
     outbox::send(ctx, &parent.namespace_id, &parent.workflow_id, Kind::ReportChildStart(report))?;
@@ -153,7 +154,7 @@ pub fn schedule_first_task(ctx: &mut Context<'_, '_>, message: &ScheduleFirstTas
     run.finish(ctx)
 }
 
-/// Returns a reference to a run as a child: its own id and that of the first run of its chain.
+/// Returns a `ChildRef` for a run, with the run's own id and the id of its chain's first run.
 pub fn reference(run: &Run) -> ChildRef {
     ChildRef {
         namespace_id: run.row.namespace_id.clone(),

@@ -25,7 +25,8 @@ use crate::{outbox, Context};
 
 const SIGNAL: &str = "SignalExternalWorkflowExecution";
 const CANCEL: &str = "RequestCancelExternalWorkflowExecution";
-/// A cancel request looks for the start of its target among the commands of its task.
+/// Budget price of a cancel command, which searches its workflow task's commands for the start of its target: one step
+/// per this many commands.
 const COMMANDS_SEARCHED_PER_STEP: usize = 32;
 
 #[expect(deprecated, reason = "namespace and control are still sent")]
@@ -185,7 +186,7 @@ fn check_cancel(sent: &CancelCommand, scope: &Scope<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether an earlier command of this task starts the workflow that this one cancels.
+/// Returns whether an earlier command in the same workflow task starts the workflow that `sent` cancels.
 fn was_just_started(sent: &CancelCommand, scope: &Scope<'_>) -> bool {
     use command::Attributes as A;
     let earlier = scope.commands.iter().filter_map(|command| command.attributes.as_ref()).take_while(|attributes| {

@@ -1,4 +1,4 @@
-//! Applies the events of signals and cancel requests to other workflows to the sender's state.
+//! Applies the events of outgoing signals and cancel requests to the sending run's state.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;

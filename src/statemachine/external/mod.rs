@@ -4,6 +4,10 @@
 //!   sender: command ─ Initiated ──SignalExternal | CancelExternal──► target: Signaled | CancelRequested
 //!           ExternalSignaled | …Failed ◄──────ReportExternal──────── ┘
 //! ```
+//!
+//! Sender and target may be on different shards, so both arrows are messages through the outbox. The sender keeps a row
+//! for each message until the target's report arrives. Each message has a request id, by which the target recognises a
+//! repeat after a reset or a resync.
 
 pub mod command;
 pub mod evolve;
@@ -18,7 +22,7 @@ use crate::workflow::commands::{Refused, Scope};
 use crate::workflow::Run;
 use crate::{outbox, tables, Context, Reject};
 
-/// Returns the run as the sender of a message for one of its events.
+/// Returns the `Sender` for a message that this run sends because of the event `initiated_event_id`.
 pub fn sender(run: &Run, initiated_event_id: i64) -> Sender {
     Sender {
         namespace_id: run.row.namespace_id.clone(),
@@ -29,8 +33,8 @@ pub fn sender(run: &Run, initiated_event_id: i64) -> Sender {
     }
 }
 
-/// Withdraws the signals and cancel requests of a closing run's last task. On Temporal they aren't sent either, because
-/// sending them checks first whether the sender is open.
+/// Withdraws from the outbox the signals and cancel requests of a closing run's last workflow task. Temporal does not
+/// send them either, because it checks that the sender is still open before sending.
 pub fn withdraw_after(ctx: &mut Context<'_, '_>, run: &Run, event_id: i64) -> Decided<()> {
     if run.row.pending_signals == 0 && run.row.pending_cancels == 0 {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Runs at the target: receives signals and cancel requests from other workflows.
+//! Runs on the target's shard: receives signals and cancel requests from other workflows.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{
@@ -49,8 +49,9 @@ fn target(
     }))
 }
 
-/// Returns whether a message has arrived before, at this run or at one that was the latest since the message was first sent. Its
-/// request id has that time.
+/// Returns whether a message was already applied, either to the run `found` or to an earlier run that was the workflow
+/// id's latest at some point since the message was first sent. The request id is a UUID version 7, which contains that
+/// send time.
 fn has_arrived(
     ctx: &Context<'_, '_>,
     found: Option<&Run>,
@@ -129,13 +130,13 @@ pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()
     report(ctx, sender, &message.request_id, 0)
 }
 
-/// Answers the sender of a signal that is dropped.
+/// Discards a signal, and reports to its sender that the target was not found.
 pub fn discard_signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()> {
     let cause = SignalCause::ExternalWorkflowExecutionNotFound as i32;
     report(ctx, &message.sender.clone().unwrap_or_default(), &message.request_id, cause)
 }
 
-/// Answers the sender of a cancel request that is dropped.
+/// Discards a cancel request, and reports to its sender that the target was not found.
 pub fn discard_cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()> {
     let cause = CancelCause::ExternalWorkflowExecutionNotFound as i32;
     report(ctx, &message.sender.clone().unwrap_or_default(), &message.request_id, cause)

@@ -1,4 +1,4 @@
-//! Runs at the sender: records the result of a signal or cancel request.
+//! Runs on the sender's shard: records the result of a signal or cancel request to another workflow.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
@@ -20,7 +20,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &ReportExternal) -> Decided<()
         return Ok(());
     };
     let Some(row) = tables::external(ctx.txn, run.key, sender.initiated_event_id)? else { return Ok(()) };
-    // A sender that has lost entries may have sent something else with the same event since.
+    // A sender whose shard has lost log entries may have reused the event id for a different message.
     if !message.request_id.is_empty() && message.request_id != row.request_id {
         return Ok(());
     }
@@ -32,8 +32,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &ReportExternal) -> Decided<()
     run.finish(ctx)
 }
 
-/// Returns the event with the result for an Initiated event. `control` is copied for a signal, but not for a cancel
-/// request.
+/// Returns the event that records the result of an outgoing signal or cancel request; `cause` is 0 on success. The
+/// Initiated event's `control` field is copied for a signal, but not for a cancel request.
 #[expect(deprecated, reason = "control is still echoed")]
 fn event(ctx: &Context<'_, '_>, run: &Run, initiated_event_id: i64, cause: i32) -> Decided<Attributes> {
     use Attributes as A;

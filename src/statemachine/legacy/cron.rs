@@ -19,7 +19,7 @@ pub fn parse(text: &str) -> Option<Cron> {
             if parts.iter().flat_map(|part| part.split(',')).any(str::is_empty) {
                 return None;
             }
-            // Nicknames such as `@daily` have one part, and mean the same in all formats.
+            // Nicknames such as `@daily` have no day fields to adjust, and mean the same in all formats.
             if let [_, _, days, _, weekdays] = parts.as_slice() {
                 fields.any_day = days.starts_with(['*', '?']);
                 fields.any_weekday = weekdays.starts_with(['*', '?']);

@@ -1,5 +1,5 @@
-//! Behaviour of released formats that takes more than a branch. It is frozen: old log entries and backups are applied by
-//! it, and `tests/formats` replays them. Nobody needs to read this folder to understand the newest format.
+//! Behaviour of released formats that takes more than a branch. This code is frozen: it applies old log entries and
+//! backups, and `tests/formats` replays them. Nobody needs to read this folder to understand the newest format.
 
 pub mod cron;
 pub mod schedule_search;

@@ -1,4 +1,4 @@
-//! Admits updates, or attaches a call to the update with the same id.
+//! Admits a new update, or attaches a request to the existing update with the same id.
 
 use proto::temporal::api::enums::v1::ResourceExhaustedCause;
 use proto::temporal::api::errordetails::v1::WorkflowNotReadyFailure;
@@ -12,10 +12,10 @@ use crate::state::Update;
 use crate::workflow::{task, Run};
 use crate::{tables, Context, Fault, Reject, Rule};
 
-/// Attempt of a workflow task from which on updates are refused, because the workflow makes no progress.
+/// Updates are rejected once the workflow task has reached this attempt, because the workflow is making no progress.
 const FAILING_ATTEMPTS: i32 = 3;
-/// No update is admitted while reading the waiting ones takes more than this part of an entry's budget. The start and the end
-/// of a workflow task read and write all of them.
+/// New updates are rejected while reading the in-flight updates costs more than 1/16 of an entry's budget, because
+/// starting and completing a workflow task reads and writes all of them.
 const WAITING_UPDATES_PART: u64 = 16;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &AdmitUpdate) -> Decided<answer::Kind> {
@@ -33,7 +33,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &AdmitUpdate) -> Decided<answer::Ki
     Ok(answer::Kind::Update(answer))
 }
 
-/// Schedules a task for a newly admitted update. The update doesn't wait until the run's first task is due.
+/// Schedules a workflow task for a newly admitted update, even during the run's start delay.
 pub(super) fn schedule_task(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
     if ctx.has(Rule::UpdatesSkipStartDelay) || run.row.first_task_deadline == 0 {
         task::schedule_speculative(ctx, &mut run)?;
@@ -49,7 +49,8 @@ pub(crate) fn id_of(request: &Request) -> &str {
     request.meta.as_ref().map(|meta| meta.update_id.as_str()).unwrap_or_default()
 }
 
-/// Returns the update with this id, or admits it. `true` means that it is new and the caller must schedule a task.
+/// Returns the update with the request's id, admitting it if it is new. The flag is `true` for a new update, for which
+/// the caller must schedule a workflow task.
 pub(super) fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request) -> Decided<(UpdateAnswer, bool)> {
     let id = id_of(request);
     let again = run.seen_before(&ctx.op_id);
@@ -75,7 +76,7 @@ pub(super) fn answer(run: &Run, update_id: &str, number: u64) -> UpdateAnswer {
     UpdateAnswer { run_id: run.row.run_id.clone(), update_id: update_id.to_owned(), number }
 }
 
-/// Refuses if the run cannot admit another update.
+/// Returns a Reject if the run cannot admit another update.
 fn check_admissible(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
     if !run.is_open() {
         return Err(Reject::workflow_completed().into());
@@ -98,7 +99,7 @@ fn check_admissible(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
         let text = format!("limit on number of concurrent in-flight updates has been reached ({limit})");
         return Err(Reject::resource_exhausted(ResourceExhaustedCause::ConcurrentLimit, text).into());
     }
-    // `updates` counts accepted updates only, so the ones that are not accepted yet are added.
+    // `run.row.updates` counts only accepted updates, so the admitted updates are added for the total limit.
     let (budget, before) = (&ctx.txn.budget, ctx.txn.budget.spent());
     let unaccepted = super::in_flight(ctx.txn, run)?.iter().filter(|row| row.stage() == Stage::Admitted).count() as i64;
     if unaccepted > 0 && budget.spent().exceeds(before.plus(budget.size().part(WAITING_UPDATES_PART))) {
@@ -117,7 +118,7 @@ fn check_admissible(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
     Ok(())
 }
 
-/// Returns the refusal while a run is closing and a successor may follow. The client sends the update again.
+/// Returns the retryable error for an update to a run that is closing and may get a successor.
 pub fn closing() -> Reject {
     Reject::resource_exhausted(
         ResourceExhaustedCause::BusyWorkflow,

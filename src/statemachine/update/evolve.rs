@@ -11,7 +11,8 @@ use crate::state::Update;
 use crate::workflow::Run;
 use crate::{tables, Fault, Txn};
 
-/// Admits an update again after a reset. The worker gets it from the history, not in a message.
+/// Applies the Admitted event of an update that a reset has reapplied. The worker gets such an update from the history,
+/// not in a protocol message.
 pub fn admitted(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, a: &WorkflowExecutionUpdateAdmittedEventAttributes) {
     let request = a.request.clone().unwrap_or_default();
     let id = id_of(&request).to_owned();

@@ -1,5 +1,5 @@
-//! Handles the messages about updates that a worker sends with a completed workflow task: in the order of the commands
-//! that refer to them, then the remaining ones.
+//! Handles the update protocol messages (acceptance, rejection, response) that a worker sends with a completed workflow
+//! task. Messages that commands refer to are handled in command order, and the remaining messages afterwards.
 
 use prost::{Message as _, Name};
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
@@ -20,13 +20,13 @@ use crate::workflow::Run;
 use crate::{tables, Context, Rule};
 use proto::weight::Shape;
 
-/// Messages of a task that were not handled yet.
+/// A workflow task's protocol messages that have not been handled yet.
 #[derive(Debug, Default)]
 pub struct Messages {
     left: Vec<Message>,
 }
 
-/// Body of a message.
+/// The decoded body of an update protocol message.
 enum Body {
     Acceptance(Acceptance),
     Rejection(Rejection),
@@ -53,7 +53,7 @@ impl Body {
         decoded.map_err(|error| bad(format!("unable to unmarshal message {}: {error}", message.id)))
     }
 
-    /// Returns the name that Temporal uses in its error texts.
+    /// Returns the message type's Go name, which Temporal uses in its error messages.
     fn name(&self) -> &'static str {
         match self {
             Self::Acceptance(_) => "*update.Acceptance",
@@ -118,8 +118,7 @@ fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<
         }
     };
     if !run.is_open() && !matches!(body, Body::Rejection(_)) {
-        // A command of this task has closed the run and its updates. Only a rejection can still be handled, as it needs
-        // no event.
+        // A command in this task has closed the run. Only a rejection can still be handled, because it needs no event.
         return Ok(());
     }
     let state = state_of(&row);
@@ -140,11 +139,11 @@ fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<
     }
 }
 
-/// Returns whether an update in this state can get such a message.
+/// Returns whether a protocol message is valid for an update in this state.
 fn is_expected(ctx: &Context<'_, '_>, body: &Body, state: &State) -> bool {
     match (body, state) {
         (Body::Acceptance(_) | Body::Rejection(_), State::Sent) | (Body::Response(_), State::Accepted) => true,
-        // The worker knows the update from a task that was lost, and the update was not sent again yet.
+        // The worker received the update with a workflow task that was then lost, and no new task has resent it.
         (Body::Acceptance(_) | Body::Rejection(_), State::Admitted) => ctx.has(Rule::UnsentUpdateAnswerable),
         (Body::Acceptance(_) | Body::Rejection(_), State::Accepted | State::Completed)
         | (Body::Response(_), State::Admitted | State::Sent | State::Completed) => false,
@@ -179,7 +178,7 @@ fn check(ctx: &Context<'_, '_>, id: &str, body: &Body) -> Result<(), Refused> {
     Err(bad(format!("invalid {}: {wrong}", body.name())))
 }
 
-/// State of an update with the name that Temporal uses in its error texts.
+/// An update's state. The variants have the names that Temporal uses in its error messages.
 #[derive(Debug)]
 enum State {
     Admitted,
@@ -197,7 +196,7 @@ fn state_of(row: &Update) -> State {
     }
 }
 
-/// Recreates an update that the server has lost from the worker's message.
+/// Rebuilds an update that the server does not know from the request in the worker's message.
 fn recreated(id: &str, body: &Body) -> Option<Update> {
     let request = body.request()?.clone();
     Some(Update { update_id: id.to_owned(), request: Some(request), sent_with: u64::MAX, ..Default::default() })
@@ -240,8 +239,8 @@ fn reject(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, failure: Failur
     refuse(ctx, run, Update { stage: Stage::Rejected as i32, rejection: Some(failure), ..row });
 }
 
-/// Rejects updates that the worker was sent but did not answer. It doesn't support updates, so sending them again would
-/// never end.
+/// Rejects the updates that the worker received but neither accepted nor rejected. Such a worker doesn't support
+/// updates, so resending them would loop forever.
 pub fn reject_unprocessed(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     for row in in_flight(ctx.txn, run)? {
         if row.stage() == Stage::Admitted && row.sent_with != 0 {

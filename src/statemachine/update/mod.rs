@@ -7,8 +7,9 @@
 //!       └─ aborted: its workflow task failed over a bad message; or the run closes
 //! ```
 //!
-//! Admitted updates have rows but no events, so the rows are what a new leader knows them by. The row of a rejected or
-//! aborted update stays for a while, for its caller to read the result; to all others the update is unknown.
+//! An admitted update has no event, but it has a row, so it survives a change of leader. The row of a rejected or
+//! aborted update is kept for a while, so that the client that sent the update can read the result. For all other
+//! clients the update does not exist.
 
 pub mod admit;
 pub mod evolve;
@@ -84,7 +85,8 @@ pub fn close_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Ends an update without an event. The oldest update that ended this way is forgotten.
+/// Ends an update as rejected or aborted, which writes no event. The run keeps the rows of the latest `REFUSED_MAX`
+/// such updates.
 fn refuse(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update) {
     run.row.updates_in_flight.retain(|id| *id != row.update_id);
     run.row.updates_refused.push(row.update_id.clone());

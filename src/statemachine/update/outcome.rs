@@ -28,7 +28,7 @@ pub fn look_up(kv: &dyn Kv, key: RunKey, run: &state::Run, update_id: &str) -> D
     }
 }
 
-/// Returns the state of an update for the caller who sent it, who also learns of a rejection.
+/// Returns an update's state for the client that sent it. Unlike [`look_up`], this also reports a rejection.
 pub fn of_admitted(kv: &dyn Kv, key: RunKey, run: &state::Run, update_id: &str) -> Decided<Progress> {
     match tables::update(kv, key, update_id)? {
         Some(row) => progress(kv, key, run, &row),

@@ -1,7 +1,7 @@
 //! Update-with-start: starts a workflow unless it is running, and admits an update in the same write.
 //!
-//! If the start is refused, the op is refused. If only the update is refused by an existing run, that is part of the
-//! answer.
+//! If the start is rejected, the whole op is rejected. If an existing run rejects only the update, the op succeeds, and
+//! its answer carries the update's error.
 
 use proto::temporal::api::common::v1::link;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
@@ -40,7 +40,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWithStart) -> Decided<answer
     Ok(answer::Kind::UpdateWithStart(answer))
 }
 
-/// Returns the answer if no policy needs to be checked: the call was applied before, or the update is completed.
+/// Returns the answer without checking the workflow id policies, if the request was already applied or the update has
+/// already completed.
 fn known(
     ctx: &Context<'_, '_>,
     namespace: &NamespaceMetadata,
@@ -62,13 +63,14 @@ fn known(
     } else {
         return Ok(None);
     };
-    // The run admitted the update, but closed before the update was accepted.
+    // A missing row means that the run admitted the update, but closed before a worker accepted it.
     let update_refused = row.is_none().then(|| *Reject::workflow_completed().0);
     let update = row.map(|row| admit::answer(&run, &row.update_id, row.number));
     Ok(Some(UpdateWithStartAnswer { start: Some(start), update, update_refused }))
 }
 
-/// Returns the running workflow if the update is in progress there. The call attaches to it regardless of the policies.
+/// Returns the workflow's open run if the update is in flight there. The request then attaches to that update, whatever
+/// its workflow id policies are.
 fn running_with(
     ctx: &Context<'_, '_>,
     namespace: &NamespaceMetadata,
@@ -80,7 +82,7 @@ fn running_with(
     Ok(under_way.then_some(run))
 }
 
-/// Returns the answer for an existing run. As on Temporal, its link has no namespace.
+/// Returns the start's answer when an existing run is used. As on Temporal, the answer's link has no namespace.
 fn existing_answer(run: &Run) -> StartWorkflowAnswer {
     let mut start = start::started_answer(run);
     start.started = false;

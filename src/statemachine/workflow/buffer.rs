@@ -1,4 +1,9 @@
 //! Buffered events: events that arrive while a workflow task is running enter the history when the task ends.
+//!
+//! A workflow task's Started event must be followed directly by the event that ends the task, and then by the events of
+//! its commands. So an event that arrives in between, such as a signal or an activity's result, waits in a row of its
+//! own and has no event id yet. Its state change is applied at once. [`flush`] later assigns the ids and fills in the
+//! fields that refer to them.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +16,10 @@ use super::{events, Run};
 use crate::reject::Decided;
 use crate::{state, tables, Context, Format, Rule};
 
-/// An event of many small parts counts as larger than it is, because one entry must decode all buffered events.
+/// Bytes that a buffered event counts for per unit of weight (`proto::weight`). An event with many small parts thus
+/// counts as larger than its encoding, because one entry must decode all buffered events.
 const BYTES_PER_WEIGHT: i64 = 32;
-/// Smaller events cannot have many parts.
+/// Events below this size are not weighed, because they cannot have many parts.
 const WEIGHED_BYTES_MIN: i64 = 512;
 
 /// Buffers an event whose state change is already applied.
@@ -24,7 +30,7 @@ pub fn put(ctx: &mut Context<'_, '_>, run: &mut Run, event: HistoryEvent) {
     tables::put_buffered(ctx.txn, run.key, number, &row);
 }
 
-/// Returns the bytes that an event counts as in the limit of the buffer.
+/// Returns the size that an event counts for against the `buffered_bytes` limit.
 pub fn size(row: &state::BufferedEvent, format: Format) -> i64 {
     let bytes = row.event.as_ref().map_or(0, Message::encoded_len) as i64;
     let is_weighed = bytes >= WEIGHED_BYTES_MIN && format.has(Rule::EntryBudget);
@@ -57,8 +63,9 @@ pub fn drop_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Moves all buffered events into the history: in order of arrival, but ends of activities and children last. Closing
-/// events get the ids of Started events that are released with them. Returns whether there were any events.
+/// Moves all buffered events into the history in order of arrival, except that the closing events of activities and
+/// children come last. A closing event whose Started event was buffered too gets that event's id. Returns whether any
+/// events were buffered.
 pub fn flush(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<bool> {
     if run.row.buffered_events == 0 {
         return Ok(false);
@@ -86,7 +93,7 @@ pub fn flush(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<bool> {
     Ok(true)
 }
 
-/// Sets the event id of a request id that was attached by a buffered event.
+/// Records the final event id for a request id that a buffered OptionsUpdated event attached to the run.
 fn place_request_id(run: &mut Run, event: &HistoryEvent) {
     let Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(updated)) = &event.attributes else { return };
     if let Some(info) = run.row.request_ids.get_mut(&updated.attached_request_id) {

@@ -1,7 +1,11 @@
-//! The work on the many rows of a run that closes or is deleted: its children, activities and timers, and the deletion of its
-//! history. What does not fit into the budget of the entry continues in later ones.
+//! Cleans up after a run that closes or is deleted: applies parent close policies, disarms activities and timers, and
+//! deletes the history and other rows.
 //!
-//! Nobody waits for that. Every reader goes through the run's own row, and the deadlines and tasks of a closed run do nothing.
+//! A run can have more rows than one entry's budget covers. The remaining steps are then stored in a cleanup row, and a
+//! deadline continues them in later entries.
+//!
+//! No request waits for the cleanup, and a half-finished cleanup is harmless: every reader starts from the run's own
+//! row, and a closed run's deadlines and tasks do nothing.
 
 use super::Run;
 use crate::reject::Decided;
@@ -34,7 +38,7 @@ fn end(ctx: &mut Context<'_, '_>, run: &Run, table: Table, pending: i32) -> Deci
     Ok(())
 }
 
-/// Deletes all rows under the key of a run whose own row is gone.
+/// Deletes a run's history and all its other rows. The run's own row must already be gone.
 pub fn delete_rows(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     let deletions =
         tables::TABLES_OF_RUN.map(|table| Step { table: table as u32, deletes: true, ..Default::default() });
@@ -42,7 +46,7 @@ pub fn delete_rows(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     if row.steps.is_empty() {
         row.steps = carry_out(ctx, run, deletions.into())?;
     } else {
-        // The earlier steps still need the rows.
+        // Unfinished cleanup steps still need the rows, so the deletions are queued behind those steps.
         row.steps.extend(deletions);
     }
     if !row.steps.is_empty() {
@@ -59,7 +63,7 @@ pub fn delete_rows(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     Ok(())
 }
 
-/// Continues a cleanup.
+/// Continues a run's unfinished cleanup when its deadline fires.
 pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(mut row) = tables::cleanup(ctx.txn, key.run)? else { return Ok(()) };
     let run = match &row.deleted {
@@ -83,7 +87,7 @@ fn store(ctx: &mut Context<'_, '_>, run: &Run, mut row: Cleanup) {
     tables::put_cleanup(ctx.txn, run.key, &row);
 }
 
-/// Carries out steps in order while the budget lasts. Returns those that are left.
+/// Carries out cleanup steps in order while the budget lasts. Returns the unfinished steps.
 fn carry_out(ctx: &mut Context<'_, '_>, run: &Run, steps: Vec<Step>) -> Decided<Vec<Step>> {
     let mut steps = steps.into_iter();
     while let Some(step) = steps.next() {

@@ -13,7 +13,8 @@ use crate::{callback, child, schedule, update, Context, Effect, Rule};
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
 
-/// Prepares closing a run from outside: fails a running workflow task and moves buffered events into the history.
+/// Prepares a run for termination or a timeout: fails its running workflow task and moves buffered events into the
+/// history.
 pub fn end_running_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if run.task_started() {
         task::fail(ctx, run, Cause::ForceCloseCommand, None, SERVER_IDENTITY, "")?;
@@ -24,13 +25,13 @@ pub fn end_running_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()>
     Ok(())
 }
 
-/// Stores a closed run. Only its retention remains to be done.
+/// Finishes a closed run that has no successor: calls [`end_chain`] and stores the run.
 pub fn finish(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
     end_chain(ctx, &mut run)?;
     run.finish(ctx)
 }
 
-/// Ends everything that belongs to a closed run without a successor, and notifies its parent and its callbacks.
+/// Cleans up the last run of a chain after it has closed, and notifies its parent, its schedule and its callbacks.
 pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     cleanup::end_children(ctx, run)?;
     release_all(ctx, run)?;
@@ -39,9 +40,11 @@ pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     callback::schedule_all(ctx, run)
 }
 
-/// Like [`finish`], for a run that is terminated because an earlier run of the workflow is reset. Its parent isn't
-/// notified: it waits for the new run (Temporal: processCloseExecution, processCloseCallbacks; only the run that is
-/// reset knows the new one). The parent or the schedule of another chain with this workflow id is notified.
+/// Like [`finish`], for a run that is terminated because an `earlier` run with the same workflow id is being reset.
+///
+/// If both runs belong to one chain, the parent is not notified, because it waits for the run that the reset creates
+/// (Temporal: processCloseExecution, processCloseCallbacks; only the reset's base run knows the new run). If the
+/// terminated run belongs to another chain, its parent or schedule is notified.
 pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earlier: &Run) -> Decided<()> {
     cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
@@ -56,7 +59,8 @@ pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earl
     run.finish(ctx)
 }
 
-/// Like [`finish`], for a run that is reset itself: its parent, children and callbacks now belong to the new run.
+/// Like [`finish`], for the base run of a reset. Nobody is notified, because the new run takes over the parent, the
+/// children and the callbacks.
 pub fn finish_replaced(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
     release_all(ctx, &mut run)?;
     run.current_changed = false;
@@ -98,7 +102,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     retention::arm(ctx, run)
 }
 
-/// Terminates an open run. The caller finishes it.
+/// Records the termination of an open run. The caller must then call [`finish`] or one of its variants.
 pub fn terminate(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
@@ -110,7 +114,7 @@ pub fn terminate(
     Ok(())
 }
 
-/// Terminates a run for a reason of the server's own.
+/// Terminates a run with the server's identity, for example because the run has exceeded a limit.
 pub fn terminate_by_server(ctx: &mut Context<'_, '_>, run: &mut Run, reason: &str) -> Decided<()> {
     let terminated = WorkflowExecutionTerminatedEventAttributes {
         reason: reason.into(),
@@ -120,7 +124,7 @@ pub fn terminate_by_server(ctx: &mut Context<'_, '_>, run: &mut Run, reason: &st
     terminate(ctx, run, terminated, Extras::default())
 }
 
-/// Fails the running task if too many events are buffered behind it, and schedules a new one that sees them.
+/// If the buffered events exceed a limit, fails the running workflow task and schedules a new task that delivers them.
 pub fn enforce_buffer_limits(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if run.task_started() && buffer::is_over_limit(ctx, run) {
         task::fail(ctx, run, Cause::ForceCloseCommand, None, SERVER_IDENTITY, "")?;

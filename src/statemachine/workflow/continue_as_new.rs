@@ -1,4 +1,4 @@
-//! Continue-as-new: closes the run and starts the next one of its chain in the same write.
+//! Continue-as-new: closes the run and starts its chain's next run in the same write.
 
 use prost::Message;
 use proto::temporal::api::command::v1::ContinueAsNewWorkflowExecutionCommandAttributes;
@@ -113,10 +113,10 @@ fn fill_in(run: &Run, sent: &mut ContinueAsNewWorkflowExecutionCommandAttributes
     }
 }
 
-/// Returns the wait before the next run's first task. It is longer if this run ends soon after its first task, so that
-/// a chain cannot spin.
+/// Returns the delay before the next run's first workflow task. The requested delay is extended if this run was shorter
+/// than `run_gap_min`, so that a chain cannot continue-as-new in a tight loop.
 fn wait_before_next_run(ctx: &Context<'_, '_>, run: &Run, asked: i64) -> i64 {
-    // A run starts to work after the wait for its first task, or earlier if the wait was cut short.
+    // A run begins at the end of its start delay, or earlier if the delay was cut short.
     let began =
         if ctx.has(Rule::RunGapFromExecutionTime) { run.row.execution_time.min(ctx.now) } else { run.row.start_time };
     asked.max(ctx.limits.run_gap_min.saturating_sub(ctx.now.saturating_sub(began))).max(0)
@@ -162,7 +162,7 @@ fn new_run(
     Ok(NewRun { namespace: metadata_of(run), request_id: ctx.new_id(), started, extras: Extras::default() })
 }
 
-/// Returns the attributes that every following run of a chain inherits from the one before it.
+/// Returns the Started event attributes that a run's successor inherits from it.
 pub fn inherited(ctx: &Context<'_, '_>, run: &Run) -> Decided<WorkflowExecutionStartedEventAttributes> {
     let row = &run.row;
     let mut points = row.reset_points.clone();
@@ -192,7 +192,7 @@ pub fn inherited(ctx: &Context<'_, '_>, run: &Run) -> Decided<WorkflowExecutionS
     })
 }
 
-/// Returns the facts about its namespace that a run carries.
+/// Returns the namespace metadata that is stored in a run's row.
 pub fn metadata_of(run: &Run) -> NamespaceMetadata {
     NamespaceMetadata {
         id: run.row.namespace_id.clone(),

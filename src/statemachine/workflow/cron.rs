@@ -8,21 +8,22 @@ use chrono_tz::Tz;
 use crate::time::SECOND;
 use crate::{duration, legacy, Format, Rule};
 
-/// Days that are searched for a match. After five years without one (such as 30 February) the search gives up.
+/// Number of days searched for a schedule's next time. A schedule with no match in five years (such as 30 February) has
+/// no next time.
 const DAYS_MAX: usize = 5 * 366;
-/// Steps of an entry's budget that parsing a schedule and searching its next time take at most.
+/// The most budget steps that it takes to parse a cron schedule and find its next time.
 pub const STEPS_MAX: usize = 500;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cron {
-    /// Interval in nanoseconds, counted from the start.
+    /// An `@every` interval in nanoseconds, counted from the run's start.
     Every(i64),
     Fields(Box<Fields>),
 }
 
-/// Validates a cron schedule that is not empty. Errors have Temporal's words.
+/// Validates a non-empty cron schedule. Error messages match Temporal's.
 pub fn check(schedule: &str, format: Format) -> Result<(), &'static str> {
     let first = next(schedule, 0, 0, format).ok_or("invalid CronSchedule.")?;
     first.map(drop).ok_or("invalid CronSchedule, no time can be found to satisfy the schedule")
@@ -33,7 +34,8 @@ pub fn wait(schedule: &str, start: i64, now: i64, format: Format) -> Option<i64>
     Some(next(schedule, start, now, format)??.saturating_sub(now))
 }
 
-/// Returns `None` if the text is not a valid schedule, and else its first time after `now`, if it has one.
+/// Returns a cron schedule's first time after `now`: `None` if the schedule is invalid, `Some(None)` if it has no such
+/// time.
 fn next(schedule: &str, start: i64, now: i64, format: Format) -> Option<Option<i64>> {
     let parse_interval =
         if format.has(Rule::CronIntervalIsExact) { parse_interval } else { legacy::cron::parse_interval };
@@ -46,7 +48,7 @@ fn next(schedule: &str, start: i64, now: i64, format: Format) -> Option<Option<i
 /// Finds the first matching minute of a day after a time.
 type FirstOn = fn(&Fields, NaiveDate, DateTime<Utc>) -> Option<DateTime<Utc>>;
 
-/// The five fields as sets of bits.
+/// The five cron fields, each as a bit set of its matching values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fields {
     minutes: u64,
@@ -138,7 +140,8 @@ impl Fields {
     /// Returns the first matching minute of a day after `now`.
     fn first_on(&self, date: NaiveDate, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
         let times = self.times_on(date);
-        // In a repeated hour, the times of each pass are in order, but not those of both passes.
+        // When clocks are set back, an hour occurs twice. The times are sorted within each occurrence but not across
+        // both, so each occurrence is searched separately.
         let first_pass = times.clone().filter_map(LocalResult::earliest).find(|time| *time > now);
         let second_pass = times.filter_map(LocalResult::latest).find(|time| *time > now);
         first_pass.into_iter().chain(second_pass).min()
@@ -201,7 +204,7 @@ fn field(text: &str, range: (u32, u32), names: &[&str]) -> Option<u64> {
     (bits != 0).then_some(bits)
 }
 
-/// Parses the interval after `@every`. Unlike a schedule's interval, it has no unit for days.
+/// Parses the interval after `@every`. Unlike the intervals of Temporal Schedules, it has no unit for days.
 fn parse_interval(text: &str) -> Option<i64> {
     duration::parse(text).ok().filter(|_| !text.contains('d'))
 }
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn either_day_field_counts_unless_one_is_any_day() {
+    fn day_of_month_or_weekday_may_match_unless_one_is_a_wildcard() {
         for (text, expected) in [
             ("0 0 */2 * mon", "2026-11-23T00:00:00+00:00"),
             ("0 0 */1 * mon", "2026-11-23T00:00:00+00:00"),

@@ -22,7 +22,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &DeleteWorkflow) -> Decided<answer:
 /// Deletes a run, which is terminated first if it is open.
 pub fn delete(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
     if run.is_open() && quarantine::is_quarantined(ctx)? {
-        // Writing its last events may be what fails, and nobody would read them.
+        // The run is quarantined, and writing its closing events may be exactly what fails. Nobody would read them, so
+        // they are skipped.
         task::disarm(ctx, &mut run);
         run.row.status = Status::Terminated as i32;
         close::end_chain(ctx, &mut run)?;

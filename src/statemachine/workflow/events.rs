@@ -1,5 +1,5 @@
-//! Properties of event types: the type for an attributes message, which events are buffered, and which of those are
-//! moved to the end when they are released.
+//! Properties of history events: their event type, whether they are buffered during a workflow task, and their order
+//! when the buffer is flushed.
 
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -63,7 +63,7 @@ pub fn event_type(attributes: &Attributes) -> EventType {
         A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => EventType::WorkflowExecutionUpdateAdmitted,
         A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => EventType::WorkflowExecutionUpdateAccepted,
         A::WorkflowExecutionUpdateCompletedEventAttributes(_) => EventType::WorkflowExecutionUpdateCompleted,
-        // No operation writes these events. Add a line here with the first one that does.
+        // No op writes the remaining event types. An op that starts writing one must add its line above.
         _ => EventType::Unspecified,
     }
 }
@@ -99,7 +99,8 @@ pub fn is_buffered(attributes: &Attributes) -> bool {
     )
 }
 
-/// Returns whether a buffered event moves behind the others when they are released: ends of activities and children do.
+/// Returns whether a buffered event goes after the others when the buffer is flushed. The closing events of activities
+/// and children do.
 pub fn moves_to_the_end(attributes: &Attributes) -> bool {
     use Attributes as A;
     matches!(

@@ -191,8 +191,8 @@ fn closed(run: &mut Run, status: Status, time: i64) {
     run.current_changed = true;
 }
 
-/// Handles the event that ends the copied part of a reset run's history: the run starts now, and so do its timeouts and
-/// pending activities.
+/// Applies the WorkflowTaskFailed event that follows the copied history in a reset's new run. The run, its timeouts and
+/// its pending activities restart at the event's time.
 fn restart_after_reset(txn: &mut Txn<'_>, run: &mut Run, time: i64) -> Result<(), Fault> {
     let row = &mut run.row;
     row.task_attempt = 1;
@@ -238,7 +238,7 @@ fn forget_timer(txn: &mut Txn<'_>, run: &mut Run, timer_id: &str, started_event_
     Ok(())
 }
 
-/// Merges key by key. A null payload deletes the key.
+/// Merges changed memo or search attribute fields into the stored fields. A null payload deletes its key.
 pub(crate) fn merge<'p>(
     stored: &mut std::collections::BTreeMap<String, Payload>,
     sent: impl IntoIterator<Item = (&'p String, &'p Payload)>,
@@ -252,7 +252,8 @@ pub(crate) fn merge<'p>(
     }
 }
 
-/// Returns whether a new run drops this payload. As on Temporal, a JSON null is kept.
+/// Returns whether a new run drops a memo or search attribute field with this payload. As on Temporal, a JSON null is
+/// kept.
 pub fn is_removed(payload: &Payload) -> bool {
     is_null(payload) && payload.data.as_ref() != b"null"
 }

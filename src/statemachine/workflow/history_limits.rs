@@ -1,4 +1,5 @@
-//! Terminates runs whose history exceeds the limits. The call that caused it is refused, but its writes stay.
+//! Terminates runs whose history exceeds the size or event count limit. The request that crossed the limit gets an
+//! error, but its writes stay.
 
 use super::{close, Run};
 use crate::op::answer;
@@ -27,8 +28,8 @@ pub fn enforce(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     Ok(())
 }
 
-/// Decides a client's call on a run and refuses it if it makes the history exceed a limit. A retry of the call is
-/// refused again.
+/// Decides a client's request, and answers with a Reject if the request pushes a run's history over a limit. A retry of
+/// the request gets the same Reject.
 pub fn within_limits<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     decide: impl FnOnce(&mut Context<'a, 'b>) -> Decided<answer::Kind>,

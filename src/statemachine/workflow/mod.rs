@@ -7,8 +7,13 @@
 //!                                       └─ finish: history batches, run row, visibility, ready task, effects
 //! ```
 //!
-//! Events that must not interrupt a running workflow task are buffered (`buffer`) and enter the history when the task
-//! ends. Nothing here keeps state between operations.
+//! An op loads a [`Run`], adds events to it and calls [`Run::finish`]. Each event is applied to the run's rows as soon
+//! as it is added (`evolve`), so later steps of the op see its result. Events that must not interrupt a running
+//! workflow task are buffered (`buffer`) and enter the history when the task ends. Nothing here keeps state in memory
+//! between ops.
+//!
+//! A *chain* is the sequence of runs that continue-as-new, retries and cron create from one start. The next run in a
+//! chain is a run's *successor*. To *arm* a timer or timeout is to store its row in the deadline table.
 
 pub mod buffer;
 pub mod cleanup;

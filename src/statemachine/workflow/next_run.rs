@@ -23,7 +23,7 @@ pub enum Next {
     Run { state: RetryState, start: NewRun },
 }
 
-/// Returns the next run of the cron schedule after a completed run. It gets the result.
+/// Returns the cron run that follows a completed run, if any. The new run gets `result` as its last completion result.
 pub fn after_completion(ctx: &mut Context<'_, '_>, run: &Run, result: Option<Payloads>) -> Decided<Option<NewRun>> {
     let Some(wait) = cron_wait(ctx, run)? else {
         return Ok(None);
@@ -60,7 +60,7 @@ pub fn after_failure(ctx: &mut Context<'_, '_>, run: &Run, failure: &Failure) ->
     Ok(Next::Run { state, start: new_run(ctx, run, carryover)? })
 }
 
-/// Returns the next step after a run timed out, which counts as a failure with a timeout.
+/// Like [`after_failure`], for a run that has timed out.
 pub fn after_run_timeout(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<Next> {
     let failure = Failure {
         message: "workflow timeout".into(),
@@ -78,7 +78,7 @@ pub fn after_run_timeout(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<Next> 
     Ok(next)
 }
 
-/// Returns the delay before a retry, or the reason why there is none.
+/// Returns the delay before a failed run's retry, or the reason not to retry.
 fn retry_wait(ctx: &Context<'_, '_>, run: &Run, failure: &Failure) -> Result<i64, RetryState> {
     let Some(retry) = &run.row.retry_policy else { return Err(RetryState::RetryPolicyNotSet) };
     if !retry_policy::is_retryable(Some(failure), retry) {
@@ -101,7 +101,7 @@ fn expires_within(run: &Run, now: i64, wait: i64) -> bool {
     run.row.execution_deadline != 0 && now.saturating_add(wait) > run.row.execution_deadline
 }
 
-/// Values that a run passes to the next one.
+/// Values that a run passes to its successor.
 struct Carryover {
     failure: Option<Failure>,
     result: Option<Payloads>,
@@ -110,7 +110,7 @@ struct Carryover {
     initiator: Initiator,
 }
 
-/// Returns a new run with the same inputs as this one.
+/// Returns a retry or cron run with the same input and options as `run`.
 fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decided<NewRun> {
     let (first, event) = started_event(ctx, run)?;
     let request_id = ctx.new_id();

@@ -34,7 +34,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWorkflowOptions) -> Decided<
     Ok(answer::Kind::UpdateWorkflowOptions(UpdateWorkflowOptionsAnswer { options }))
 }
 
-/// Refuses a mask with an unknown path, in Temporal's words.
+/// Rejects an update mask that has an unknown path, with Temporal's error message.
 pub fn check_mask(paths: &[String]) -> Result<(), Reject> {
     let mut options = WorkflowExecutionOptions::default();
     for path in paths {
@@ -72,8 +72,8 @@ pub fn change(
         priority: wanted.priority,
         ..Default::default()
     };
-    // The place of a ready task depends on its priority, so ready tasks are withdrawn before the change and put back
-    // after it.
+    // A task's key in the ready table contains its priority, so ready tasks are removed before the change and put back
+    // afterwards.
     task::withhold(ctx, run);
     activity::withhold_all(ctx, run)?;
     run.record(ctx, Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(updated), Extras::default())?;
@@ -82,7 +82,7 @@ pub fn change(
     Ok(true)
 }
 
-/// Copies one option. Returns `false` if no option has this name.
+/// Copies the option at the mask path `path`. Returns `false` if the path is unknown.
 fn take(to: &mut WorkflowExecutionOptions, from: &WorkflowExecutionOptions, path: &str) -> bool {
     let given = from.priority.clone().unwrap_or_default();
     let priority = |to: &mut WorkflowExecutionOptions, change: &dyn Fn(&mut Priority)| {
@@ -129,7 +129,7 @@ fn in_force(run: &Run) -> WorkflowExecutionOptions {
     }
 }
 
-/// Applies the event to the run.
+/// Applies a WorkflowExecutionOptionsUpdated event to the run's versioning override and priority.
 #[expect(deprecated, reason = "Describe shows the older fields as well")]
 pub fn evolve(run: &mut Run, a: &WorkflowExecutionOptionsUpdatedEventAttributes) {
     if let Some(wanted) = &a.versioning_override {
@@ -145,7 +145,8 @@ pub fn evolve(run: &mut Run, a: &WorkflowExecutionOptionsUpdatedEventAttributes)
             versioning.versioning_override = None;
         }
     }
-    // A change of options always sets or unsets the override; an attached request does neither.
+    // An options update always sets or unsets the versioning override. An event that does neither only attaches a start
+    // request to the run, and must leave the priority alone.
     if a.unset_versioning_override || a.versioning_override.is_some() {
         run.row.priority.clone_from(&a.priority);
     }

@@ -1,8 +1,9 @@
-//! Pauses workflows. A paused workflow accepts signals, results and cancel requests, but no task of it is handed out.
+//! Pauses and unpauses workflows. A paused workflow accepts signals, results and cancel requests, but none of its tasks
+//! is handed to a worker.
 //!
-//! A waiting workflow task keeps its place in the history and is only withheld; a started one may still be completed.
-//! Started activities go on. Other activities are withheld, including those that become due later. Timeouts keep
-//! running.
+//! A scheduled workflow task keeps its place in the history and is only removed from the ready table; a started
+//! workflow task may still be completed. Started activities continue. Other activities are kept out of the ready table,
+//! including those that become due during the pause. Timeouts keep running.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{

@@ -11,9 +11,11 @@ use crate::{tables, Context, Rule};
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
 const TYPE_PREFIX: &str = "property:activityType=";
 
-/// Updates the attribute after an activity was paused or unpaused, or closed while paused. No event records that.
+/// Updates TemporalPauseInfo after an activity was paused, unpaused, or closed while paused. No event records this
+/// change.
 ///
-/// If the activities are too large for the budget, the listed types stay, and those of the `changed` activities that are paused are added.
+/// If reading all activities would cost too much of the budget, the update only adds: the activity types already listed
+/// stay, and the types of paused activities among `changed` (scheduled event ids) are added.
 pub fn update(ctx: &Context<'_, '_>, run: &mut Run, changed: &[i64]) -> Decided<()> {
     if !ctx.has(Rule::PausedActivitiesListed) {
         return Ok(());
@@ -35,7 +37,7 @@ pub fn update(ctx: &Context<'_, '_>, run: &mut Run, changed: &[i64]) -> Decided<
     Ok(())
 }
 
-/// Sets the attribute from the run's row and the types of its paused activities.
+/// Sets TemporalPauseInfo from the run's pause state and the types of its paused activities.
 pub fn write(run: &mut Run, activity_types: &[String]) {
     let mut entries = Vec::new();
     if let Some(pause) = &run.row.pause {

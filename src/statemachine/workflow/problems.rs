@@ -11,15 +11,16 @@ pub const ATTRIBUTE: &str = "TemporalReportedProblems";
 /// system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute).
 const TASKS_MIN: i32 = 5;
 
-/// Problem of a workflow task, as its event records it.
+/// Why a workflow task failed or timed out, as recorded in its event.
 pub struct Problem {
     pub category: &'static str,
     /// Name of the cause as in the API's enum, without the prefix.
     pub cause: &'static str,
 }
 
-/// Counts a failed workflow task that was just removed from the run. Only the first one in a row has an event, and so a
-/// problem.
+/// Counts a workflow task that has just failed or timed out, and sets TemporalReportedProblems once enough tasks in a
+/// row have. `problem` is `None` for a transient task, which writes no event; the last recorded problem is then
+/// reported.
 pub fn count(ctx: &Context<'_, '_>, run: &mut Run, problem: Option<Problem>) {
     if !ctx.has(Rule::ReportedProblems) {
         return;
@@ -61,7 +62,7 @@ mod tests {
     use crate::testing::{script, Harness};
     use crate::Format;
 
-    /// Returns the attribute's value after each line.
+    /// Runs a test script, and returns the value of TemporalReportedProblems after each of its lines.
     fn values(format: Format, lines: &str) -> Vec<String> {
         let mut values = Vec::new();
         let mut harness = Harness::default();

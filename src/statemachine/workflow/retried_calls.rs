@@ -1,21 +1,23 @@
-//! Retried calls: a node repeats a call after an election, and by then its workflow id may have a newer run.
+//! Recognises retried requests across the runs of a workflow id.
 //!
-//! Every run remembers its recent calls. A call without a run id goes to the latest run. Before it changes anything
-//! there, this module looks for the call in the runs that were the latest shortly before.
+//! A node retries a request whose outcome it does not know, for example after an election. Every run remembers the op
+//! ids of its recent requests, so a retry that reaches the same run is recognised. But a request without a run id goes
+//! to the latest run, and the workflow may have continued as new or been started again since the first try. The retry
+//! would then take effect a second time, on the new run. So before such a request changes the latest run, this module
+//! looks for it in the recently replaced runs, following each run's `replaced_run_id`.
 
 use super::{run, Run};
 use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::Context;
 
-/// Runs that were replaced longer ago than this are not searched: no caller waits that long for an answer, so no call is
-/// retried for as long.
+/// Runs that were replaced longer ago than this are not searched for a retried request. No client waits this long for a
+/// response, so no request is retried for this long.
 const SEARCH_PERIOD: i64 = 120 * SECOND;
-/// Maximum number of earlier runs that are searched. Only an id that gets several runs per second has more in this
-/// time.
+/// Maximum number of earlier runs that are searched for a retried request.
 const RUNS_SEARCHED_MAX: usize = 16;
 
-/// Returns the run that this call was applied to before: the latest run of the workflow id or an earlier one.
+/// Returns the run to which this request was already applied, if any: the workflow id's latest run or an earlier run.
 pub fn find_run(ctx: &Context<'_, '_>, namespace_id: &str, workflow_id: &str) -> Decided<Option<Run>> {
     let Some(latest) = run::find(ctx.txn, namespace_id, workflow_id, "")? else { return Ok(None) };
     let taken = match latest.has_applied(&ctx.op_id) {
@@ -26,7 +28,7 @@ pub fn find_run(ctx: &Context<'_, '_>, namespace_id: &str, workflow_id: &str) ->
     Ok(taken)
 }
 
-/// Returns the newest run before `latest` for which `is_the_one` is true.
+/// Returns the newest run before `latest` that satisfies `is_the_one`, among those replaced within `SEARCH_PERIOD`.
 pub fn find_earlier_run(
     ctx: &Context<'_, '_>,
     latest: &Run,
@@ -35,7 +37,8 @@ pub fn find_earlier_run(
     find_since(ctx, latest, ctx.now.saturating_sub(SEARCH_PERIOD), RUNS_SEARCHED_MAX, is_the_one)
 }
 
-/// Returns the newest run before `latest` for which `is_the_one` is true, among at most `runs_max` that were replaced at `time` or later.
+/// Returns the newest run before `latest` that satisfies `is_the_one`. Searches at most `runs_max` runs, and only runs
+/// that were replaced at `time` or later.
 pub fn find_since(
     ctx: &Context<'_, '_>,
     latest: &Run,

@@ -1,4 +1,10 @@
-//! A run while an operation is changing it: its row and the events that the operation adds.
+//! A workflow run while an op is changing it: the run's row and the events that the op adds.
+//!
+//! Adding an event applies it to the run's state at once, but the event and the run's row stay in memory until
+//! [`Run::finish`] writes them.
+//!
+//! Every op may be proposed twice, so the row also lists the op ids of the run's latest requests. An op checks that
+//! list with [`Run::seen_before`], and gives a retry the first answer instead of applying it again.
 
 use prost::Message;
 use proto::temporal::api::common::v1::Link;
@@ -13,13 +19,13 @@ use crate::tables::{self, RunKey};
 use crate::time::timestamp;
 use crate::{op, state, task_queue, visibility, Context, Effect, Kv, Reject};
 
-/// Number of recent calls that a run remembers, to give repeated calls the same answer.
+/// Number of recent requests that a run remembers, to give their retries the same answer.
 const RECENT_OPS_MAX: usize = 16;
 /// Maximum events per batch. Reading one event reads its whole batch.
 const BATCH_EVENTS_MAX: usize = 64;
-/// Steps of creating an event and applying it to the run, besides the rows that it touches.
+/// Budget steps for creating an event and applying it to the run, in addition to the cost of the rows that it touches.
 const EVENT_STEPS: usize = 10;
-/// Maximum number of resets that are followed to find the run that an answer belongs to.
+/// Maximum number of successive resets that are followed to find the run that a child's or target's report belongs to.
 const RESETS_FOLLOWED_MAX: usize = 100;
 
 /// Fields of an event besides its attributes.
@@ -36,9 +42,10 @@ pub struct Run {
     pub row: Box<state::Run>,
     batches: Vec<Vec<HistoryEvent>>,
     open: Vec<HistoryEvent>,
-    /// Set while the commands of a workflow task are executed: events that can be buffered are, so that they come last.
+    /// Set while a workflow task's commands are executed. Bufferable events are then buffered, so that they follow the
+    /// commands' own events.
     pub buffers_events: bool,
-    /// Number of buffered events that these commands caused.
+    /// Number of buffered events that the current workflow task's own commands have caused.
     pub caused_events: i32,
     /// Set if the visibility row must be written.
     pub visible_changed: bool,
@@ -63,8 +70,8 @@ impl Run {
         }
     }
 
-    /// Loads the run with this id. If `run_id` is empty, loads the latest run of the workflow id, or an earlier one
-    /// that this call was applied to before.
+    /// Loads the run with this id. If `run_id` is empty, loads the workflow id's latest run, or the earlier run to
+    /// which this request was already applied.
     pub fn load(ctx: &Context<'_, '_>, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Self> {
         let run = find(ctx.txn, namespace_id, workflow_id, run_id)?.ok_or_else(|| missing(workflow_id, run_id))?;
         let earlier = match !run_id.is_empty() || run.has_applied(&ctx.op_id) {
@@ -108,7 +115,7 @@ impl Run {
         self.row.next_stamp
     }
 
-    /// Returns the priority of the run's tasks: 1 is first, 3 is the default.
+    /// Returns the priority key of the run's tasks: 1 is the highest priority, and 3 is the default.
     pub fn task_priority(&self) -> u8 {
         task_queue::priority_number(self.row.priority.as_ref())
     }
@@ -182,7 +189,8 @@ impl Run {
         self.row.history_size += event.encoded_len() as i64;
     }
 
-    /// Ends the batch of events. Readers page by batches, and a started workflow task always ends one.
+    /// Ends the current history batch. Readers page through a history by batches, and a WorkflowTaskStarted event
+    /// always ends its batch.
     pub fn end_batch(&mut self) {
         if !self.open.is_empty() {
             self.batches.push(std::mem::take(&mut self.open));
@@ -194,12 +202,12 @@ impl Run {
         self.batches.iter().flatten().chain(&self.open)
     }
 
-    /// Returns whether this call was applied to this run before.
+    /// Returns whether the request with this op id was already applied to this run.
     pub fn has_applied(&self, op_id: &[u8]) -> bool {
         !op_id.is_empty() && self.row.recent_ops.iter().any(|op| op.op_id == op_id)
     }
 
-    /// Returns whether this call was applied before, and remembers it if not.
+    /// Returns whether the request with this op id was already applied to this run, and remembers the id if not.
     pub fn seen_before(&mut self, op_id: &[u8]) -> bool {
         if op_id.is_empty() {
             return false;
@@ -214,12 +222,13 @@ impl Run {
         false
     }
 
-    /// Returns the record of a call that was applied before, to give it the same answer.
+    /// Returns the record of an already applied request, from which a retry gets the same answer.
     pub fn recent_op(&mut self, op_id: &[u8]) -> Option<&mut state::RecentOp> {
         self.row.recent_ops.iter_mut().find(|op| op.op_id == op_id)
     }
 
-    /// Remembers the refusal of a call that has changed the run.
+    /// Remembers the Reject for a request that was refused but has changed the run, so that a retry gets the same
+    /// Reject.
     pub fn remember_refusal(&mut self, op_id: &[u8], reject: &Reject) {
         self.seen_before(op_id);
         if let Some(call) = self.recent_op(op_id) {
@@ -229,7 +238,7 @@ impl Run {
         }
     }
 
-    /// Repeats the refusal of a call that exceeded a limit.
+    /// Returns the remembered Reject if this request is a retry of a request that was refused but changed the run.
     pub fn repeat_refusal(&self, ctx: &Context<'_, '_>) -> Decided<()> {
         let mut calls = self.row.recent_ops.iter();
         match calls.find(|call| call.refused_code != 0 && call.op_id == ctx.op_id) {
@@ -241,7 +250,7 @@ impl Run {
         }
     }
 
-    /// Remembers that this call started the run.
+    /// Remembers that the request with this op id started the run.
     pub fn mark_created_by(&mut self, op_id: &[u8]) {
         self.seen_before(op_id);
         if let Some(call) = self.recent_op(op_id) {
@@ -249,7 +258,7 @@ impl Run {
         }
     }
 
-    /// Returns whether this call started the run.
+    /// Returns whether the request with this op id started the run.
     pub fn was_created_by(&self, op_id: &[u8]) -> bool {
         self.row.recent_ops.iter().any(|op| op.created_run && op.op_id == op_id)
     }
@@ -292,7 +301,7 @@ impl Run {
         Ok(())
     }
 
-    /// Remembers the run that was the latest of the workflow id before this one.
+    /// Links this run to the workflow id's previous latest run, so that retried requests can be traced to earlier runs.
     fn set_replaced_run(&mut self, ctx: &Context<'_, '_>) -> Decided<()> {
         if self.is_open() && self.row.replaced_run_id.is_empty() {
             let latest = tables::current(ctx.txn, &self.row.namespace_id, &self.row.workflow_id)?;
@@ -333,8 +342,8 @@ pub fn stored(ctx: &Context<'_, '_>, key: RunKey) -> Decided<Run> {
     Ok(Run::new(key, row))
 }
 
-/// Returns the open run that accepts answers to an event of this run: the run itself, or a run that resets have created
-/// from it, if that one has kept the event.
+/// Returns the open run that awaits the result of the given run's event `event_id`: that run itself, or a run that
+/// resets have created from it and that has kept the event.
 pub fn open_run_for_event(
     kv: &dyn Kv,
     namespace_id: &str,
@@ -368,7 +377,7 @@ pub fn find(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) ->
         .map(|row| Run::new(key, row)))
 }
 
-/// Returns the refusal for a run that does not exist, in the words of Temporal 1.31.
+/// Returns the NotFound error for a missing run, worded as in Temporal 1.31.
 pub fn missing(workflow_id: &str, run_id: &str) -> Reject {
     if run_id.is_empty() {
         return Reject::not_found(format!("workflow not found for ID: {workflow_id}"));

@@ -1,4 +1,4 @@
-//! Signals the running run, or starts one and signals it in the same write.
+//! Signal-with-start: signals the workflow's open run, or starts a run and signals it in the same write.
 
 use proto::temporal::api::enums::v1::WorkflowIdConflictPolicy as Conflict;
 use proto::temporal::api::history::v1::WorkflowExecutionSignaledEventAttributes;
@@ -33,7 +33,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWithStart) -> Decided<answer
         terminate::replaced(ctx, run, &new_run_id)?;
         return start_and_signal(ctx, namespace, request, new_run_id);
     }
-    // The request id is not compared with that of a closed run: the caller wants a running one.
+    // No request id is passed: a closed run with the same id must not count as this start, because the caller wants a
+    // running workflow.
     match start::admit(ctx, namespace, &request.workflow_id, "", &policies)? {
         Admitted::New { .. } => {
             let new_run_id = ctx.new_id();
@@ -54,7 +55,7 @@ fn signaled(request: &SignalWithStartWorkflowExecutionRequest) -> WorkflowExecut
     }
 }
 
-/// Signals a running run. Unlike a plain signal, this ends the wait before the run's first task.
+/// Signals an open run. Unlike a plain signal, signal-with-start ends the run's start delay.
 fn signal_running(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
@@ -71,8 +72,8 @@ fn signal_running(
     Ok(answer)
 }
 
-/// Returns the answer. `started` is true only for the call that started the run, not for another one with its request
-/// id.
+/// Returns the answer to a signal-with-start. `started` is true only for the op that started the run, not for another
+/// op with the same request id.
 fn answered(run: &Run, started: bool) -> answer::Kind {
     let (run_id, status) = (run.row.run_id.clone(), run.row.status);
     answer::Kind::StartWorkflow(StartWorkflowAnswer { run_id, started, status, ..Default::default() })

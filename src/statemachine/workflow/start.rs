@@ -1,4 +1,5 @@
-//! Starts workflows: deduplicates by request id, applies the policies for an id in use, then creates the run.
+//! Starts workflows: deduplicates by request id, applies the workflow id reuse and conflict policies, then creates the
+//! run.
 
 use proto::temporal::api::common::v1::{link, Link, Memo, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -81,7 +82,7 @@ fn start_new(
     Ok(answer::Kind::StartWorkflow(answer))
 }
 
-/// Returns the answer to the call that started the run.
+/// Returns the answer to the request that started the run.
 pub fn started_answer(run: &Run) -> StartWorkflowAnswer {
     StartWorkflowAnswer { started: true, link: Some(started_link(run, None)), ..plain_answer(run) }
 }
@@ -97,7 +98,7 @@ fn plain_answer(run: &Run) -> StartWorkflowAnswer {
 
 // ---- admission ----
 
-/// The policies for an id in use, with the deprecated ones translated.
+/// The workflow id reuse and conflict policies, with the deprecated TerminateIfRunning translated to its replacement.
 pub struct Policies {
     pub reuse: Reuse,
     pub conflict: Conflict,
@@ -121,11 +122,12 @@ pub enum Admitted {
     Same(Run),
     /// The id is in use, and the caller wants the existing run.
     Existing(Run),
-    /// A new run may start. The running one is terminated first.
+    /// A new run may start. The open run in `replaces`, if any, must be terminated first.
     New { replaces: Option<Run> },
 }
 
-/// Decides what a start with this workflow id may do.
+/// Checks a start against the workflow id's latest run: the start is a retry, uses that run, creates a new run, or is
+/// rejected by its policies.
 pub fn admit(
     ctx: &Context<'_, '_>,
     namespace: &NamespaceMetadata,
@@ -185,7 +187,7 @@ fn already_started(run: &Run, what: &str, why: &str) -> Reject {
     )
 }
 
-/// Returns the first answer again to a repeated request, including the eager task if it is still running.
+/// Answers a retried start like the original request, including the eager workflow task if that is still running.
 fn same_request(run: Run, request: &StartWorkflowExecutionRequest) -> answer::Kind {
     let created_it = run.row.create_request_id == request.request_id;
     let attached = (!created_it).then_some(request.request_id.as_str());
@@ -200,7 +202,8 @@ fn same_request(run: Run, request: &StartWorkflowExecutionRequest) -> answer::Ki
     })
 }
 
-/// Uses the running run, and attaches to it what the request asks for.
+/// Answers a start with the existing run, and attaches the request id, callbacks and links to that run as the request's
+/// `on_conflict_options` ask.
 fn use_existing(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
@@ -231,7 +234,8 @@ fn use_existing(
     Ok(answer::Kind::StartWorkflow(answer))
 }
 
-/// Records the attachments of a start that uses an existing run, or of a reset that reapplies them.
+/// Records a WorkflowExecutionOptionsUpdated event, and the request id that it attaches to the run. Used by a start
+/// that uses an existing run, and by a reset that reapplies the event.
 pub fn attach(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
@@ -343,7 +347,7 @@ pub fn task_timeout(asked: i64, run_timeout: i64) -> i64 {
     }
 }
 
-/// Returns the memo without its null fields, or `None` if no field remains. Events and lists have it in this form.
+/// Returns the memo without its null fields, or `None` if no field remains. Events and visibility rows store this form.
 pub fn stored_memo(ctx: &Context<'_, '_>, memo: Option<Memo>) -> Option<Memo> {
     if !ctx.has(Rule::NullMemoFieldsDropped) {
         return memo;
@@ -379,8 +383,8 @@ pub fn create(ctx: &mut Context<'_, '_>, run_id: String, mut new: NewRun) -> Dec
     Ok(run)
 }
 
-/// Arms the run timeout. It counts from the end of the wait before the first task, and the chain's expiration limits
-/// it.
+/// Arms the run timeout, which counts from the end of the start delay and is capped by the execution timeout's
+/// deadline.
 pub fn arm_run_timeout(ctx: &mut Context<'_, '_>, run: &mut Run) {
     let mut due = 0;
     if run.row.run_timeout != 0 {
@@ -399,7 +403,7 @@ pub fn run_deadline(run: &Run) -> DeadlineKey {
     DeadlineKey { due: run.row.run_deadline, kind: DeadlineKind::RunTimeout, run: run.key, entity: 0, stamp: 0 }
 }
 
-/// Schedules the first task, now or after a wait.
+/// Schedules the run's first workflow task, at once or after `backoff` nanoseconds.
 pub fn first_task(ctx: &mut Context<'_, '_>, run: &mut Run, backoff: i64) -> Decided<()> {
     if backoff <= 0 {
         return task::schedule(ctx, run, 0);
@@ -409,7 +413,7 @@ pub fn first_task(ctx: &mut Context<'_, '_>, run: &mut Run, backoff: i64) -> Dec
     update::schedule_admitted(ctx, run)
 }
 
-/// Returns the expiration of the chain as events contain it.
+/// Returns the time at which the execution timeout ends, as a timestamp for events, or `None` if there is no timeout.
 pub fn expiration(row: &state::Run) -> Option<prost_types::Timestamp> {
     (row.execution_deadline != 0).then(|| timestamp(row.execution_deadline))
 }

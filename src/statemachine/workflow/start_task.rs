@@ -37,8 +37,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind
     Ok(answer::Kind::WorkflowTaskStarted(answer))
 }
 
-/// Takes a task back whose poller has gone before it received the task. An activity's attempt just becomes ready again,
-/// because its start has no event. A workflow task times out at once instead of later.
+/// Takes back a task whose poller went away before receiving it. An activity attempt simply becomes ready again,
+/// because its start has no event. A workflow task is timed out at once, without waiting for its deadline.
 pub fn return_task(ctx: &mut Context<'_, '_>, op: &ReturnTask) -> Decided<answer::Kind> {
     let given = op.task.as_ref().ok_or_else(|| Fault::corrupt("return-task op", "no task"))?;
     if given.task_type == TaskType::Activity as i32 {

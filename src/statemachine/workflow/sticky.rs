@@ -1,4 +1,4 @@
-//! Leaving a sticky queue: on the worker's request, or because no worker polls it.
+//! Moves a run's workflow tasks off a sticky queue: on the worker's request, or because no worker polls that queue.
 
 use super::{task, Run};
 use crate::op::{answer, Done, UnqueueTask};
@@ -29,7 +29,7 @@ pub fn unqueue(ctx: &mut Context<'_, '_>, op: &UnqueueTask) -> Decided<answer::K
         return Err(Reject::workflow_task_not_found().into());
     }
     if ctx.has(Rule::UnqueuedTaskKeepsDeadline) {
-        // If no worker takes it there either, it times out like a task in the sticky queue.
+        // The task keeps its sticky schedule-to-start timeout while it waits in the normal queue.
         task::unqueue(ctx, &mut run);
     } else {
         task::disarm(ctx, &mut run);

@@ -1,4 +1,4 @@
-//! The state machine of workflow tasks (Temporal: workflow_task_state_machine.go).
+//! The life cycle of workflow tasks (Temporal: workflow_task_state_machine.go).
 //!
 //! ```text
 //!   none ──schedule──► scheduled ──start──► started ──► completed | failed | timed out ──► none
@@ -28,19 +28,21 @@ use crate::tables::{DeadlineKey, DeadlineKind};
 use crate::time::{duration, timestamp, MINUTE, SECOND};
 use crate::{op, task_queue, update, Context, Rule};
 
-/// Number of attempts with the normal timeout. Later attempts get a longer one instead of a delay.
+/// Number of workflow task attempts that have the normal timeout. Later attempts back off through a longer timeout
+/// instead of a delay.
 const NORMAL_TIMEOUT_ATTEMPTS: i32 = 3;
 /// Time after which a speculative task that no worker took is written to the history and replaced by a normal task,
 /// which waits without a limit (Temporal: workflow_task_timer.go).
 const SPECULATIVE_SCHEDULE_TO_START: i64 = 5 * SECOND;
 
-/// Schedules a task if there is none. `original` is the scheduled time of the first task in a row of heartbeats, or 0.
+/// Schedules a workflow task if the run has none. After a workflow task heartbeat, `original` is the time at which the
+/// first task in that series of heartbeats was scheduled; otherwise it is 0.
 pub fn schedule(ctx: &mut Context<'_, '_>, run: &mut Run, original: i64) -> Decided<()> {
     if run.row.task.is_some() || !run.is_open() || run.row.first_task_withheld {
         return Ok(());
     }
     if run.row.pause.is_some() {
-        // The running task has ended, so events need not be buffered any longer.
+        // A paused run gets no new task, but its previous task has ended, so the buffered events enter the history.
         buffer::flush(ctx, run)?;
         return Ok(());
     }
@@ -131,8 +133,8 @@ fn scheduled_attributes(run: &Run, attempt: i32, start_to_close: i64) -> Workflo
     }
 }
 
-/// Returns the timeout of an attempt. From the fourth one on it is longer, by 5 s that double with each attempt up to
-/// 10 minutes, less some jitter.
+/// Returns a workflow task attempt's start-to-close timeout. The fourth attempt gets 5 s extra, and the extra time
+/// doubles with each further attempt, up to 10 minutes. Jitter takes off up to a fifth of the extra time.
 fn extended_timeout(ctx: &mut Context<'_, '_>, timeout: i64, attempt: i32) -> i64 {
     if attempt <= NORMAL_TIMEOUT_ATTEMPTS {
         return timeout;
@@ -170,14 +172,15 @@ pub fn unqueue(ctx: &mut Context<'_, '_>, run: &mut Run) {
     run.row.task = Some(task);
 }
 
-/// Withholds a waiting task from workers. The history doesn't show it.
+/// Keeps a scheduled workflow task from workers by removing its ready row and deadline. No event records this.
 pub fn withhold(ctx: &mut Context<'_, '_>, run: &mut Run) {
     if !run.task_started() {
         disarm(ctx, run);
     }
 }
 
-/// Lets a withheld task wait for a worker again. It becomes ready when the operation finishes.
+/// Reverses [`withhold`]: restarts a sticky task's schedule-to-start timeout. [`Run::finish`] then puts the task back
+/// into the ready table.
 pub fn hand_out(ctx: &mut Context<'_, '_>, run: &mut Run) {
     let after = run.row.sticky.as_ref().map(|sticky| sticky.schedule_to_start).unwrap_or_default();
     let paused = run.row.pause.is_some();
@@ -300,8 +303,8 @@ pub fn unwritten_events(run: &crate::state::Run, task: &WorkflowTask) -> Vec<His
     events
 }
 
-/// Writes the events that the task has not had so far. It becomes a normal task; if the run still waits for its first
-/// task, it is that task.
+/// Writes the missing Scheduled and Started events of a transient or speculative task, which makes it a normal task.
+/// Also cancels the run's start delay, because this task then is the run's first task.
 pub fn write_events(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     disarm_first_task(ctx, run);
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
@@ -393,8 +396,8 @@ pub fn time_out(ctx: &mut Context<'_, '_>, run: &mut Run, kind: TimeoutType) -> 
     Ok(())
 }
 
-/// Removes a task that failed or timed out, and sets the number of the next attempt. If the run was sticky, the next
-/// attempt goes to the normal queue and counts as the first.
+/// Removes a workflow task that failed or timed out, and sets the next attempt's number. The number goes up only if
+/// `counts` is set and the run was not sticky; otherwise it is 1. The next attempt always goes to the normal queue.
 pub fn remove_failed(run: &mut Run, counts: bool) {
     let attempt = run.row.task.take().map_or(1, |task| task.attempt);
     run.row.problem_tasks += 1;

@@ -1,4 +1,8 @@
 //! Completes a workflow task: its commands become events, and the next task may follow at once.
+//!
+//! The commands take effect together or not at all. If a command is invalid, or the commands exceed the entry's budget,
+//! their writes are rolled back and the workflow task fails instead. The worker then gets a Reject as the op's answer,
+//! and the run remembers that Reject for retries of the request.
 
 use proto::temporal::api::enums::v1::{CommandType, TimeoutType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, ServerFailureInfo};
@@ -22,8 +26,8 @@ use crate::time::nanos_or_zero;
 use crate::update::messages::{self, Messages};
 use crate::{external, update, Context, Fault, Reject, Rule};
 
-/// Maximum number of new events that a worker can rewind when its speculative task is discarded (Temporal:
-/// history.discardSpeculativeWorkflowTaskMaximumEventsCount).
+/// A speculative task is discarded only if it delivered at most this many new events, which the worker must rewind
+/// (Temporal: history.discardSpeculativeWorkflowTaskMaximumEventsCount).
 const DISCARDED_EVENTS_MAX: i64 = 10;
 
 type Request = RespondWorkflowTaskCompletedRequest;
@@ -69,7 +73,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &CompleteWorkflowTask) -> Decided<a
     refuse(ctx, unchanged, request, cause, &message, terminates)
 }
 
-/// Returns the first answer again to a repeated call, with its tasks if they are still running.
+/// Answers a retried completion like the original request, including the workflow task and eager activities that it
+/// started, if they are still running.
 fn again(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<answer::Kind> {
     let before = run.recent_op(&ctx.op_id).cloned().unwrap_or_default();
     if before.refused_code != 0 {
@@ -94,7 +99,8 @@ fn answer_of_closed() -> answer::Kind {
     answer::Kind::CompleteWorkflowTask(CompleteWorkflowTaskAnswer { closed: true, ..Default::default() })
 }
 
-/// Marks the task so that the worker gets only the history after its answer, because it has seen everything before.
+/// Marks a workflow task that is returned in a completion's response as sticky. The worker has seen all earlier events,
+/// so it gets only the new history.
 fn after_this_answer(mut started: Box<WorkflowTaskStarted>) -> Box<WorkflowTaskStarted> {
     started.sticky = true;
     started
@@ -159,7 +165,8 @@ fn complete(
     if run.row.buffered_events > 0 || request.force_create_new_workflow_task || results.needs_task {
         task::schedule(ctx, &mut run, original)?;
     } else if update::any_unsent(ctx, &run)? {
-        // If this task led to events, the next task's events will be written anyway, so it can be a normal one.
+        // If this task's commands wrote events, the next task's events will be written anyway, so the next task is
+        // normal instead of speculative.
         match run.row.next_event_id == completed_event_id + 1 {
             true => task::schedule_speculative(ctx, &mut run)?,
             false => task::schedule(ctx, &mut run, 0)?,
@@ -168,7 +175,7 @@ fn complete(
     continue_run(ctx, run, request, results.activities, 0)
 }
 
-/// Refuses the commands of a binary that is marked as bad.
+/// Fails the workflow task if the worker's binary checksum is marked as bad.
 #[expect(deprecated, reason = "older SDKs send checksums")]
 fn refuse_bad_binary(op: &CompleteWorkflowTask, request: &Request) -> Result<(), Refused> {
     if op.bad_binary {
@@ -178,16 +185,16 @@ fn refuse_bad_binary(op: &CompleteWorkflowTask, request: &Request) -> Result<(),
     Ok(())
 }
 
-/// Returns whether a speculative task is dropped without a trace: the worker has rejected all of its updates, and the
-/// task brought it no new events, or so few that it can rewind. The first task of a run is never dropped, since the
-/// worker has no earlier one to return to.
+/// Returns whether a speculative task is discarded without any event: the worker has rejected all of the task's
+/// updates, and the task delivered no new events, or so few that the worker can rewind them. A run's first task is
+/// never discarded, because the worker has no earlier task to rewind to.
 fn leaves_no_trace(ctx: &Context<'_, '_>, run: &Run, request: &Request) -> bool {
     let first = ctx.has(Rule::FirstTaskNeverDiscarded) && run.row.previous_started_event_id == 0;
     if first || !task::is_speculative(run) || !request.commands.is_empty() || request.force_create_new_workflow_task {
         return false;
     }
     let scheduled_event_id = run.row.task.as_ref().map(|task| task.scheduled_event_id).unwrap_or_default();
-    // Events after the last task, apart from its completion.
+    // The number of events between the previous workflow task's Completed event and this task.
     let news = scheduled_event_id - run.row.previous_started_event_id - 2;
     let discards = request.capabilities.as_ref().is_some_and(|able| able.discard_speculative_workflow_task_with_events);
     messages::only_rejections(&request.messages) && (news == 0 || discards && news <= DISCARDED_EVENTS_MAX)
@@ -208,7 +215,8 @@ fn discard(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Result
     continue_run(ctx, run, request, Vec::new(), rewind_to)
 }
 
-/// Returns whether the request only asks for a new task, because the worker needs more time.
+/// Returns whether the request is a workflow task heartbeat: it only asks for a new task, because the worker needs more
+/// time.
 fn is_heartbeat(request: &Request) -> bool {
     request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty()
 }
@@ -291,7 +299,8 @@ fn continue_run(
     }))
 }
 
-/// Fails the task because of its commands. A repeated attempt writes nothing more: it times out.
+/// Fails the workflow task because its commands were refused, and terminates the run if `terminates` is set. An attempt
+/// after the first usually writes nothing and is left to time out.
 fn refuse(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
@@ -330,7 +339,8 @@ fn refuse(
     Ok(rejected)
 }
 
-/// Returns a text such as `BadStartTimerAttributes: TimerId is not set …`. An unhandled command has only the name.
+/// Returns an error message such as `BadStartTimerAttributes: TimerId is not set …`, or only the cause's name if
+/// `message` is empty.
 fn refusal_text(cause: Cause, message: &str) -> String {
     let name = pascal_case(cause.as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_");
     if message.is_empty() {

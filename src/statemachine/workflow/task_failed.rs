@@ -22,7 +22,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &FailWorkflowTask) -> Decided<answe
         return Err(Reject::workflow_task_not_found().into());
     }
     if request.cause() == Cause::GrpcMessageTooLarge {
-        // The worker's answer would never fit, however often the task is retried (Temporal:
+        // The worker's response would exceed the gRPC size limit on every retry, so the run is terminated (Temporal:
         // respondworkflowtaskfailed/api.go).
         close::terminate_by_server(ctx, &mut run, "GrpcMessageTooLarge")?;
         close::finish(ctx, run)?;
@@ -31,7 +31,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &FailWorkflowTask) -> Decided<answe
     #[expect(deprecated, reason = "older SDKs send checksums")]
     let checksum = request.binary_checksum.as_str();
     let cause = match request.cause() {
-        // The event would be taken for that of a reset, here and by SDKs.
+        // The server and the SDKs would mistake a WorkflowTaskFailed event with this cause for a real reset.
         Cause::ResetWorkflow if ctx.has(Rule::WorkerCannotClaimReset) => Cause::Unspecified,
         cause => cause,
     };

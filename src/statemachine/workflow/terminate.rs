@@ -41,7 +41,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &TerminateWorkflow) -> Decided<answ
     Ok(answer::Kind::Done(Done {}))
 }
 
-/// Terminates a running run that a new run with the same workflow id replaces.
+/// Terminates an open run because a new run with the same workflow id replaces it.
 pub fn replaced(ctx: &mut Context<'_, '_>, mut run: Run, new_run_id: &str) -> Decided<()> {
     let text = format!("\"terminated by new runID: {new_run_id}\"");
     let details = Payloads {

@@ -48,7 +48,8 @@ fn time_out_task(ctx: &mut Context<'_, '_>, key: &DeadlineKey, kind: TimeoutType
     run.finish(ctx)
 }
 
-/// Times out a run that took too long, or whose chain did. It is retried, runs again by its cron schedule, or closes.
+/// Times out a run whose run timeout or execution timeout has passed. After a run timeout, a retry or the next cron run
+/// may follow.
 pub fn run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(mut run) = open_run(ctx, key)? else { return Ok(()) };
     if run.row.run_deadline != key.due {

@@ -1,4 +1,5 @@
-//! Records facts about the workers of completed workflow tasks: build ids, binary checksums and automatic reset points.
+//! Records which worker versions have completed a run's workflow tasks: build ids, binary checksums and auto-reset
+//! points.
 
 use bytes::Bytes;
 use proto::temporal::api::common::v1::Payload;

@@ -40,7 +40,7 @@ fn lists_find_workflows_by_the_types_of_their_paused_activities() {
 }
 
 #[test]
-fn a_heartbeat_records_its_worker() {
+fn a_heartbeat_updates_the_last_worker_identity() {
     let mut world = World::new(vec![schedule("a", &|_| {})]);
     let (task, _) = world.poll();
     let beat = op::HeartbeatActivity { task, identity: "other".into(), ..Default::default() };
@@ -105,7 +105,7 @@ fn a_reset_first_attempt_goes_on_and_its_heartbeat_reports_the_reset() {
 }
 
 #[test]
-fn a_reset_later_attempt_is_cut_off_until_it_times_out() {
+fn resetting_a_running_retry_invalidates_its_token_and_the_attempt_times_out() {
     let mut world = World::new(vec![schedule("a", &|a| a.retry_policy = policy(SECOND, 0))]);
     let (first, _) = world.poll();
     assert_done(world.fail(first.clone(), "first"));

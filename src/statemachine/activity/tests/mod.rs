@@ -1,4 +1,4 @@
-//! The golden scenarios of the family `activity` on the core alone. The tests expect what Temporal 1.31 recorded.
+//! Runs the `activity` golden scenarios against the state machine alone. The tests expect what Temporal 1.31 recorded.
 
 mod attempts;
 mod cancel;
@@ -264,7 +264,7 @@ impl World {
         self.harness.history("w")
     }
 
-    /// Returns the attributes of all events about activities that follow the Scheduled ones.
+    /// Returns the attributes of the history's activity start and closing events.
     fn activity_events(&self) -> Vec<Attributes> {
         use Attributes as A;
         let is_activity = |attributes: &Attributes| {

@@ -96,7 +96,7 @@ fn a_task_carries_what_was_scheduled() {
 }
 
 #[test]
-fn an_eager_task_comes_with_the_answer() {
+fn an_eager_activity_is_returned_in_the_task_completion_response() {
     let mut world = World { harness: Harness::default(), task: None };
     world.start(None);
     world.take_task();

@@ -1,4 +1,5 @@
-//! The commands that close a run, and its successor: a retry or the next run of a cron schedule.
+//! The commands that complete, fail or cancel a run. A completed or failed run may get a successor: a retry, or the
+//! next run of its cron schedule.
 
 use prost::Message;
 use proto::temporal::api::command::v1::{
@@ -34,7 +35,8 @@ pub fn complete(
 ) -> Result<Successor, Refused> {
     let cause = Cause::BadCompleteWorkflowExecutionAttributes;
     let sent = sent.ok_or_else(|| Refused::task(cause, missing_attributes("CompleteWorkflowExecution")))?;
-    // Temporal uses the wrong cause here; it is kept because people search for its text.
+    // Temporal reports an oversized result as BadScheduleActivityAttributes. The wrong cause is kept because people
+    // search for that message.
     let too_large = if ctx.has(Rule::OversizedResultCause) { Cause::BadScheduleActivityAttributes } else { cause };
     check_blob(ctx, size(sent.result.as_ref()), "CompleteWorkflowExecutionCommandAttributes.Result", too_large)?;
     let successor = next_run::after_completion(ctx, run, sent.result.clone())?.map(|next| (ctx.new_id(), next));

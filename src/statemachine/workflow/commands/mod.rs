@@ -56,7 +56,7 @@ impl From<Reject> for Refused {
 /// Results of a task's commands, apart from events.
 #[derive(Debug, Default)]
 pub struct Results {
-    /// Activities that the worker gets with the answer.
+    /// Eagerly started activity tasks, which the worker gets in the response.
     pub activities: Vec<op::ActivityTaskStarted>,
     /// An activity was canceled before it started: the workflow must learn of it in a new task.
     pub needs_task: bool,
@@ -70,7 +70,7 @@ pub struct Results {
 /// The inputs for executing commands.
 pub struct Scope<'s> {
     pub namespace: &'s NamespaceMetadata,
-    /// The namespaces that commands refer to, as far as they exist.
+    /// The other namespaces that the commands name. Names that do not exist are left out.
     pub other_namespaces: &'s [NamespaceMetadata],
     pub completed_event_id: i64,
     pub identity: &'s str,
@@ -78,8 +78,8 @@ pub struct Scope<'s> {
     pub commands: &'s [Command],
 }
 
-/// Refuses unknown commands and lists in which a command follows a closing one. The task stays open (golden:
-/// task.bad_command_order_leaves_the_task_open).
+/// Rejects a command list that has an unknown command, or any command after one that closes the run. The workflow task
+/// stays open (golden: task.bad_command_order_leaves_the_task_open).
 pub fn check_sequence(commands: &[Command]) -> Result<(), Reject> {
     for (at, command) in commands.iter().enumerate() {
         let kind = match CommandType::try_from(command.command_type) {

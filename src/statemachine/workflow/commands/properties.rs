@@ -22,7 +22,7 @@ use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{Context, Rule};
 
-/// Number of times that the largest memo can be merged within the budget of an entry.
+/// Limits a memo's complexity: an entry's budget must cover merging the memo this many times.
 const MEMOS_PER_BUDGET: u64 = 30;
 
 pub fn marker(
@@ -55,13 +55,14 @@ fn merged(stored: Option<&BTreeMap<String, Payload>>, sent: &BTreeMap<String, Pa
     merged
 }
 
-/// Returns the steps of copying and measuring stored fields. The bytes of payloads are shared, not copied.
+/// Returns the cost in budget steps of copying and measuring stored memo or search attribute fields. Payload data is
+/// shared, not copied, so its size does not count.
 fn merge_steps(stored: &BTreeMap<String, Payload>) -> usize {
     let names = |payload: &Payload| payload.metadata.keys().map(|name| 2 + name.len() / 128).sum::<usize>();
     stored.iter().map(|(name, payload)| 3 + name.len() / 128 + names(payload) + payload.external_payloads.len()).sum()
 }
 
-/// The measures of a memo that have limits. Each is a sum over its fields.
+/// A memo's size in bytes, in fields and in budget steps. Each is a sum over the memo's fields.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MemoSize {
     bytes: usize,
@@ -79,7 +80,7 @@ impl MemoSize {
         memo.map(of).unwrap_or_default()
     }
 
-    /// Returns the size after some of the fields have been replaced by others.
+    /// Returns the memo's size after fields of size `old` are replaced by fields of size `new`.
     fn replace(self, old: Self, new: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_sub(old.bytes) + new.bytes,
@@ -105,7 +106,7 @@ impl MemoSize {
     }
 }
 
-/// Returns the size of names and values as Temporal counts the changes of a command (payloadsMapSize).
+/// Returns the total size of field names and values, as Temporal measures a command's changes (payloadsMapSize).
 fn fields_size(fields: &BTreeMap<String, Payload>) -> usize {
     fields.iter().map(|(name, payload)| name.len() + payload.data.len()).sum()
 }
@@ -164,7 +165,8 @@ pub fn upsert(
     Ok(())
 }
 
-/// `size` is that of the run's memo, once a command of this task has measured it: a task may change a large memo many times.
+/// Executes a ModifyWorkflowProperties command, which changes the memo. `size` caches the memo's size across one
+/// workflow task's commands, because a task may change a large memo many times.
 pub fn modify(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
@@ -199,7 +201,7 @@ pub fn modify(
     Ok(())
 }
 
-/// Returns the id of the message about an update that a command refers to.
+/// Returns the id of the update protocol message that a ProtocolMessage command refers to.
 pub fn message_id(sent: Option<&ProtocolMessageCommandAttributes>) -> Result<&str, Refused> {
     let bad = |message: String| Refused::task(Cause::BadUpdateWorkflowExecutionMessage, message);
     let sent = sent.ok_or_else(|| bad(missing_attributes("ProtocolMessage")))?;

@@ -1,5 +1,9 @@
-//! The new run of a reset while its history is being written. A long history takes several entries: the op is proposed again
-//! until the draft has caught up with the runs that it reads. Only the last entry changes anything that others can see.
+//! The draft of a reset: the new run while its history is still being written.
+//!
+//! Copying a long history does not fit into one entry's budget. So each entry copies or reapplies some events and
+//! stores the draft, and the op is proposed again. Meanwhile the old run stays open and may get more events. The entry
+//! in which the draft has caught up completes the reset, and only that entry changes anything that clients can see. A
+//! draft whose client has given up expires.
 
 use proto::temporal::api::enums::v1::ResourceExhaustedCause;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest as Request;
@@ -15,25 +19,26 @@ use crate::{Context, Fault, Reject, Rule};
 
 /// Maximum number of runs in a chain whose events a reset reapplies.
 const RUNS_MAX: u32 = 1000;
-/// Time after its latest entry for which a draft keeps another reset of the same run waiting.
+/// For this long after a draft last advanced, other resets of the same run are rejected as busy. Afterwards they
+/// replace the draft.
 const BUSY_FOR: i64 = 2 * SECOND;
-/// Time after its latest entry at which a draft is deleted. Until then, a retry of the request continues it.
+/// A draft is deleted this long after it last advanced. Until then, a retry of the reset request continues it.
 const KEPT_FOR: i64 = 60 * SECOND;
-/// Size of new events at which they are written, so that the budget counts them.
+/// New events are written to the transaction whenever they reach this size, so that the budget counts them.
 const UNWRITTEN_BYTES_MAX: i64 = 256 << 10;
 
 pub struct Draft {
     pub run: Run,
-    /// The fields besides the run.
+    /// The draft's stored row, whose `run` field has been moved to `Draft::run`.
     row: ResetDraft,
     base: RunKey,
     excluded: Excluded,
-    /// Size of the history when its events were last written.
+    /// The new run's history size when its events were last written.
     written_size: i64,
 }
 
 impl Draft {
-    /// Returns the draft of this request, or else a new one. The caller stores it, or completes the reset.
+    /// Returns this request's stored draft, or else a new draft. The caller must store the draft or complete the reset.
     pub fn take(ctx: &mut Context<'_, '_>, base: &Run, request: &Request) -> Decided<Self> {
         let (finish, request_id) = (request.workflow_task_finish_event_id, request.request_id.clone());
         let stored = tables::reset_draft(ctx.txn, base.key)?;
@@ -74,17 +79,18 @@ impl Draft {
         Ok(())
     }
 
-    /// Reads on while the budget is not low. Returns whether the reset can be completed in this entry: the draft has all events
-    /// that the chain has now, and reading the last of them has left enough of the budget.
+    /// Copies and reapplies events until the budget is low. Returns whether this entry can complete the reset: the
+    /// draft has all of the chain's current events, and reading them has left enough budget for the final steps.
     pub fn advance(&mut self, ctx: &mut Context<'_, '_>, request: &Request) -> Decided<bool> {
         let before = ctx.txn.budget.spent();
         let has_all = self.read(ctx, request, |ctx| ctx.txn.budget.is_low())?;
         let has_room = !ctx.txn.budget.spent().exceeds(before.plus(ctx.txn.budget.size().part(16)));
-        // A draft that had all events before does not wait again, however fast new ones arrive.
+        // A draft that has caught up waits for a fresh budget only once. Otherwise a steady stream of new events could
+        // postpone the reset forever.
         Ok(has_all && (has_room || std::mem::replace(&mut self.row.has_caught_up, true)))
     }
 
-    /// Reads the rest, and returns the run.
+    /// Reapplies all remaining events, even if the budget is low, and returns the new run.
     pub fn complete(mut self, ctx: &mut Context<'_, '_>, request: &Request) -> Decided<Run> {
         self.read(ctx, request, |_| false)?;
         Ok(self.run)
@@ -120,8 +126,8 @@ impl Draft {
         Ok(true)
     }
 
-    /// Copies or reapplies the next events of a run, to the end of their batch. Returns the id of the next run if the last
-    /// event names one.
+    /// Copies or reapplies the `source` run's next history batch. Returns the successor's run id if the batch ends with
+    /// a continue-as-new.
     fn read_batch(&mut self, ctx: &mut Context<'_, '_>, source: &Run, request: &Request) -> Decided<Option<String>> {
         let (first, finish) = (self.row.next_event_id, self.row.finish);
         let batch = tables::batch_at_or_before(ctx.txn, source.key, first)?;
@@ -189,7 +195,7 @@ fn forget(ctx: &mut Context<'_, '_>, base: RunKey, row: &ResetDraft) {
     tables::delete_reset_draft(ctx.txn, base);
 }
 
-/// Deletes the stored draft of a reset of this run, with the rows of its new run.
+/// Deletes the base run's stored reset draft, if any, and the rows already written for the draft's new run.
 pub fn discard(ctx: &mut Context<'_, '_>, base: RunKey) -> Decided<()> {
     let Some(mut row) = tables::reset_draft(ctx.txn, base)? else { return Ok(()) };
     forget(ctx, base, &row);

@@ -13,7 +13,7 @@ use crate::tables::{self, HistoryBatch};
 use crate::workflow::{close::SERVER_IDENTITY, start, Run};
 use crate::{activity, state, timer, Context, Reject, Rule};
 
-/// Request id in the Started event of a workflow task that no worker asked for.
+/// Request id in the WorkflowTaskStarted event that a reset writes itself, without a worker's poll.
 const NO_REQUEST: &str = "emptyUuid";
 
 /// Copies a batch of kept events to the new run and folds them into its state.
@@ -25,7 +25,7 @@ pub fn copy(ctx: &mut Context<'_, '_>, run: &mut Run, events: Vec<HistoryEvent>)
     Ok(())
 }
 
-/// Lets the new run recognise every signal that the base run has received.
+/// Copies the request ids of the base run's signals to the new run, so that retried signals are still deduplicated.
 pub fn copy_signal_ids(ctx: &mut Context<'_, '_>, run: &Run, base: &Run) -> Decided<()> {
     for request_id in tables::signals_seen(ctx.txn, base.key)? {
         tables::put_signal_seen(ctx.txn, run.key, &request_id);
@@ -34,12 +34,13 @@ pub fn copy_signal_ids(ctx: &mut Context<'_, '_>, run: &Run, base: &Run) -> Deci
     Ok(())
 }
 
-/// Decodes a batch. One that doesn't decode is the same on every replica, so the reset is refused.
+/// Decodes a history batch. A corrupt batch is corrupt on every replica, so the error is a Reject, not a Fault.
 pub fn events_of(batch: &HistoryBatch) -> Decided<Vec<HistoryEvent>> {
     batch.events().map_err(|fault| Reject::failed_precondition(format!("the history cannot be read: {fault}")).into())
 }
 
-/// Returns the new run's row with everything that it takes over from the base run apart from events.
+/// Returns the new run's initial row: an empty history, and the fields that come from the base run's row instead of its
+/// events.
 pub fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> state::Run {
     let kept = |info: &state::RequestIdInfo| !info.buffered && info.event_id < finish;
     let request_ids = base.row.request_ids.iter().filter(|(_, info)| kept(info));
@@ -59,8 +60,8 @@ pub fn blank(ctx: &Context<'_, '_>, base: &Run, finish: i64, run_id: String) -> 
     }
 }
 
-/// Refuses a reset whose first dropped event ends a started activity. The start is the event before it, and the new run would
-/// record a second one.
+/// Rejects a reset whose first dropped event closes a started activity. The new run would keep the activity's Started
+/// event, which comes just before, and record a second Started event when the activity closes again.
 pub fn check_first_dropped(ctx: &Context<'_, '_>, event: &HistoryEvent) -> Decided<()> {
     let started_event_id = match &event.attributes {
         Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.started_event_id,
@@ -76,7 +77,8 @@ pub fn check_first_dropped(ctx: &Context<'_, '_>, event: &HistoryEvent) -> Decid
     Ok(())
 }
 
-/// Fails the workflow task at the end of the kept events. If it has not started, it is started first.
+/// Fails the workflow task at the reset point with the cause RESET_WORKFLOW. If the task has not started, a Started
+/// event is written first.
 pub fn fail_task(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run, reason: &str) -> Decided<()> {
     let Some(scheduled_event_id) = run.row.task.as_ref().map(|task| task.scheduled_event_id) else {
         let (range, finish) = ("[WorkflowTaskScheduled +1, WorkflowTaskStarted + 1]", run.row.next_event_id);

@@ -1,6 +1,6 @@
-//! Messages to other workflows during a reset: the old run withdraws undelivered ones, the new run repeats those that
-//! it has no answer to. They keep their request ids, so that a target that was reached before answers without acting
-//! twice.
+//! Child starts, signals and cancel requests to other workflows during a reset. The old run withdraws its undelivered
+//! messages, and the new run resends each message whose result is not in its history. Resent messages keep their
+//! request ids, so a target that has already applied a message replies without applying it twice.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -24,7 +24,7 @@ pub fn withdraw(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     Ok(())
 }
 
-/// Repeats the messages that the new run waits for, and asks for the state of children that have started.
+/// Resends the messages whose results the new run awaits, and asks its started children whether they have closed.
 pub fn repeat(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run) -> Decided<()> {
     for child in tables::children(ctx.txn, run.key)? {
         if child.run_id.is_empty() {
@@ -39,13 +39,13 @@ pub fn repeat(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run) -> Decided<(
     Ok(())
 }
 
-/// Returns the facts of a target's namespace. Its retention is assumed to be that of the sender's namespace.
+/// Returns the metadata of a message's target namespace, assuming that its retention equals the sender's.
 fn metadata(run: &Run, id: &str, name: &str) -> NamespaceMetadata {
     let name = if name.is_empty() { run.row.namespace.clone() } else { name.to_owned() };
     NamespaceMetadata { id: id.into(), name, retention: run.row.retention, ..Default::default() }
 }
 
-/// Asks a child for its state: it may have ended after the base run was closed, when no parent was notified.
+/// Asks a child whether it has closed. It may have closed after the base run did, when no parent was open to record it.
 fn ask_child(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> {
     let parent = Some(external::sender(run, child.initiated_event_id));
     let (namespace_id, workflow_id) = (child.namespace_id.clone(), child.workflow_id.clone());
@@ -59,7 +59,8 @@ fn ask_child(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> 
     Ok(())
 }
 
-/// Asks for the start of a child again. One that has started reports its state.
+/// Resends a child's `StartChild` message with the original request id. A child that already exists reports its state
+/// instead of starting again.
 pub fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child: Child) -> Decided<()> {
     let event = stored_event(ctx, run, child.initiated_event_id)?;
     let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated)) = event.attributes else {

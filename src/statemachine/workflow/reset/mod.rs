@@ -7,9 +7,11 @@
 //!   new run    1 … kept │ WorkflowTaskFailed(RESET_WORKFLOW), signals, updates, results of children │ WorkflowTaskScheduled
 //! ```
 //!
-//! The kept events are copied, and the new run's state is computed from them. State without events is created again:
+//! The *base run* is the run being reset, and `finish` is the request's `workflow_task_finish_event_id`. The events
+//! before `finish` are copied, and the new run's state is computed from them. State without events is created again:
 //! activities are ready as first attempts, and timers keep their due times. Unanswered messages to other workflows are
-//! repeated with the same request ids, so that their targets do not act twice.
+//! resent with the same request ids, so that their targets do not act twice. A long history takes several log entries
+//! (`draft`).
 
 mod draft;
 mod fork;
@@ -30,9 +32,9 @@ use crate::{tables, Rule};
 pub use draft::expire as expire_draft;
 use draft::Draft;
 
-/// Identity that terminates the open run for a reset.
+/// Identity in the Terminated event of the open run that a reset replaces.
 const IDENTITY: &str = "history-resetter";
-/// Number of resets that a run remembers.
+/// Number of reset requests that a base run remembers, to recognise their retries.
 const RESETS_MAX: usize = 16;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::Kind> {
@@ -55,7 +57,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::
     let draft = Draft::take(ctx, &base, request)?;
     let key = base.key;
     match reset(ctx, draft, base, current, request) {
-        // The rows that earlier entries have written for the new run are of no use any more.
+        // The reset is rejected. If earlier entries have stored a draft, it must be deleted, so the Reject is returned
+        // as an answer, which keeps that deletion.
         Err(Stop::Reject(reject)) if ctx.has(Rule::EntryBudget) => {
             ctx.roll_back_to(mark);
             if tables::reset_draft(ctx.txn, key)?.is_none() {
@@ -104,7 +107,7 @@ fn answered(run_id: String) -> answer::Kind {
     answer::Kind::ResetWorkflow(ResetWorkflowAnswer { run_id })
 }
 
-/// Returns the run that this request created before.
+/// Returns the id of the run that this reset request has already created, if the request is a retry.
 fn existing_run_id(base: &Run, current: Option<&Run>, request_id: &str) -> Option<String> {
     let made = current.filter(|current| current.row.reset_request_id == request_id);
     let made = made.map(|current| &current.row.run_id);
@@ -144,7 +147,8 @@ fn terminate(ctx: &mut Context<'_, '_>, mut run: Run, reason: &str) -> Decided<R
     Ok(run)
 }
 
-/// Lets the new run begin, whose history is complete.
+/// Starts a reset's new run once its history is complete: applies the post-reset operations, arms deadlines, resends
+/// messages and schedules a workflow task.
 fn start_run(
     ctx: &mut Context<'_, '_>,
     mut run: Run,

@@ -1,5 +1,6 @@
-//! Reapplies events after the reset point to the new run: signals, updates, attached options, and the results of what
-//! was started before the point. Cancel requests and terminations are not reapplied.
+//! Reapplies events from after the reset point to the new run: signals, updates, option changes, and the results of
+//! children, signals and cancel requests initiated before that point. Requests to cancel or terminate this workflow are
+//! not reapplied.
 
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, UpdateAdmittedEventOrigin as Origin};
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -22,7 +23,7 @@ pub struct Excluded {
 }
 
 impl Excluded {
-    /// Reads the request's list of excluded types and the older setting for included ones.
+    /// Combines the request's `reset_reapply_exclude_types` with the older `reset_reapply_type`.
     pub fn of(request: &ResetWorkflowExecutionRequest) -> Self {
         let mut excluded = match request.reset_reapply_type() {
             ResetReapplyType::Signal => Self { signals: false, updates: true },
@@ -37,7 +38,8 @@ impl Excluded {
     }
 }
 
-/// Reapplies an event from any run of the chain. Returns the id of the next run if the event names one.
+/// Reapplies one event from the base run or a later run of its chain. Returns the successor's run id if the event is a
+/// continue-as-new.
 pub fn repeat(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
@@ -51,7 +53,7 @@ pub fn repeat(
             run.add_with(ctx, A::WorkflowExecutionSignaledEventAttributes(a), extras)?;
         }
         Some(A::WorkflowExecutionUpdateAcceptedEventAttributes(a)) if !excluded.updates => {
-            // An update without a request here has its own Admitted event.
+            // An Accepted event without a request follows an Admitted event, from which the update is reapplied.
             if let Some(request) = a.accepted_request {
                 admit(ctx, run, request)?;
             }
@@ -126,7 +128,7 @@ fn of_child(attributes: &mut Attributes) -> Option<(i64, Option<&mut i64>)> {
     }
 }
 
-/// Returns the initiated event id of the signal or cancel request whose result this event is.
+/// If the event is the result of an outgoing signal or cancel request, returns that message's initiated event id.
 fn of_external(attributes: &Attributes) -> Option<i64> {
     use Attributes as A;
     match attributes {
