@@ -7,9 +7,9 @@
 //!
 //! * Work that can continue in a later entry stops once the budget [is low](Budget::is_low): ticks, sweeps, resets, closing
 //!   and deleting runs, searches for the times of a schedule.
-//! * Once the budget is spent, every read fails with [`Fault::OverBudget`], and `apply` rolls the entry back. A client's
-//!   request is rejected. If the leader would propose the same work again, the workflow or other entity that causes it
-//!   is quarantined.
+//! * Once the budget is spent, every read fails with [`Fault::OverBudget`], and `apply` rolls the entry back. A
+//!   client's request is rejected. If the leader would propose the same work again, the workflow or other entity that
+//!   causes it is quarantined.
 //!
 //! Released formats depend on the prices below. `benches/costly_entries` measures what they amount to.
 
