@@ -1,12 +1,13 @@
-//! Replaces the crate `base2histogram`, in which openraft counts its batch sizes, by one that counts nothing.
+//! A no-op replacement for the `base2histogram` crate, which openraft uses to record its batch sizes.
 //!
-//! The original fills tables of 25 MB at its first use in every process, but openraft's counters can only be read with its feature
-//! `runtime-stats`, which we do not enable. To use that feature, remove this crate and the `[patch]` in the root Cargo.toml.
+//! The real crate fills 25 MB of tables on first use in every process, yet openraft's histograms can only be read with
+//! its `runtime-stats` feature, which we do not enable. To use that feature, remove this crate and the `[patch]`
+//! section in the root Cargo.toml.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Ignores all values.
+/// A histogram that discards every recorded value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -25,7 +26,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Always zero.
+/// Percentiles of the no-op histogram, which are always zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -45,7 +46,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Draws nothing.
+/// A stand-in for the real crate's chart; it draws nothing.
 pub struct AsciiChart;
 
 impl AsciiChart {

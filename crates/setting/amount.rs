@@ -39,7 +39,8 @@ pub fn deserialize<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) 
     T::try_from(amount).map_err(|_| de::Error::custom(format!("{amount} is too large")))
 }
 
-/// The same for a limit, where 0 means no limit. In memory, no limit is the largest number of the type.
+/// Serde functions for limits, where 0 in the configuration file means unlimited. In memory, unlimited is `i64::MAX`,
+/// or `i32::MAX` for 32-bit types.
 pub mod limit {
     use super::*;
 

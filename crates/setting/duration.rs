@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{de, Deserialize, Deserializer, Serializer};
 use toml::Value;
 
-/// Go's units, each with the other names that settings accept for it.
+/// Go's duration units (and `d` for days), each with the longer spellings that settings also accept.
 const UNITS: [(&str, &[&str]); 7] = [
     ("ns", &["nanosecond", "nanoseconds"]),
     ("us", &["microsecond", "microseconds"]),

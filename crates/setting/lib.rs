@@ -1,5 +1,5 @@
-//! Defines sections of the configuration file. A package of its own, so that `src/raft` and `src/storage` can define their settings
-//! without `src/config`. It reads no files.
+//! Defines sections of the configuration file. This is a separate crate so that `src/raft` and `src/storage` can
+//! declare their settings without depending on `src/config`. It reads no files.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ pub mod duration;
 
 pub use serde;
 
-/// Defines the struct of a section from a list of settings. An entry holds everything about its setting:
+/// Defines a configuration section's struct from a list of settings. Each entry fully describes one setting:
 ///
 /// ```text
 /// /// Text for docs/config.md.
 /// name: Type as "module that reads and writes it" = default, min smallest value;
 /// ```
 ///
-/// `as` and `min` are optional. An entry without a text is a section within this one. `computed` fields are not in the file: the
-/// program sets them.
+/// `as` and `min` are optional. An entry without a doc comment is a nested section. `computed` fields are not read
+/// from the file: the server sets them at startup.
 #[macro_export]
 macro_rules! section {
     (
@@ -44,10 +44,10 @@ macro_rules! section {
         }
 
         impl $section {
-            /// Key and text of each entry.
+            /// Each setting's full key and its documentation.
             pub const TEXTS: &[(&str, &str)] = &[$((concat!($prefix, stringify!($name)), concat!($($text),*)),)+];
 
-            /// Refuses values below their minimum.
+            /// Fails if any setting is below its declared minimum.
             pub fn check_minimums(&self) -> Result<(), String> {
                 $($($crate::at_least(concat!($prefix, stringify!($name)), self.$name, $least)?;)?)+
                 Ok(())
@@ -56,7 +56,7 @@ macro_rules! section {
     };
 }
 
-/// A value with a minimum, written in errors as in the file.
+/// A setting type that can have a minimum. Error messages show its values in the configuration file's notation.
 pub trait Bounded: Copy + PartialOrd {
     fn written(self) -> String;
 }

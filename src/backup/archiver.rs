@@ -1,4 +1,9 @@
-//! Keeps a backup up to date while the cluster runs. Every node runs this, and the leader of the system shard does the work.
+//! Continuous backup: keeps a backup up to date while the cluster runs.
+//!
+//! Every node runs the archiver, but it is active only on the system shard's leader. Two loops run side by side: one
+//! copies new log entries every `log_every`, the other copies snapshots every `snapshot_every` and then prunes old
+//! objects. The loops fail and retry independently, so that a slow or failing snapshot upload does not delay the log
+//! copy until the nodes have purged the entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +21,19 @@ use crate::config::Backup;
 use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest delay after a failure.
+/// Longest wait before a failed log copy is retried, and shortest wait before a failed snapshot copy is.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The alert about failures expects one in every ten minutes.
+/// Longest wait before a failed snapshot copy is retried. The backup failure alert needs a failure every ten minutes to
+/// keep firing.
 const SNAPSHOT_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-/// A failure that lasts is logged again after this time.
+/// Interval at which a persistent backup failure is logged again.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
-/// The storage is listed again after so many rounds of copying the log, to notice lost objects.
+/// Number of log copy rounds between listings of the backup storage, which detect lost objects.
 const ROUNDS_PER_LISTING: u32 = 5;
-/// The pause between listings is at least so many times as long as the last one took.
+/// The pause between storage listings is at least this multiple of the last listing's duration.
 const LISTING_PAUSE_FACTOR: u32 = 20;
 
-/// The parts of the work, which fail independently.
+/// The archiver's two loops, which fail independently.
 #[derive(Debug, Clone, Copy)]
 enum Part {
     Logs,
@@ -39,14 +45,15 @@ struct Archiver {
     storage: Arc<Storage>,
     source: Source,
     router: Arc<Router>,
-    /// For each part that fails: its latest error, and when one was logged.
+    /// For each failing `Part`: its latest error, and when its failure was last logged.
     failures: Mutex<[Option<(String, Instant)>; 2]>,
     needs_snapshots: Notify,
-    /// When the storage is listed next. Locked while snapshots are copied, because a listing would miss their newest files.
+    /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
+    /// their newest files.
     next_listing: tokio::sync::Mutex<Instant>,
 }
 
-/// Runs until dropped.
+/// Runs the continuous backup whenever this node leads the system shard. Never returns.
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, router: Arc<Router>) {
     metrics::gauge!("everstep_backup_time").set(0);
     let (failures, needs_snapshots) = Default::default();
@@ -78,7 +85,7 @@ impl Archiver {
             }
             sleep(self.settings.log_every.min(RETRY_DELAY)).await;
         };
-        // A snapshot that a leader of a moment ago has copied is new enough.
+        // Resume the snapshot schedule from the newest stored snapshot, which the previous leader may just have copied.
         let snapshots =
             copies.known().stored.shards.iter().flat_map(|shard| shard.snapshots.keys()).map(|name| name.time).max();
         let age =
@@ -122,7 +129,7 @@ impl Archiver {
     }
 
     async fn keep_snapshots(&self, copies: &Copies, first_delay: Duration) {
-        // Snapshots follow the log, so the first ones wait for it.
+        // In a new backup, the log is copied first; `copy_logs` then signals that snapshots are needed.
         let is_new = (0..=copies.source.data_shards() as usize).any(|shard| !copies.has_base(shard));
         let mut delay = if is_new { self.settings.snapshot_every } else { first_delay };
         loop {
@@ -139,10 +146,10 @@ impl Archiver {
     async fn copy_snapshots(&self, copies: &Copies) -> anyhow::Result<()> {
         let mut next_listing = self.next_listing.lock().await;
         *next_listing = self.list_again(copies).await?;
-        // This fails if the cluster's log does not continue the stored one.
+        // Copy the log first: that fails if the cluster's log has diverged from the backup's.
         copies.copy_logs(Round::Changes).await?;
         copies.repair_and_copy_snapshots().await?;
-        // The new snapshots restore nothing until the log has passed them.
+        // A new snapshot is restorable only once the copied log reaches past it.
         copies.copy_logs(Round::Changes).await?;
         let stored = copies.known().stored.clone();
         let mut checks = copies.checks.lock().await;
@@ -154,7 +161,8 @@ impl Archiver {
         Ok(())
     }
 
-    /// Lists the storage again, and reports moments that it has lost. Returns when the next listing is due.
+    /// Lists the backup storage again, and reports an error if the latest restorable moment has been lost. Returns when
+    /// the next listing is due.
     async fn list_again(&self, copies: &Copies) -> anyhow::Result<Instant> {
         let (before, begun) = (copies.known().stored.latest(), Instant::now());
         copies.list_again().await?;
@@ -168,7 +176,7 @@ impl Archiver {
         Ok(Instant::now() + (self.settings.log_every * ROUNDS_PER_LISTING).max(begun.elapsed() * LISTING_PAUSE_FACTOR))
     }
 
-    /// Publishes the state of the backup after a part of the work.
+    /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
         let mut status = BackupStatus { error: self.note_outcome(part, outcome), ..BackupStatus::default() };
         if let Some(copies) = copies {
@@ -190,7 +198,8 @@ impl Archiver {
         self.router.note_backup(status);
     }
 
-    /// Counts and logs a failure, and its end. Returns the error of any part that fails.
+    /// Counts and logs a failure of `part`, or logs its recovery. Returns the first failing part's error message, which
+    /// is empty if both parts work.
     fn note_outcome(&self, part: Part, outcome: anyhow::Result<()>) -> String {
         let mut failures = self.failures.lock();
         let before = failures[part as usize].take();

@@ -1,4 +1,8 @@
-//! What a storage has of each cluster: the moments that can be restored, and what is lost.
+//! The catalog of a backup storage: which clusters it holds, to which moments each can be restored, and which objects
+//! are lost.
+//!
+//! The catalog is built from object listings and snapshot manifests. It reads no snapshot files or log segments, so it
+//! finds missing objects but not corrupt contents; `verify` finds those.
 
 use std::fmt;
 
@@ -11,20 +15,20 @@ use super::objects::{
 use super::ranges::{intersect, TimeRange};
 use super::Storage;
 
-/// Manifests that are read at the same time.
+/// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
 
-/// A cluster in a backup.
+/// One cluster's objects in a backup storage.
 #[derive(Debug, Clone, Default)]
 pub struct StoredCluster {
     pub uuid: String,
     pub cluster_id: String,
-    /// By shard, the system shard first. Empty if `cluster.json` is missing or damaged.
+    /// The stored objects, indexed by shard number. Empty if `cluster.json` is missing or damaged.
     pub(super) shards: Vec<ShardObjects>,
     pub(super) records_gaps: bool,
 }
 
-/// Something that a backup had, or should have.
+/// A missing or damaged part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
     NoDescription,
@@ -58,7 +62,8 @@ impl StoredCluster {
         let text = storage.read(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
         let description = serde_json::from_slice::<Description>(&text).ok();
         if let Some(description) = description.filter(|description| description.data_shards <= SHARDS_MAX) {
-            // It has no checksum. With too small a number, a restore would leave shards out.
+            // `cluster.json` has no checksum, and a shard count that is too low would make a restore skip shards. So
+            // trust the count only if no further shard has snapshots.
             if storage.list(&format!("{uuid}/{}/snapshots", description.data_shards + 1)).await?.is_empty() {
                 return Self::read_as(storage, uuid, description).await;
             }
@@ -66,11 +71,12 @@ impl StoredCluster {
         Ok(Self { uuid: uuid.into(), ..Self::default() })
     }
 
-    /// The same, for a cluster whose description is known.
+    /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
         let Description { format, cluster_id, data_shards, records_gaps } = description;
         ensure!(format <= FORMAT, "the backup of `{cluster_id}` was made by a newer version of Everstep");
-        // Read first, because it is written after the objects that it names. Without it, only the time of idle shards is lost.
+        // Read `progress.json` before listing, because it is written after the objects that it refers to. If it is
+        // missing, only the time that idle shards have reached is unknown.
         let text = storage.read(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();
         let progress = Progress::decode(&text);
         let mut shards = Vec::new();
@@ -81,12 +87,12 @@ impl StoredCluster {
         Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps })
     }
 
-    /// Returns the folder of a shard.
+    /// Returns the path of a shard's folder in the backup storage.
     pub(super) fn folder(&self, shard: usize) -> String {
         format!("{}/{shard}", self.uuid)
     }
 
-    /// Returns the moments to which the cluster can be restored, in order.
+    /// Returns the time ranges to which every shard, and thus the cluster, can be restored, oldest first.
     pub fn ranges(&self) -> Vec<TimeRange> {
         let all = if self.shards.is_empty() { Vec::new() } else { vec![TimeRange::ALL] };
         let common = self.shards.iter().fold(all, |common, shard| intersect(&common, &shard.ranges()));
@@ -108,7 +114,7 @@ impl StoredCluster {
         TimeRange { from: 0, until }.in_milliseconds().map(|range| range.until)
     }
 
-    /// Returns the times that cannot be restored, after the first one that can.
+    /// Returns the time ranges that cannot be restored, between the first restorable moment and the end of the backup.
     pub fn gaps(&self) -> Vec<TimeRange> {
         let ranges = self.ranges();
         let ends = ranges.iter().skip(1).map(|range| range.from).chain(self.copied_until());
@@ -116,7 +122,7 @@ impl StoredCluster {
         gaps.filter(|gap| gap.from < gap.until).collect()
     }
 
-    /// Returns what the names and sizes of the objects show to be lost.
+    /// Returns the losses that object names, sizes and manifests reveal, without reading files or log segments.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = if self.shards.is_empty() { vec![Problem::NoDescription] } else { Vec::new() };
         if self.records_gaps && self.shards.iter().any(|shard| shard.progress.is_none()) {
@@ -141,12 +147,13 @@ impl StoredCluster {
         problems
     }
 
-    /// Returns whether version 0.2.0 has left these entries out. It noted no gaps, and continued with a snapshot after each.
+    /// Returns whether these entries are missing because the cluster purged them before Everstep 0.2.0 could copy them.
+    /// That version writes no gap records, but continues with a snapshot after each gap.
     pub(super) fn was_purged(&self, objects: &ShardObjects, entries: &Missing) -> bool {
         !self.records_gaps && objects.snapshots.keys().any(|snapshot| snapshot.index == entries.last)
     }
 
-    /// Returns the size of its snapshots and its log.
+    /// Returns the total size of the cluster's stored snapshot files and log segments.
     pub fn bytes(&self) -> u64 {
         self.shards.iter().map(ShardObjects::bytes).sum()
     }
@@ -154,7 +161,8 @@ impl StoredCluster {
 
 async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObjects> {
     let mut objects = ShardObjects::default();
-    // Each kind is listed before those that are written before it, so that a running copy does not look like a loss.
+    // List in the reverse of the order of writing (manifests before their files), so that a backup in progress does not
+    // appear to have lost objects.
     for kind in ["snapshots", "files", "log", "gaps"] {
         for object in storage.list(&format!("{folder}/{kind}")).await? {
             objects.add(&format!("{kind}/{}", object.name), object.bytes);
@@ -162,7 +170,7 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
     }
     let read = |name: SnapshotName| async move {
         let object = storage.read(&format!("{folder}/{}", name.path())).await?;
-        // One that is gone was pruned meanwhile.
+        // A manifest that is missing here was pruned after the listing.
         anyhow::Ok(object.map(|object| (name, name.manifest(&object))))
     };
     let names = stream::iter(std::mem::take(&mut objects.snapshots).into_keys());
@@ -171,7 +179,7 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
     Ok(objects)
 }
 
-/// Returns the UUIDs of the clusters in a storage. Other folders are not ours.
+/// Returns the UUIDs of the clusters in a backup storage. Folders with other names are ignored.
 async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
     let mut folders = storage.folders().await?;
     folders.retain(|folder| uuid::Uuid::try_parse(folder).is_ok());
@@ -191,7 +199,7 @@ pub async fn stored_clusters(storage: &Storage, wanted: Option<&str>) -> anyhow:
     }
     let Some(name) = wanted else { return Ok(clusters) };
     let all = names(&clusters);
-    // A cluster without a description may have any name.
+    // Keep clusters whose `cluster.json` is unreadable: any of them could be the wanted cluster.
     clusters.retain(|cluster| cluster.cluster_id == name || cluster.shards.is_empty());
     ensure!(
         clusters.iter().any(|cluster| cluster.cluster_id == name),

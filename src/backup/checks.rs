@@ -1,5 +1,7 @@
-//! Reads objects, and compares them with their hashes and checksums. An error means that an object cannot be read now, not that it is
-//! damaged.
+//! Reads backup objects and verifies their hashes and checksums.
+//!
+//! A missing or damaged object is an `Ok` result (`None` or `false`). An `Err` means only that the object cannot be
+//! read at the moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,17 +15,17 @@ use super::{log_segment, Storage};
 use crate::rate_limit::Pacer;
 use crate::storage::{blocking, FileHash};
 
-/// Time for which a file that was whole is not read again.
+/// How long a snapshot file that was found intact is trusted without being read again.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the entries of a segment of the log. `None` if it is missing or damaged.
+/// Returns a log segment's entries, or `None` if the segment is missing or damaged.
 pub(super) async fn read_segment(storage: &Storage, folder: &str, name: LogName) -> anyhow::Result<Option<Vec<Entry>>> {
     let Some(object) = storage.read(&format!("{folder}/{}", name.path())).await? else { return Ok(None) };
     let entries = blocking::in_place(|| log_segment::read(&object)).ok();
     Ok(entries.filter(|entries| entries.iter().map(|entry| entry.index).eq(name.first..=name.last)))
 }
 
-/// Reads a file of a snapshot, and passes its parts on. Returns whether it was whole.
+/// Streams a snapshot file's contents to `take`. Returns whether the file exists and matches its hash.
 pub(super) async fn read_file(
     storage: &Storage,
     folder: &str,
@@ -44,7 +46,7 @@ pub(super) async fn read_file(
     Ok(hash.matches(file))
 }
 
-/// Checks the files of snapshots, and remembers those that were whole: consecutive snapshots share most of theirs.
+/// Verifies snapshot files and remembers the intact ones, because consecutive snapshots share most of their files.
 pub(super) struct FileChecks {
     pacer: Pacer,
     intact: BTreeMap<String, Instant>,
@@ -67,7 +69,7 @@ impl FileChecks {
         for file in &manifest.files {
             let path = format!("{folder}/{}", file_path(file));
             let read = || read_file(storage, folder, file, |_| {}, &self.pacer);
-            // Read twice, because the damage may have happened on the way.
+            // Read a bad file a second time, because it may only have been corrupted in transit.
             if self.intact.contains_key(&path) || read().await? || read().await? {
                 self.intact.entry(path).or_insert_with(Instant::now);
             } else {

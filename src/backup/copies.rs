@@ -1,4 +1,7 @@
-//! Copies a whole cluster. Its logs are copied independently of its snapshots, so that a slow snapshot holds no log up.
+//! Copies all shards of a cluster to a backup storage, for one-off and continuous backups.
+//!
+//! Logs are copied in rounds: fetch every shard's new entries, store them as segments, and then write `progress.json`.
+//! Snapshots are copied independently of these rounds, so that a slow snapshot upload does not delay the logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,48 +21,51 @@ use crate::rate_limit::Pacer;
 
 /// While `create` copies snapshots, it copies the logs this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// Attempts of `create` if logs are purged, or objects lost, while it runs.
+/// Maximum attempts of `create`, which starts over if logs are purged or objects are lost while it runs.
 const ATTEMPTS_MAX: usize = 3;
-/// Longest wait for a shard whose time is behind that of another.
+/// Longest wait for a shard's time to catch up with the other shards.
 const TIMES_DIFFER_MAX: i64 = 10 * SECOND;
 
-/// Log entries that the backup lacks for good.
+/// Log entries that a backup will never get, because every node purged them before they were copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
     pub shard: usize,
     pub entries: Missing,
 }
 
-/// The copy of one cluster in a storage.
+/// Copies one cluster to a backup storage, and tracks which objects the storage has.
 pub struct Copies {
     pub(super) storage: Arc<Storage>,
     pub(super) source: SourceCluster,
     pub(super) pacer: Pacer,
     known: Mutex<Known>,
-    /// By shard; `None` before the first round and after a failed one. Locked for a round, and while the storage is listed.
+    /// Each shard's log copier; `None` before the first round and after a failed round. Locked during a round and
+    /// during a storage listing.
     pub(super) logs: tokio::sync::Mutex<Vec<Option<LogCopy>>>,
     pub(super) checks: tokio::sync::Mutex<FileChecks>,
 }
 
 pub(super) struct Known {
     pub(super) stored: StoredCluster,
-    /// By shard: the last entry that is known to have changed something.
+    /// For each shard, the index up to which the copied log is known to change rows. A snapshot older than this is
+    /// outdated.
     pub(super) changed: Vec<u64>,
-    /// Gaps that were not reported yet.
+    /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
 }
 
 /// How much a round of copying the logs stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Round {
-    /// Of an idle shard, only the time.
+    /// Skips the entries of idle shards, and only advances their time in `progress.json`.
     Changes,
-    /// Every entry, and all shards reach the same moment.
+    /// Stores every entry, and waits until all shards have reached the same moment.
     Complete,
 }
 
 impl Copies {
-    /// Finds the cluster and what the storage has of it. Snapshots are copied at the given rate at most.
+    /// Connects to the cluster and lists its objects in the backup storage. Snapshot copying is limited to
+    /// `bytes_per_second`.
     pub async fn open(storage: &Arc<Storage>, source: &Source, bytes_per_second: u64) -> anyhow::Result<Self> {
         let source = source.cluster().await?;
         let shards = source.data_shards() as usize + 1;
@@ -76,8 +82,8 @@ impl Copies {
         Ok(copies)
     }
 
-    /// Copies what is new, and what the storage has lost. Returns a moment that can be restored and includes everything acknowledged
-    /// before the call, in nanoseconds since the epoch.
+    /// Makes a one-off backup: copies new data, and anything that the storage has lost. Returns a restorable moment
+    /// that includes every write acknowledged before this call, in nanoseconds since the epoch.
     pub async fn create(&self) -> anyhow::Result<i64> {
         *self.checks.lock().await = FileChecks::new(u64::MAX);
         for _ in 0..ATTEMPTS_MAX {
@@ -113,14 +119,14 @@ impl Copies {
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.
     pub(super) async fn copy_logs(&self, round: Round) -> anyhow::Result<i64> {
         let mut slots = self.logs.lock().await;
-        // Taken out, so that a round that fails or is cancelled leaves nothing half done.
+        // Take the log copiers out of their slots, so that a failed or cancelled round discards their partial state.
         let logs =
             slots.iter_mut().enumerate().map(|(shard, log)| log.take().unwrap_or_else(|| LogCopy::new(self, shard)));
         let mut logs: Vec<LogCopy> = logs.collect();
         let fetched = join_all(logs.iter_mut().map(|log| log.fetch(self))).await;
         let latest = logs.iter().map(|log| log.progress().until).max().unwrap_or_default();
         let moment = (latest / MILLISECOND + 1) * MILLISECOND;
-        // A shard that fails holds up no other: their logs would be purged.
+        // Let every shard finish even if one fails. Otherwise the healthy shards' logs could be purged uncopied.
         let finished = logs.iter_mut().zip(fetched).map(|(log, fetched)| async move {
             fetched?;
             if round == Round::Complete {
@@ -138,7 +144,8 @@ impl Copies {
         Ok(moment)
     }
 
-    /// Fetches a shard's log until its time has come to that of the others, which have other leaders with other clocks.
+    /// Keeps fetching a shard's log until the shard's time has reached `moment`. Shard times differ because each
+    /// follows its own leader's clock.
     async fn reach(&self, log: &mut LogCopy, moment: i64) -> anyhow::Result<()> {
         while let behind @ 1.. = moment.saturating_sub(log.progress().until) {
             let seconds = behind / SECOND;
@@ -152,7 +159,8 @@ impl Copies {
         Ok(())
     }
 
-    /// Copies again what is lost or damaged, and a snapshot of each shard that has changed since its last one.
+    /// Replaces lost or damaged objects, and copies a new snapshot of each shard that has changed since its last
+    /// snapshot.
     pub(super) async fn repair_and_copy_snapshots(&self) -> anyhow::Result<()> {
         let shards = 0..=self.source.data_shards() as usize;
         let copied = shards.map(|shard| async move {
@@ -165,7 +173,7 @@ impl Copies {
         all_shards(join_all(copied).await)
     }
 
-    /// Returns the description of the cluster as it is stored from now on.
+    /// Returns the contents of `cluster.json` as this version writes it.
     pub(super) fn description(&self) -> Description {
         let (cluster_id, data_shards) = (self.source.cluster_id(), self.source.data_shards());
         Description { format: FORMAT, cluster_id, data_shards, records_gaps: true }
@@ -175,7 +183,7 @@ impl Copies {
         format!("{}/{shard}", self.source.uuid)
     }
 
-    /// Stores an object of a shard that is known by its name alone.
+    /// Stores a log segment or gap record, and adds it to the in-memory catalog.
     pub(super) async fn write(&self, shard: usize, path: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
         self.storage.write(&format!("{}/{path}", self.folder(shard)), data).await?;
@@ -188,7 +196,7 @@ impl Copies {
         self.storage.delete(&format!("{}/{path}", self.folder(shard))).await
     }
 
-    /// Notes that no node has these entries any more.
+    /// Stores a gap record, which says that every node purged these entries before they were copied.
     pub(super) async fn record_gap(&self, shard: usize, entries: Missing) -> anyhow::Result<()> {
         self.write(shard, &entries.path(), Bytes::new()).await?;
         self.known().gaps.push(Gap { shard, entries });

@@ -1,4 +1,5 @@
-//! HTTP client of the object storage. It gives up on a server that is silent, before or within its answer.
+//! HTTP client for S3-compatible storage. It times out when the server goes silent, whether before the response headers
+//! or in the middle of the body.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 use crate::http_client::{self, HttpClientError};
 
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Slowest upload that is waited for.
+/// Slowest tolerated upload rate. A request's timeout grows with its body size at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 
 #[derive(Debug)]

@@ -1,4 +1,9 @@
-//! Copies the log of one shard.
+//! Copies one shard's log to a backup.
+//!
+//! The copier resumes after the last stored entry, once it has checked that the cluster has the same entry at that
+//! index. It fetches from one replica after another until one succeeds, and stores the entries as segments. If every
+//! reachable replica has purged the next entry, the copier records a gap and continues after a replica's snapshot.
+//! Moments inside a gap cannot be restored.
 
 use anyhow::{bail, Context};
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
@@ -11,7 +16,8 @@ use super::objects::{LogName, Missing, Progress};
 use super::source::{in_time, refused, Replica};
 use crate::storage::blocking;
 
-/// Entries of an idle shard from which on they are stored all the same. Each round adds one.
+/// An idle shard's entries change nothing and are stored only once this many have accumulated. Each backup round adds
+/// one entry.
 const IDLE_ENTRIES_MAX: u64 = 1000;
 const WENT_BACK: &str =
     "the cluster has gone back to earlier data, so this backup cannot be continued; use another storage";
@@ -20,13 +26,13 @@ const WENT_BACK: &str =
 pub(super) struct LogCopy {
     shard: usize,
     segment: SegmentWriter,
-    /// False until it is known where the log begins.
+    /// False until the index at which the backup's log starts is known.
     has_begun: bool,
-    /// False until a node has shown the last stored entry.
+    /// False until the last stored entry has been compared with the cluster's log.
     is_compared: bool,
-    /// The segment has an entry that changes something.
+    /// True if the unwritten segment has an entry that changes the shard's rows.
     has_changes: bool,
-    /// All entries up to this time are fetched.
+    /// Every entry with a time up to this one has been fetched.
     until: i64,
 }
 
@@ -34,12 +40,12 @@ pub(super) struct LogCopy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fetched {
     All,
-    /// It no longer has the next entry.
+    /// The replica has already purged the next entry that the backup needs.
     Purged,
 }
 
 impl LogCopy {
-    /// Continues after the last stored entry.
+    /// Creates a log copier that resumes after the shard's last stored entry.
     pub(super) fn new(copies: &Copies, shard: usize) -> Self {
         let objects = &copies.known().stored.shards[shard];
         let in_log = objects.stretches().last().map(|log| log.last);
@@ -89,8 +95,8 @@ impl LogCopy {
         }
     }
 
-    /// Fails if the cluster has another entry than the last stored one. Nodes that were put back to a copy of their disks use the same
-    /// indexes again, and a log with parts of both pasts would restore neither.
+    /// Fails if the cluster's log differs from the backup's at the last stored entry. Nodes that were rolled back to
+    /// older disk images reuse log indexes, and a backup that mixed both histories could restore neither.
     async fn compare_last_entry(&self, copies: &Copies) -> anyhow::Result<()> {
         let from = self.segment.first() - 1;
         let Some(name) = self.last_segment(copies) else { return Ok(()) };
@@ -103,7 +109,7 @@ impl LogCopy {
             match first_part.await {
                 Ok(Some(part)) if part.entries.first() == Some(&stored) => return Ok(()),
                 Ok(Some(_)) => bail!("its log entry {from} is not the stored one: {WENT_BACK}"),
-                // Purged.
+                // The replica has purged that entry, so there is nothing to compare.
                 Ok(None) => return Ok(()),
                 Err(error) => failures.push(copies.source.failed(&replica, &error)),
             }
@@ -111,8 +117,8 @@ impl LogCopy {
         Err(Replica::all_failed(&failures))
     }
 
-    /// Stores the last segment again under the time up to which the shard was idle after it. Only the progress has that time, and is about to
-    /// move past a gap.
+    /// Before a gap is recorded, renames the last segment to carry the time until which the shard stayed idle. Only
+    /// `progress.json` has that time, and it is about to be overwritten with a position after the gap.
     async fn keep_idle_time(&self, copies: &Copies) -> anyhow::Result<()> {
         let progress = copies.known().stored.shards[self.shard].progress;
         let Some((name, progress)) = self.last_segment(copies).zip(progress) else { return Ok(()) };
@@ -131,7 +137,7 @@ impl LogCopy {
         copies.known().stored.shards[self.shard].log.keys().rev().find(|name| name.last == last).copied()
     }
 
-    /// Copies entries again that the storage has lost, or notes the gap.
+    /// Copies log entries again that the backup storage has lost. Records a gap if the nodes have purged them.
     pub(super) async fn refill(copies: &Copies, shard: usize, entries: Missing) -> anyhow::Result<()> {
         let mut log = Self::at(shard, entries.first);
         let fetched = log.fetch_up_to(copies, entries.last).await?;
@@ -142,10 +148,10 @@ impl LogCopy {
         }
     }
 
-    /// Stores what was fetched, unless it changes nothing.
+    /// Stores the fetched entries as a segment. Entries of an idle shard may be held back for a later round.
     pub(super) async fn store(&mut self, copies: &Copies, round: Round) -> anyhow::Result<()> {
         let snapshot = copies.known().stored.shards[self.shard].snapshots.keys().next_back().map(|name| name.index);
-        // The log reaches past every snapshot, so that an earlier one can stand in for it.
+        // The stored log must reach every snapshot, so that an older snapshot can replace a damaged newer one.
         let is_before_snapshot = snapshot.is_some_and(|index| index >= self.segment.first());
         self.has_changes |= self.segment.next() - self.segment.first() >= IDLE_ENTRIES_MAX;
         match self.has_changes || is_before_snapshot || round == Round::Complete {
@@ -154,7 +160,8 @@ impl LogCopy {
         }
     }
 
-    /// Asks the replicas in turn. The log is purged only if none that answers has it.
+    /// Fetches entries up to index `last`, trying each replica in turn. Returns `Purged` only if no reachable replica
+    /// has the entries.
     async fn fetch_up_to(&mut self, copies: &Copies, last: u64) -> anyhow::Result<Fetched> {
         let (mut failures, mut is_purged) = (Vec::new(), false);
         for mut replica in copies.source.replicas(self.shard).await? {
@@ -175,7 +182,8 @@ impl LogCopy {
         }
     }
 
-    /// The outer error is the storage's, the inner one the node's.
+    /// Adds a replica's stream of entries to the segment. The outer error is the backup storage's; the inner error is
+    /// the node's, so another replica can be tried.
     async fn receive(
         &mut self,
         copies: &Copies,
@@ -195,7 +203,7 @@ impl LogCopy {
                 return Ok(Ok(Fetched::All));
             }
             if part.time > 0 {
-                // Entries that follow may have this very time.
+                // Later entries may carry exactly `part.time`, so the copy is complete only up to just before it.
                 self.until = self.until.max(part.time - 1);
                 return Ok(Ok(Fetched::All));
             }
@@ -221,7 +229,7 @@ impl LogCopy {
     }
 }
 
-/// Returns `None` if the node's log begins later.
+/// Returns the next message of a log stream, or `None` if the node has purged the requested entry.
 async fn next_part(parts: &mut Streaming<LogPart>) -> anyhow::Result<Option<LogPart>> {
     match in_time(async { Ok(parts.message().await) }).await? {
         Err(status) if status.code() == Code::OutOfRange => Ok(None),

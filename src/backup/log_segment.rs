@@ -1,4 +1,5 @@
-//! A segment of a shard's log in one object: encoded entries, each after its length, compressed with gzip, which also has a checksum.
+//! A log segment: consecutive entries of a shard's log in one backup object. The entries are length-prefixed protobuf
+//! messages, compressed with gzip, whose checksum detects damage.
 
 use std::io::{Read, Write};
 
@@ -10,9 +11,9 @@ use flate2::Compression;
 use prost::Message;
 use proto::everstep::peer::v1::Entry;
 
-/// Size from which on a segment is full, before compression. One entry or message of the source may exceed it.
+/// Target size of a log segment before compression. The last entries added may exceed it.
 const BYTES_MAX: usize = 16 << 20;
-/// Largest segment that is read.
+/// Maximum decompressed size of a log segment that is read.
 const READ_BYTES_MAX: u64 = 128 << 20;
 
 /// A segment that is being written.
@@ -28,7 +29,7 @@ impl SegmentWriter {
         Self { encoder: GzEncoder::new(Vec::new(), Compression::fast()), bytes: 0, first, last: first - 1 }
     }
 
-    /// Adds the next entries.
+    /// Appends entries to the segment. Fails if their indexes leave a gap.
     pub fn add(&mut self, entries: &[Entry]) -> anyhow::Result<()> {
         for entry in entries {
             ensure!(entry.index == self.last + 1, "the node sent entry {} after {}", entry.index, self.last);
@@ -57,7 +58,7 @@ impl SegmentWriter {
         self.bytes >= BYTES_MAX
     }
 
-    /// Returns the first and the last entry, and the object's content.
+    /// Returns the segment's first index, last index and compressed contents.
     pub fn finish(self) -> anyhow::Result<(u64, u64, Bytes)> {
         Ok((self.first, self.last, self.encoder.finish()?.into()))
     }

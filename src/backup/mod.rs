@@ -5,14 +5,17 @@
 //!            (`cluster::CopyService`)               └─► list, verify, prune
 //! ```
 //!
-//! A backup has snapshots of every shard and the log after them, like a follower that lags behind. So it restores any moment that its log
-//! covers: each shard applies its entries up to that time. Each entry has a time, and a message between shards is neither received before
-//! it was sent nor removed before it was received, so that the shards fit together.
+//! A backup holds snapshots of every shard and the log after them, like a follower that lags behind. This allows
+//! point-in-time recovery: to restore a moment, each shard installs an earlier snapshot and applies its entries up to
+//! that time. The shards need no coordination to be consistent with each other. Every entry has a time, and a message
+//! between shards is never applied with a time before it was sent, nor removed from the sender's outbox with a time
+//! before it was applied.
 //!
-//! [`StoredCluster::ranges`] alone says which moments can be restored. Whatever finds an object to be damaged takes it out of the
-//! `StoredCluster`, and asks again.
+//! [`StoredCluster::ranges`] alone decides which moments can be restored. Code that finds a damaged object removes it
+//! from the `StoredCluster` and calls `ranges` again.
 //!
-//! Copying to the same storage again adds only what is new. Two processes may do it at once: they write the same entries.
+//! Backups are incremental: copying to the same storage again adds only new data. Two processes may copy at once,
+//! because they write the same entries.
 
 mod archiver;
 mod catalog;

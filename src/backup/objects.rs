@@ -18,28 +18,29 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const CLUSTER: &str = "cluster.json";
 pub(super) const PROGRESS: &str = "progress.json";
-/// Format of the objects. Programs that know only older ones refuse it.
+/// Version of the backup format. A binary refuses backups with a higher version than its own.
 pub(super) const FORMAT: u32 = 1;
-/// Most data shards that a description may name.
+/// Largest data shard count that is accepted in `cluster.json`.
 pub(super) const SHARDS_MAX: u32 = 4096;
 
-/// Description of a cluster in its backup.
+/// Contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Description {
     pub(super) format: u32,
     pub(super) cluster_id: String,
     pub(super) data_shards: u32,
-    /// Every gap that was not caused by a lost object is in `gaps`.
+    /// True if purged entries are always recorded in `gaps/`, so that any other missing entry means a lost object.
     #[serde(default)]
     pub(super) records_gaps: bool,
 }
 
-/// How far a shard was copied. It lets the time of an idle shard advance without new log, and shows that the last objects are lost.
+/// How far a shard has been copied. This record lets an idle shard's restorable time advance without new log segments,
+/// and reveals the loss of the newest segments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The last stored entry.
+    /// Index of the last log entry in the backup.
     pub last: u64,
-    /// Up to this time, no later entry changes anything.
+    /// No entry after `last` changes the shard's rows up to this time.
     pub until: i64,
 }
 
@@ -75,7 +76,7 @@ impl Progress {
         serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards) })
     }
 
-    /// Returns the progress of each shard; none if the object is damaged.
+    /// Decodes `progress.json` into each shard's progress. The result is empty if the object is damaged.
     pub(super) fn decode(object: &[u8]) -> Vec<Self> {
         let file = serde_json::from_slice::<ProgressFile>(object).ok();
         file.filter(|file| file.hash == Self::hash(&file.shards)).map(|file| file.shards).unwrap_or_default()
@@ -92,7 +93,7 @@ impl SnapshotName {
         format!("snapshots/{:020}-{:020}", self.index, self.time)
     }
 
-    /// Reads the object of this name. `None` if it is damaged.
+    /// Decodes this snapshot's manifest. Returns `None` if it is damaged or belongs to another index.
     pub(super) fn manifest(&self, object: &[u8]) -> Option<SnapshotManifest> {
         let manifest = SnapshotManifest::decode(object).ok()?;
         (manifest.last.as_ref()?.index == self.index && !manifest.files.is_empty()).then_some(manifest)
@@ -116,21 +117,21 @@ pub(super) fn file_path(file: &SnapshotFile) -> String {
     format!("files/{}", hex::encode(&file.hash))
 }
 
-/// Objects of one shard, in order.
+/// One shard's objects in a backup storage, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ShardObjects {
-    /// `None`: the manifest is damaged.
+    /// Each snapshot's manifest; `None` if the manifest is damaged.
     pub snapshots: BTreeMap<SnapshotName, Option<SnapshotManifest>>,
-    /// With the size of each segment.
+    /// The log segments and their sizes in bytes.
     pub log: BTreeMap<LogName, u64>,
     pub gaps: Vec<Missing>,
-    /// Sizes of the files, by path.
+    /// Sizes of the snapshot files, by path.
     pub files: BTreeMap<String, u64>,
     pub progress: Option<Progress>,
 }
 
 impl ShardObjects {
-    /// Adds an object by its name. A snapshot has no manifest yet.
+    /// Adds an object to the catalog by parsing its path. For a snapshot, the caller fills in the manifest later.
     pub fn add(&mut self, path: &str, bytes: u64) {
         let Some((kind, name)) = path.split_once('/') else { return };
         let numbers: Option<Vec<u64>> = name.split('-').map(|number| number.parse().ok()).collect();
@@ -150,7 +151,7 @@ impl ShardObjects {
         }
     }
 
-    /// Takes an object out, because it is damaged or about to be deleted.
+    /// Removes a damaged or soon-to-be-deleted object from the catalog. The storage is not changed.
     pub(super) fn remove(&mut self, path: &str) {
         let mut named = Self::default();
         named.add(path, 0);
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_progress_with_a_changed_digit_says_nothing() {
+    fn a_corrupt_progress_file_is_ignored() {
         let shards = [Progress { last: 7, until: 1234 }];
         let text = String::from_utf8(Progress::encode(&shards).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode(text.as_bytes()), shards);

@@ -1,4 +1,7 @@
-//! Removes old parts of a cluster's backup, or all of it.
+//! Applies the retention period to a cluster's backup, or deletes the backup entirely.
+//!
+//! Each shard keeps the newest snapshot that can restore the start of the retention period, and everything after it.
+//! That snapshot's files are verified before older snapshots are deleted, because those could be the only intact ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +13,11 @@ use super::checks::FileChecks;
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
 use super::{Storage, StoredCluster, TimeRange};
 
-/// Age from which on files without a snapshot are removed. A snapshot that is being copied is stored after its files.
+/// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
+/// still being copied, because the manifest is stored last.
 const UNUSED_FILES_KEPT: chrono::TimeDelta = chrono::TimeDelta::days(1);
 
-/// What was removed, or would be.
+/// What pruning removed, or would remove in a dry run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
     pub objects: usize,
@@ -59,7 +63,8 @@ pub(super) async fn with_checks(
     Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges() })
 }
 
-/// Returns the oldest snapshot of each shard that is to stay. Reads its files before anything older is given up for it.
+/// Returns each shard's oldest snapshot to keep. Verifies its files first, and falls back to an older snapshot if any
+/// is damaged.
 async fn intact_snapshots_to_keep(
     storage: &Storage,
     cluster: &mut StoredCluster,
@@ -84,14 +89,16 @@ async fn intact_snapshots_to_keep(
     }
 }
 
-/// Returns the snapshots for the first restorable moment from `oldest` on, or else for the latest one.
+/// Returns each shard's snapshot for the first restorable moment at or after `oldest`, or for the latest restorable
+/// moment if all are older.
 fn snapshots_to_keep(cluster: &StoredCluster, oldest: i64) -> Option<Vec<SnapshotName>> {
     let first = cluster.ranges().iter().find(|range| range.until >= oldest).map(|range| range.from.max(oldest));
     let moment = first.or(cluster.latest())?;
     cluster.shards.iter().map(|objects| objects.snapshots_for(moment).first().copied()).collect()
 }
 
-/// Returns what comes before a snapshot, except log that is not old yet. Snapshots are first: without its log, one would look damaged.
+/// Returns the paths of the objects that precede the snapshot `kept`, except log segments within the retention period.
+/// Snapshots are listed first, because a snapshot whose log was already deleted would look damaged.
 fn unused(objects: &ShardObjects, kept: SnapshotName, oldest: i64) -> Vec<String> {
     let snapshots = objects.snapshots.keys().filter(|snapshot| **snapshot < kept).map(SnapshotName::path);
     let log = objects
@@ -115,7 +122,8 @@ async fn unused_files(storage: &Storage, folder: &str, objects: &ShardObjects) -
 /// Removes a cluster's whole backup. Returns the number of its objects.
 pub async fn delete(storage: &Storage, cluster: &StoredCluster) -> anyhow::Result<usize> {
     let mut objects = storage.list(&cluster.uuid).await?;
-    // After an interruption, the cluster is still listed by its name, with nothing to restore.
+    // Delete manifests first and `cluster.json` last: after an interruption, the cluster is still listed by name, with
+    // nothing to restore.
     objects.sort_by_key(|object| (object.name == CLUSTER, !object.name.contains("snapshots/")));
     for object in &objects {
         storage.delete(&format!("{}/{}", cluster.uuid, object.name)).await?;
@@ -130,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the moments that are left, in milliseconds.
+    /// Prunes the shards and returns the time ranges that remain restorable, in milliseconds.
     fn pruned(shards: &[ShardObjects], oldest: i64) -> Vec<(i64, i64)> {
         let mut cluster = StoredCluster { shards: shards.to_vec(), ..StoredCluster::default() };
         let kept = snapshots_to_keep(&cluster, oldest * MS).expect("something can be restored");

@@ -1,11 +1,14 @@
-//! The moments to which a shard can be restored from its objects, and what its log lacks.
+//! Computes the moments to which a shard can be restored, and the entries that its stored log lacks.
+//!
+//! A complete snapshot restores every moment from its own time to the end of the contiguous log that follows it. If
+//! that log reaches the last copied entry, the range extends to the idle time in `progress.json`.
 
 use chrono::{DateTime, SecondsFormat};
 use statemachine::time::MILLISECOND;
 
 use super::objects::{LogName, Missing, ShardObjects, SnapshotName};
 
-/// A time span, with both ends.
+/// An inclusive time range, in nanoseconds since the epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeRange {
     pub from: i64,
@@ -19,7 +22,8 @@ impl TimeRange {
         (self.from..=self.until).contains(&time)
     }
 
-    /// Returns the range from its first to its last whole millisecond, so that both ends can be printed and restored.
+    /// Shrinks the range to whole milliseconds, so that both printed ends are restorable. Returns `None` if nothing
+    /// remains.
     pub(super) fn in_milliseconds(self) -> Option<Self> {
         let down = |time: i64| time - time.rem_euclid(MILLISECOND);
         let (from, until) = (down(self.from.saturating_add(MILLISECOND - 1)), down(self.until));
@@ -27,13 +31,13 @@ impl TimeRange {
     }
 }
 
-/// Formats a time with its milliseconds.
+/// Formats a time in nanoseconds since the epoch as RFC 3339, with millisecond precision.
 pub fn format_time(time: i64) -> String {
     DateTime::from_timestamp_nanos(time).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 impl ShardObjects {
-    /// Returns the stretches of the log without a gap, each as if it were one segment.
+    /// Merges adjacent and overlapping log segments, and returns each contiguous stretch as if it were one segment.
     pub(super) fn stretches(&self) -> Vec<LogName> {
         let mut stretches: Vec<LogName> = Vec::new();
         for segment in self.log.keys() {
@@ -47,7 +51,7 @@ impl ShardObjects {
         stretches
     }
 
-    /// Returns the log that follows an entry without a gap.
+    /// Returns the log segments that follow entry `index`, up to the first gap.
     pub fn log_after(&self, index: u64) -> Vec<LogName> {
         let mut found: Vec<LogName> = Vec::new();
         for segment in self.log.keys() {
@@ -91,8 +95,8 @@ impl ShardObjects {
         self.log.keys().map(|segment| segment.time).chain(self.progress.map(|progress| progress.until)).max()
     }
 
-    /// Returns the entries that are missing between the first snapshot and the last entry that was copied, unless a copy has noted that
-    /// it could not get them.
+    /// Returns the log entries that the storage has lost: those missing between the first snapshot and the last copied
+    /// entry, and not covered by a gap record.
     pub fn lost_entries(&self) -> Vec<Missing> {
         let Some(mut reached) = self.snapshots.keys().next().map(|snapshot| snapshot.index) else { return Vec::new() };
         let mut known: Vec<(u64, u64)> = self.stretches().iter().map(|log| (log.first, log.last)).collect();
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_the_log_is_a_gap_in_time_and_a_loss_unless_it_was_noted() {
+    fn a_log_gap_is_not_restorable_and_is_a_loss_unless_recorded() {
         let mut shard = ShardObjects::example(&[(10, 100), (40, 300)], &[(1, 2, 50), (5, 20, 150), (41, 50, 350)]);
         assert_eq!(ranges(&shard), [(100, 150), (300, 350)]);
         assert_eq!(shard.lost_entries(), [Missing { first: 21, last: 40 }]);

@@ -10,10 +10,10 @@ use crate::raft::Rebuild;
 use crate::rate_limit::Pacer;
 use crate::storage::blocking;
 
-/// Segments of the log that are read ahead. One may have 16 MiB.
+/// Number of log segments, about 16 MiB each, that a restore reads ahead.
 const SEGMENTS_AHEAD: usize = 4;
 
-/// Installs a snapshot and applies the log up to the moment. Returns the path of an object that is damaged, if it meets one.
+/// Installs a snapshot and applies the log up to `moment`. Stops at the first damaged object and returns its path.
 pub(super) async fn rebuild(
     storage: &Storage,
     cluster: &StoredCluster,

@@ -1,5 +1,7 @@
-//! Finds what a storage has lost or damaged, so that it is copied again. A damaged object is deleted: from then on the names of the
-//! objects tell everybody the truth.
+//! Finds lost or damaged backup objects, so that they are copied again.
+//!
+//! A damaged object is deleted from the storage. Commands that only list object names then see the loss too, instead of
+//! counting the object as restorable.
 
 use bytes::Bytes;
 
@@ -10,7 +12,7 @@ use super::objects::{LogName, CLUSTER};
 use super::StoredCluster;
 
 impl Copies {
-    /// Replaces what is known of the storage by what it has now.
+    /// Refreshes the in-memory catalog from a new listing of the backup storage.
     pub(super) async fn list_again(&self) -> anyhow::Result<()> {
         let mut logs = self.logs.lock().await;
         let (uuid, description) = (&self.source.uuid, self.description());
@@ -37,12 +39,13 @@ impl Copies {
         Ok(())
     }
 
-    /// Returns whether the storage still has the cluster's oldest object. One that has lost it may have lost everything.
+    /// Returns whether `cluster.json`, the backup's oldest object, still exists. If it is gone, the storage may have
+    /// lost everything.
     pub(super) async fn is_still_stored(&self) -> anyhow::Result<bool> {
         Ok(self.storage.read(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())
     }
 
-    /// Reads the files of the newest snapshot, most of which the next one will need too.
+    /// Verifies the newest snapshot's files, most of which the next snapshot will reuse, and deletes the damaged ones.
     pub(super) async fn check_newest_snapshot(&self, shard: usize) -> anyhow::Result<()> {
         let newest = self.known().stored.shards[shard].snapshots.values().rev().flatten().next().cloned();
         let Some(manifest) = newest else { return Ok(()) };
@@ -54,7 +57,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Reads the log after the newest snapshot, and copies all entries again that are lost, as far as a node still has them.
+    /// Verifies the log segments after the newest snapshot, and copies lost entries again if a node still has them.
     pub(super) async fn repair_log(&self, shard: usize) -> anyhow::Result<()> {
         let (folder, segments) = (self.folder(shard), self.newest_log(shard));
         for segment in segments {

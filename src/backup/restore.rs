@@ -1,5 +1,8 @@
-//! Restores a cluster to a moment, into the data directory of one node. It becomes a new cluster, which others cannot mistake for the
-//! original one; its other nodes get their replicas from this one.
+//! Restores a cluster to a point in time, into one node's data directory.
+//!
+//! The result is a new cluster with a new UUID, so that nodes of the original cluster cannot mistake it for their own.
+//! The other nodes get their replicas from the restored node. If an object turns out to be damaged, the restore falls
+//! back to another snapshot that covers the same moment.
 
 use anyhow::{anyhow, bail, Context};
 use bytes::Bytes;
@@ -16,11 +19,11 @@ use crate::storage::{blocking, RestoringDirectory, StorageConfig};
 /// What is to be restored, and how.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions<'o> {
-    /// UUID or name. Not needed if the storage has one cluster, or only one has the moment.
+    /// The cluster's UUID or name. Optional if the storage holds only one cluster, or only one that covers `moment`.
     pub cluster: Option<&'o str>,
-    /// `None`: everything that was copied.
+    /// The time to restore to, in nanoseconds since the epoch; `None` for the end of the backup.
     pub moment: Option<i64>,
-    /// The new cluster only answers reads.
+    /// Makes the restored cluster read-only.
     pub frozen: bool,
 }
 
@@ -68,7 +71,8 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged })
 }
 
-/// Chooses the cluster. Another one is left out only if it is whole and was not copied at that moment.
+/// Chooses the cluster to restore. A candidate is ruled out only if its backup is intact and does not span `moment`, so
+/// that damage never silently selects another cluster.
 fn choose(storage: &Storage, mut clusters: Vec<StoredCluster>, moment: Option<i64>) -> anyhow::Result<StoredCluster> {
     if let Some(moment) = moment.filter(|_| clusters.len() > 1) {
         let in_gap = |cluster: &StoredCluster| cluster.gaps().iter().any(|gap| gap.contains(moment));

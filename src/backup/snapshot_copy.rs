@@ -20,13 +20,13 @@ use crate::storage::FileHash;
 
 /// Reason why a snapshot was not copied.
 enum Failure {
-    /// Another replica may do better.
+    /// The source node failed, so another replica is worth trying.
     Node(anyhow::Error),
     Storage(anyhow::Error),
 }
 
 impl Copies {
-    /// Returns whether the shard's newest log follows a complete snapshot.
+    /// Returns whether the backup has a complete snapshot on which the shard's newest log entries can be replayed.
     pub(super) fn has_base(&self, shard: usize) -> bool {
         let objects = &self.known().stored.shards[shard];
         let first = objects.stretches().last().map_or(0, |log| log.first);

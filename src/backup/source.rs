@@ -1,4 +1,5 @@
-//! The cluster that is copied, as a client of its nodes' peer ports.
+//! Client for the cluster that is being backed up. It finds the nodes through their peer ports and chooses the replicas
+//! to copy from.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,22 +19,23 @@ use crate::tls::{self, Connector};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time without a message after which a node counts as lost. It may have to make a snapshot first.
+/// How long a node may stay silent before the copy gives up on it. Long, because the node may have to build a snapshot
+/// first.
 const SILENCE_MAX: Duration = Duration::from_secs(75);
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// A replica that is further behind is not copied, because each copy of its log waits for it.
+/// Replicas that lag by this many entries are not used, because every log copy would wait for them to catch up.
 const LAG_MAX: u64 = 100_000;
-/// Age from which on the status is asked for again.
+/// Maximum age of the cached cluster status.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Finds the nodes of a cluster.
+/// The addresses and connector through which a backup reaches a cluster.
 #[derive(Clone)]
 pub struct Source {
     connector: Connector,
     addresses: Vec<String>,
 }
 
-/// A cluster, as far as it was last seen.
+/// The cluster that is being backed up, with its last known status.
 pub(super) struct SourceCluster {
     source: Source,
     pub(super) uuid: String,
@@ -43,11 +45,11 @@ pub(super) struct SourceCluster {
 struct Seen {
     status: ClusterStatusResponse,
     at: Instant,
-    /// When copying a shard from a node has last failed.
+    /// When a copy last failed, by shard and node id.
     failures: BTreeMap<(u32, u64), Instant>,
 }
 
-/// A shard on one node.
+/// A shard's replica on one node, with a client to copy from it.
 pub(super) struct Replica {
     pub(super) shard: u32,
     node: u64,
@@ -55,7 +57,7 @@ pub(super) struct Replica {
 }
 
 impl Source {
-    /// `addresses`: peer ports of nodes, as `host:port`.
+    /// Creates a backup source from the nodes' peer addresses, given as `host:port`.
     pub fn new(connector: Connector, addresses: Vec<String>) -> Self {
         Self { connector, addresses }
     }
@@ -110,8 +112,9 @@ impl SourceCluster {
         self.seen().status.shards.iter().map(|shard| shard.shard).max().unwrap_or_default()
     }
 
-    /// Returns the replicas from which a shard can be copied. The first one stays the same until it fails, because the replicas have
-    /// different files, and files that are stored already are not copied again.
+    /// Returns the replicas from which a shard can be copied, in order of preference. The order stays the same until a
+    /// replica fails: each replica has different RocksDB files, so switching would upload a full snapshot instead of
+    /// only the new files.
     pub(super) async fn replicas(&self, shard: usize) -> anyhow::Result<Vec<Replica>> {
         if self.seen().at.elapsed() >= STATUS_AGE_MAX {
             self.refresh().await?;
@@ -129,7 +132,7 @@ impl SourceCluster {
         nodes.into_iter().map(replica).collect()
     }
 
-    /// Returns where to begin a copy of the log, so that the first replica's snapshot will fit to it.
+    /// Returns the index at which a new log copy must start to follow the preferred replica's snapshot without a gap.
     pub(super) async fn first_entry_after_snapshot(&self, shard: usize) -> anyhow::Result<u64> {
         self.refresh().await?;
         let replicas = self.replicas(shard).await?;
@@ -140,7 +143,8 @@ impl SourceCluster {
         Ok(if replica.snapshot > 0 { replica.snapshot } else { replica.applied } + 1)
     }
 
-    /// Puts a replica behind the others. Returns its error with the node's id.
+    /// Records a failed copy, which moves the replica to the end of the preference order. Returns the error message
+    /// with the node's id.
     pub(super) fn failed(&self, replica: &Replica, error: &anyhow::Error) -> String {
         let Replica { shard, node, .. } = *replica;
         tracing::warn!(shard, node, error = format!("{error:#}"), "cannot copy from a node for the backup");
@@ -175,7 +179,7 @@ fn nodes_to_copy(status: &ShardStatus) -> Vec<u64> {
     usable.iter().map(|replica| replica.node_id).collect()
 }
 
-/// Waits for a node's next message.
+/// Waits for a node's next message, for at most `SILENCE_MAX`.
 pub(super) async fn in_time<T>(message: impl Future<Output = Result<T, Status>>) -> anyhow::Result<T> {
     tokio::time::timeout(SILENCE_MAX, message).await.context("it does not answer")?.map_err(|status| refused(&status))
 }
@@ -195,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_replicas_are_copied_and_always_in_the_same_order() {
+    fn healthy_replicas_are_copied_in_a_stable_order() {
         let replica = |node_id, up, lag, learner| ShardReplica { node_id, up, lag, learner, applied: 0 };
         let of = |replicas: &[ShardReplica]| {
             nodes_to_copy(&ShardStatus { replicas: replicas.to_vec(), ..ShardStatus::default() })

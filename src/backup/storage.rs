@@ -1,4 +1,4 @@
-//! Storage of backups: a folder, or a bucket of an S3-compatible service. Every call has a timeout.
+//! Backup storage: a local folder or an S3-compatible bucket. Every request has a timeout.
 
 use std::fmt;
 use std::future::Future;
@@ -23,11 +23,11 @@ use crate::storage::blocking;
 
 /// Size of the parts in which large objects are sent and read.
 const PART_BYTES: u64 = 8 << 20;
-/// Parts of an object that are under way at the same time.
+/// Maximum number of an object's parts that are transferred concurrently.
 const PARTS_MAX: usize = 4;
-/// Largest object that is read at once.
+/// Largest object that is read into memory with a single request.
 const OBJECT_BYTES_MAX: u64 = 128 << 20;
-/// Longest time of one call, with its retries. A bucket that is silent is given up on sooner (`http`).
+/// Timeout of one storage request, including its retries. The `http` module gives up sooner on a silent server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,13 +35,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
     location: String,
-    /// `None` for a bucket.
+    /// The backup's local directory; `None` for a bucket.
     folder: Option<PathBuf>,
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
 }
 
-/// An object: its name below the listed folder, size and age.
+/// A listed object. Its name is relative to the listed folder.
 pub(super) struct Object {
     pub(super) name: String,
     pub(super) bytes: u64,
@@ -78,8 +78,8 @@ impl fmt::Display for Storage {
 }
 
 impl Storage {
-    /// Opens a folder or `s3://BUCKET/PREFIX`. A missing folder is created, for its owner alone. Credentials and the endpoint of a bucket
-    /// come from the environment variables that Amazon's own tools use.
+    /// Opens a folder or `s3://BUCKET/PREFIX`. A missing folder is created with mode 0700. A bucket's credentials and
+    /// endpoint come from the standard `AWS_*` environment variables.
     pub fn open(location: &str) -> anyhow::Result<Self> {
         if let Location::Folder(folder) = Location::parse(location)? {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
@@ -88,7 +88,7 @@ impl Storage {
         Self::open_existing(location)
     }
 
-    /// The same, without creating anything.
+    /// Like `open`, but fails on a missing folder instead of creating it.
     pub fn open_existing(location: &str) -> anyhow::Result<Self> {
         let (store, folder): (Arc<dyn ObjectStore>, _) = match Location::parse(location)? {
             Location::Bucket { name, prefix } => (bucket_store(name, prefix)?, None),
@@ -101,7 +101,7 @@ impl Storage {
         Ok(Self { store, location: location.into(), folder, read_bytes, written_bytes })
     }
 
-    /// Checks what `open` checks, without creating anything.
+    /// Validates a backup location without creating anything. A folder that does not exist yet is valid.
     pub fn check(location: &str) -> anyhow::Result<()> {
         match Location::parse(location)? {
             Location::Folder(folder) if matches!(folder.try_exists(), Ok(false)) => Ok(()),
@@ -132,7 +132,7 @@ impl Storage {
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
-    /// Reads a whole object. `None` if it does not exist, or is larger than any that a backup reads at once.
+    /// Reads an object into memory. Returns `None` if it does not exist or is larger than `OBJECT_BYTES_MAX`.
     pub(super) async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let object = async {
             let found = self.store.get(&Path::from(name)).await?;
@@ -152,7 +152,7 @@ impl Storage {
     ) -> impl Stream<Item = anyhow::Result<Option<Bytes>>> + Send + 's {
         let read = move |start: u64| {
             let part = async move {
-                // Some servers answer ranges wrongly, so a small object is read as a whole.
+                // Some S3-compatible servers mishandle range requests, so small objects are read without a range.
                 let range = (bytes > PART_BYTES).then(|| (start..bytes.min(start + PART_BYTES)).into());
                 let options = object_store::GetOptions { range, ..Default::default() };
                 let path = Path::from(name);
@@ -177,7 +177,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Starts an object of a known size. It exists once the upload is finished.
+    /// Starts uploading an object of a known size. The object becomes visible only when the upload is finished.
     pub(super) async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<Upload<'s>> {
         let mut parts = None;
         if bytes > PART_BYTES {
@@ -192,7 +192,8 @@ impl Storage {
         self.call_to_read(name, deleted).await.map(|_| ())
     }
 
-    /// Deletes what interrupted uploads have left in the folder of a shard. A bucket needs a lifecycle rule for that.
+    /// Deletes the temporary files that interrupted uploads have left in a shard's folder. In a bucket, a lifecycle
+    /// rule must do this.
     pub(super) fn delete_unfinished(&self, shard: &str, age: TimeDelta) -> anyhow::Result<()> {
         let Some(top) = &self.folder else { return Ok(()) };
         blocking::in_place(|| {
@@ -209,7 +210,7 @@ impl Storage {
         })
     }
 
-    /// Deletes a folder whose objects are deleted. Those of a bucket vanish by themselves.
+    /// Removes a local directory after its objects were deleted. Buckets have no directories to remove.
     pub(super) fn delete_folder(&self, name: &str) -> anyhow::Result<()> {
         let Some(top) = &self.folder else { return Ok(()) };
         Ok(blocking::in_place(|| fs_err::remove_dir_all(top.join(name)))?)
@@ -240,7 +241,7 @@ impl Storage {
     }
 }
 
-/// Shortens an error to its cause, or to the message of the service in it.
+/// Shortens a storage error to its root cause, or to the message and code in an S3 XML error response.
 fn explain(error: object_store::Error) -> anyhow::Error {
     let cause = anyhow::Error::from(error).root_cause().to_string();
     let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
@@ -255,7 +256,7 @@ fn explain(error: object_store::Error) -> anyhow::Error {
 pub(super) struct Upload<'s> {
     storage: &'s Storage,
     name: &'s str,
-    /// `None` for a small object, which is gathered in `whole`.
+    /// The multipart upload; `None` for a small object, which is buffered in `whole`.
     parts: Option<WriteMultipart>,
     whole: Vec<u8>,
 }
@@ -292,7 +293,7 @@ fn bucket_store(bucket: &str, prefix: &str) -> anyhow::Result<Arc<dyn ObjectStor
     let plain = plain.iter().any(|name| std::env::var(name).is_ok_and(|url| url.starts_with("http://")));
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
     let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(Connector).with_retry(retry);
-    // Objects are deleted one by one anyway, and some services do not have the other call.
+    // Objects are deleted one by one anyway, and some S3-compatible services lack bulk deletion.
     let store = store.with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
     let store = store.with_allow_http(plain).build().map_err(explain)?;
     Ok(Arc::new(PrefixStore::new(store, prefix)))
@@ -303,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_copy_creates_a_folder_and_no_mistyped_bucket_is_one() {
+    fn only_open_creates_a_folder_and_mistyped_buckets_are_refused() {
         let directory = tempfile::tempdir().expect("a directory");
         let folder = directory.path().join("new");
         let location = folder.to_string_lossy();

@@ -15,9 +15,9 @@ use crate::storage::{blocking, StorageConfig};
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
 pub struct Verified {
-    /// Without its damaged objects.
+    /// The cluster's catalog, without the objects that were found damaged.
     pub cluster: StoredCluster,
-    /// Number of the objects that are whole.
+    /// Number of intact objects.
     pub objects: usize,
     pub problems: Vec<Problem>,
 }
@@ -29,7 +29,8 @@ impl Verified {
     }
 }
 
-/// Reads every object of a cluster. Fails only if one cannot be read.
+/// Reads and checks every object in a cluster's backup. Damage is reported in the result; an error means that the
+/// storage could not be read.
 pub async fn verify(storage: &Storage, mut cluster: StoredCluster) -> anyhow::Result<Verified> {
     let mut damaged = Vec::new();
     for (shard, objects) in cluster.shards.iter().enumerate() {
@@ -68,7 +69,8 @@ async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects
     Ok(damaged)
 }
 
-/// Takes the objects out that were removed while they were being read. If they were needed, that shows as a loss.
+/// Forgets objects that were pruned during the verification, so that they are not reported as damaged. If a removed
+/// object was still needed, it is reported as lost.
 fn forget_pruned(cluster: &mut StoredCluster, now: &StoredCluster) {
     for (objects, now) in cluster.shards.iter_mut().zip(&now.shards) {
         objects.snapshots.retain(|name, _| now.snapshots.contains_key(name));
@@ -84,11 +86,12 @@ pub struct Rehearsal {
     pub index: u64,
     /// SHA-256 of all rows, as `everstep cluster scrub` compares it.
     pub digest: Vec<u8>,
-    /// An earlier snapshot and the log after it gave the same rows. False if the shard has only one snapshot.
+    /// True if replaying the log on the previous snapshot gave the same rows. False if no such comparison was possible.
     pub is_compared: bool,
 }
 
-/// Restores each shard to the latest moment in a folder below `scratch`: from its newest snapshot, and from the one before it.
+/// Test-restores each shard to the latest moment in a folder below `scratch`, once from each of its two newest
+/// snapshots, and compares the resulting rows.
 pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Vec<Rehearsal>> {
     let moment = cluster.latest().context("nothing can be restored")?;
     let mut rehearsals = Vec::new();

@@ -1,9 +1,12 @@
-//! Applies a shard's committed entries on a thread of its own: runs each through `statemachine::apply` in one `Txn` per batch, writes the
-//! batch, and then publishes its effects and answers.
+//! Applies a shard's committed entries on a dedicated thread.
 //!
-//! No entry is skipped, because that could make this replica differ from the others. A fault of this node stops the group here. After a
-//! panic, or a fault that the entry may have caused, the batch ends before that entry, and the replica waits (`failed_entry`). An entry
-//! that cannot be decoded needs no agreement: every replica rejects it alike.
+//! A batch of entries runs through `statemachine::apply` in one `Txn`, which is written to the state store atomically.
+//! Effects and answers are published only after that write, so that whoever receives them can read the new rows.
+//!
+//! An entry is never skipped, because this replica could then diverge from the others. A fault that is local to this
+//! node stops the group on this node. After a panic, or a fault that the entry itself may have caused, the batch ends
+//! before that entry and the replica waits for the replicas to agree on it (`failed_entry`). An entry that cannot be
+//! decoded needs no agreement: every replica rejects it alike.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,9 +34,10 @@ use crate::storage::{blocking, fatal, LogId, StateStore, StoreError};
 /// Maximum entries and bytes that are written to the state store in one batch.
 const BATCH_ENTRIES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// A batch ends with the entry that exceeds this, so that costly entries add up neither in memory nor in the wait for an answer.
+/// A batch ends with the entry that takes its total cost past this limit. This bounds the batch's memory, and how long
+/// its first answers are held back.
 const BATCH_COST_MAX: Cost = Cost { steps: 1_000_000, bytes: 32 << 20 };
-/// Entries that take longer are reported.
+/// Entries that take longer than this to apply are logged and counted as slow.
 const SLOW_ENTRY: Duration = Duration::from_millis(100);
 
 /// Entries that are applied together and written in one batch.
@@ -58,7 +62,7 @@ impl Batch {
         self.entries.len() >= BATCH_ENTRIES_MAX || self.bytes >= BATCH_BYTES_MAX
     }
 
-    /// Returns the entries after the first `count`.
+    /// Removes and returns the entries after the first `count`.
     fn split_off(&mut self, count: usize) -> Self {
         let mut rest = Self::default();
         for entry in self.entries.drain(count..) {
@@ -72,7 +76,7 @@ impl Batch {
 /// The entries of a batch that were not applied.
 pub struct Rest {
     pub batch: Batch,
-    /// Present if the first of them cannot be applied.
+    /// Set if the batch stopped because the first remaining entry cannot be applied.
     pub failure: Option<Failure>,
 }
 
@@ -145,7 +149,7 @@ impl Applier {
 /// Answers and effects of a batch, held back until its rows are written.
 #[derive(Default)]
 struct Results {
-    /// One for each applied entry.
+    /// One response for each applied entry, in log order.
     answers: Vec<Response>,
     effects: Vec<Effect>,
     membership: Option<Bytes>,
@@ -154,14 +158,15 @@ struct Results {
 
 /// Reason why an entry was not applied.
 enum Halt {
-    /// A fault of this node.
+    /// A fault that is local to this node, such as a storage error.
     Fault(Fault),
-    /// The entry may be the cause. Has what it was working on.
+    /// A failure that the entry itself may have caused, with the workflow or other entity that it was working on.
     Failure(Box<Failure>, Option<About>),
 }
 
 impl Context {
-    /// Applies entries in order and writes their rows. Then publishes the last entry, effects and answers.
+    /// Applies entries in order and writes their rows. Then publishes the effects, the last applied id and the answers.
+    /// Returns the entries that were not applied.
     pub fn apply(
         &self,
         mut batch: Batch,
@@ -177,7 +182,8 @@ impl Context {
             match self.apply_entries(&mut txn, entries, &mut results) {
                 Ok(()) => break (txn, results),
                 Err(Halt::Fault(fault)) => return Err(io::Error::other(fault)),
-                // The transaction has half of the failed entry in it, so the entries before it are applied again.
+                // The transaction contains the failed entry's partial writes. Discard it, and apply only the earlier
+                // entries again.
                 Err(Halt::Failure(failed, about)) => {
                     (entries, failure) = (&entries[..results.answers.len()], Some((failed, about)));
                 }
@@ -203,7 +209,7 @@ impl Context {
         }
         recent.keep(writes);
         self.time.applied(time);
-        // Effects first: whoever waits for an entry then finds caches and watchers up to date.
+        // Publish effects first, so that a caller that waits for an entry finds caches and watchers up to date.
         if !results.effects.is_empty() {
             self.sink.applied(self.shard, self.is_leader.load(Ordering::Relaxed), results.effects);
         }
@@ -218,7 +224,7 @@ impl Context {
         Ok(rest)
     }
 
-    /// Applies entries until they have spent as much as a batch may.
+    /// Applies entries until their total cost exceeds `BATCH_COST_MAX`.
     fn apply_entries<'a>(
         &'a self,
         txn: &mut Txn<'a>,
@@ -252,7 +258,8 @@ impl Context {
                 let mut outcome = self.apply_proposal(txn, entry.log_id.index, command)?;
                 results.spent = results.spent.plus(outcome.spent);
                 results.effects.extend(outcome.effects);
-                // Tasks that this entry started for expected polls go to the node with those polls, not to the proposer.
+                // A task that this entry started for a reserved poll goes to the node holding that poll, not to the
+                // proposer.
                 let reserved = std::mem::take(&mut outcome.answer.reserved).into_iter();
                 results.effects.extend(reserved.map(|answer| Effect::TaskStarted(Box::new(answer))));
                 Ok(Response(Some(outcome.answer)))

@@ -1,8 +1,8 @@
-//! The program that applies the entries: its name, and the bugs that a test has planted in it.
+//! Identifies the binary that applies log entries, catches its panics, and lets tests plant panics in it.
 //!
-//! `EVERSTEP_PLANTED_PANICS="Tick:order-7;CompleteWorkflowTask:bad-*;RegisterNamespace"` makes `apply` panic once an op of that name has
-//! done its work on the workflow, schedule, activity or batch operation with that id. A final `*` stands for any rest of the id. An op
-//! without an id always panics.
+//! `EVERSTEP_PLANTED_PANICS="Tick:order-7;CompleteWorkflowTask:bad-*;RegisterNamespace"` makes `apply` panic once the
+//! named op has done its work on the workflow, schedule, activity or batch operation with that id. A trailing `*`
+//! matches any suffix. An op listed without an id always panics.
 
 use std::panic::AssertUnwindSafe;
 
@@ -13,21 +13,21 @@ const VARIABLE: &str = "EVERSTEP_PLANTED_PANICS";
 
 /// Why an entry was not applied.
 pub(super) enum Cause {
-    /// A fault of this node.
+    /// A fault that is local to this node, such as a storage error.
     Node(Fault),
-    /// The entry may be the cause, for this reason.
+    /// A panic or fault that the entry itself may have caused, so that other replicas may hit it too.
     Entry(String),
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Binary {
     name: String,
-    /// Names of ops, with their ids.
+    /// Planted panics: an op's name, and optionally the id pattern on which it panics.
     panics: Vec<(String, Option<String>)>,
 }
 
 impl Binary {
-    /// Describes a build, with the panics that the environment asks for.
+    /// Describes the running build, with the panics planted through `EVERSTEP_PLANTED_PANICS`.
     pub fn of_build(build: &str) -> Self {
         let planted = std::env::var(VARIABLE).unwrap_or_default();
         if !planted.is_empty() {
@@ -44,12 +44,13 @@ impl Binary {
         Self { name: format!("{build} {planted}"), panics: planted.split_terminator(';').map(panic).collect() }
     }
 
-    /// Returns a text that differs between programs that may apply an entry differently.
+    /// Returns a name that differs between any two binaries that may apply an entry differently.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Applies a proposal, and catches a panic. After an error, `txn` has a part of the entry's writes.
+    /// Applies a proposal and catches any panic. After an error, `txn` may contain partial writes and must be
+    /// discarded.
     pub(super) fn try_apply<'a>(&'a self, txn: &mut Txn<'a>, proposal: &op::Proposal) -> Result<Outcome, Cause> {
         let reason = match std::panic::catch_unwind(AssertUnwindSafe(|| self.apply(txn, proposal))) {
             Ok(Ok(outcome)) => return Ok(outcome),

@@ -1,4 +1,5 @@
-//! Snapshots of a replica's rows right after a chosen log entry. So replicas can be compared while they apply more entries.
+//! Captures a read view of a replica's rows right after a chosen log entry, so that replicas can be compared at the
+//! same index while they keep applying entries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,13 +9,13 @@ use tokio::sync::oneshot;
 
 use super::ReadView;
 
-/// Maximum number of entries at which snapshots are wanted.
+/// Maximum number of log indexes with a pending capture request.
 const WANTED_MAX: usize = 16;
 const NONE: u64 = u64::MAX;
 
 pub struct Captures {
     wanted: Mutex<BTreeMap<u64, Vec<oneshot::Sender<ReadView>>>>,
-    /// The first wanted index, or [`NONE`].
+    /// The lowest log index with a pending capture request, or [`NONE`].
     next: AtomicU64,
 }
 
@@ -25,7 +26,8 @@ impl Default for Captures {
 }
 
 impl Captures {
-    /// Asks for a snapshot right after the entry `index`. The receiver fails once a later entry is applied without one.
+    /// Requests a read view right after entry `index`. The receiver fails if the replica passes that entry without a
+    /// capture, or if too many requests are pending.
     pub fn request(&self, index: u64) -> oneshot::Receiver<ReadView> {
         let (sender, snapshot) = oneshot::channel();
         let mut wanted = self.wanted.lock();
@@ -36,12 +38,12 @@ impl Captures {
         snapshot
     }
 
-    /// Returns true if a batch must end with this entry.
+    /// Returns true if a capture is requested at this index, so that the apply batch must end there.
     pub fn is_wanted(&self, index: u64) -> bool {
         self.next.load(Ordering::Relaxed) == index
     }
 
-    /// Sends the snapshots that were wanted at `applied`, the last applied entry.
+    /// Sends the read views requested at `applied`, the last applied entry, and drops requests for earlier entries.
     pub fn applied(&self, applied: u64, snapshot: impl Fn() -> ReadView) {
         if self.next.load(Ordering::Relaxed) > applied {
             return;
@@ -50,7 +52,7 @@ impl Captures {
         let later = wanted.split_off(&(applied + 1));
         let reached = std::mem::replace(&mut *wanted, later);
         for sender in reached.into_iter().filter(|(index, _)| *index == applied).flat_map(|(_, senders)| senders) {
-            // Fails if nobody waits any more.
+            // Sending fails only if the requester has stopped waiting.
             sender.send(snapshot()).ok();
         }
         self.note_next(&wanted);

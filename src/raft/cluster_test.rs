@@ -35,7 +35,7 @@ async fn three_nodes_agree_and_survive_their_leader() {
     cluster.all_equal_at(last).await;
 }
 
-/// Holds whatever the nodes' clocks show.
+/// Shard time keeps advancing regardless of what the nodes' clocks show.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shards_time_goes_on_on_every_node_and_after_a_restart() {
     const SECOND: i64 = 1_000_000_000;
@@ -65,7 +65,8 @@ async fn a_shards_time_goes_on_on_every_node_and_after_a_restart() {
     }
 }
 
-/// Without the hint of the broken connection it would take the lease (2 s) and an election timeout (2 s).
+/// Without the early election after a broken connection, failover would take the lease (2 s) plus an election timeout
+/// (2 s).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_dies_is_replaced_when_its_lease_ends() {
     let (election_min, election_max) = (Duration::from_millis(2000), Duration::from_millis(2001));
@@ -196,7 +197,7 @@ async fn a_full_disk_refuses_proposals_but_not_reads() {
     assert!(cluster.nodes[&1].group.read_index().await.expect("it has room") >= last);
 }
 
-/// Such a proposal was on its way for longer than the term lasted in which it was made.
+/// This happens when a proposal is delayed in transit until the term that it was made for has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_for_another_term_is_not_taken() {
     let mut cluster = Cluster::start(1, RaftConfig::default()).await;

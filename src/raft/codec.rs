@@ -45,7 +45,7 @@ pub fn vote_to_peer(vote: &RaftVote) -> peer::Vote {
     peer::Vote { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
 }
 
-/// Decodes a vote. A missing one becomes the lowest possible vote, which every node rejects.
+/// Decodes a vote. A missing vote decodes as the lowest possible vote, which every node rejects.
 pub fn vote_from_peer(vote: Option<&peer::Vote>) -> RaftVote {
     let vote = vote.cloned().unwrap_or_default();
     RaftVote { leader_id: LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed }

@@ -10,12 +10,14 @@ use crate::storage::{blocking, Checkpoint, StoreError};
 
 /// Time allowed for making a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// openraft ignores the request for a snapshot while it makes an earlier one.
+/// Interval at which a snapshot request is repeated, because openraft ignores requests while it builds an earlier
+/// snapshot.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Group {
-    /// Returns the newest snapshot. Makes one if it ends before `index`, which must be applied.
+    /// Returns a snapshot that includes entry `index`, building a new snapshot if necessary. The entry must already be
+    /// applied.
     pub async fn snapshot_with(&self, index: u64) -> Result<Arc<Checkpoint>, StoreError> {
         let (started, mut requested) = (Instant::now(), None::<Instant>);
         loop {
@@ -39,7 +41,8 @@ impl Group {
         &self.log_hold
     }
 
-    /// Returns log entries in `[from, to)`, until their size reaches `bytes_max`. `None` if the log begins later.
+    /// Returns log entries in `[from, to)`, until their size reaches `bytes_max`. Returns `None` if entry `from` is not
+    /// in the log.
     pub async fn log_entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Option<Vec<Entry>>, StoreError> {
         let log = self.log.clone();
         let read = blocking::spawn(move || log.read(from, to, bytes_max)).await;

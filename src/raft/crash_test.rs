@@ -99,7 +99,7 @@ async fn work(directory: &Path) {
     println!("done");
 }
 
-/// Not a test of its own: runs the node that is killed.
+/// Not a real test: the child process that runs the node to be killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
     if let Some(directory) = std::env::var_os(CHILD) {
@@ -166,7 +166,7 @@ pub async fn check(directory: &Path, acked: &[(String, u64)], point: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_at_any_failpoint() {
     for point in failpoint::NAMES.iter().filter(|point| !point.starts_with("install.")) {
-        // Failpoints that are passed often act late, so that something has been acknowledged.
+        // Frequently hit failpoints trigger only on a later hit, so that some writes are acknowledged before the crash.
         let hit = match point.split_once('.').expect("names have a dot") {
             ("log", "before_purge" | "after_purge") | ("state", _) => 2,
             ("log", "before_vote" | "after_vote") => 3,
@@ -207,14 +207,14 @@ fn write(store: &StateStore, name: &str, index: u64) {
     store.write([(name.as_bytes().to_vec(), Some(vec![1]))], id(index), None, 1).expect("rows are taken");
 }
 
-/// Not a test of its own: flushes while another thread is about to write a batch, and aborts.
+/// Not a real test: a child process that flushes while another thread is about to write a batch, and then aborts.
 #[test]
 fn half_a_batch_child() {
     let Some(directory) = std::env::var_os(CHILD) else { return };
     let store = store(&Path::new(&directory).join("a"));
     write(&store, "first", 1);
     std::thread::scope(|scope| {
-        // The failpoint delays it just before the write.
+        // A failpoint delays this thread just before it writes the batch.
         let writer = scope.spawn(|| write(&store, "second", 2));
         std::thread::sleep(Duration::from_millis(400));
         assert!(!writer.is_finished(), "it waits at its failpoint");
@@ -234,7 +234,7 @@ fn rows_and_what_is_applied_are_written_as_one() {
     assert!(has("first") && !has("second"));
 }
 
-/// Not a test of its own: installs a snapshot and is killed meanwhile.
+/// Not a real test: a child process that is killed while it installs a snapshot.
 #[test]
 fn install_child() {
     let Some(directory) = std::env::var_os(CHILD) else { return };

@@ -1,4 +1,5 @@
-//! Tests a leader whose disk has changed its snapshot: no follower could use it, so the leader must stop and let another one lead.
+//! Tests a leader whose snapshot is corrupted on disk. No follower could use the snapshot, so the leader must stop and
+//! let another node lead.
 //!
 //! The nodes are this test binary, run again with `CHILD` set, because the leader ends its process.
 
@@ -24,7 +25,8 @@ fn table(snapshot: &Path) -> PathBuf {
     tables.next().expect("a table")
 }
 
-/// Not a test of its own: node 1 leads alone with a damaged snapshot, and node 2 joins, which needs that snapshot.
+/// Not a real test: a child process in which node 1 leads alone with a damaged snapshot, and node 2 joins and needs
+/// that snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
     if std::env::var_os(CHILD).is_none() {

@@ -1,7 +1,9 @@
 //! Lets a follower apply entries in large batches while nobody waits for its rows (docs/internals/adr/0009-followers-apply-in-batches.md).
 //!
-//! The follower stores and acknowledges entries at once, but keeps the leader's commit index from openraft for a moment. To Raft, this is
-//! a message that arrives late.
+//! Applying many entries at once is cheaper than applying each as it commits. The follower still stores and
+//! acknowledges entries immediately, but briefly hides the leader's commit index from openraft. This is safe, because
+//! to Raft it looks like a delayed message. Code that waits for the follower's rows holds a [`Reader`], which turns the
+//! delay off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,8 @@ use tokio::time::Instant;
 
 use super::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// A batch ends after this time, or with so many bytes. They limit the work that a reader or a new leader has to wait for.
+/// A follower defers the commit index for at most this long, or this many bytes of entries. The limits bound the
+/// backlog that a reader or a new leader has to wait for.
 pub(super) const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 
@@ -24,18 +27,18 @@ pub(super) struct DeferredCommit(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     readers: usize,
-    /// The last entry that is known to be committed and the leader that said so. openraft may not know it yet.
+    /// The commit position that is being withheld from openraft, and the vote of the leader that reported it.
     held: Option<(RaftLogId, RaftVote)>,
     batch_began: Option<Instant>,
     batch_bytes: usize,
 }
 
-/// Makes a replica apply each entry as soon as it is committed, until it is dropped.
+/// A guard that makes a replica apply each entry as soon as it is committed, instead of in batches.
 pub struct Reader(DeferredCommit);
 
 impl DeferredCommit {
-    /// Takes the commit index out of a request with `bytes` of entries, unless it is time to apply. A request without entries keeps it,
-    /// because the leader has nothing more to send.
+    /// Removes the commit index from an append request with `bytes` of entries, unless it is time to apply. A request
+    /// without entries keeps its commit index, because the leader has nothing more to send.
     pub(super) fn defer(&self, request: &mut Request, bytes: usize) {
         let mut state = self.lock();
         state.batch_bytes += bytes;
@@ -49,7 +52,7 @@ impl DeferredCommit {
         }
     }
 
-    /// Notes that the leader who appended this entry has committed it.
+    /// Records that the leader that appended this entry has also committed it.
     pub(super) fn note(&self, committed: RaftLogId) {
         self.lock().hold(committed, RaftVote { leader_id: committed.leader_id, committed: true });
     }

@@ -17,7 +17,7 @@ fn id(index: u64) -> RaftLogId {
     codec::log_id_from_store(LogId { term: 1, leader: 1, index })
 }
 
-/// Returns true if a request with so many bytes of entries keeps its commit index.
+/// Returns true if an append request with `bytes` of entries keeps its commit index.
 fn passes(commit: &DeferredCommit, index: u64, bytes: usize) -> bool {
     let entry = RaftEntry { log_id: id(index + 1), payload: EntryPayload::Blank };
     let mut request = AppendEntriesRequest {
@@ -61,7 +61,7 @@ async fn without_heartbeats() -> (Cluster, Arc<Group>) {
     let hour = Duration::from_secs(3600);
     let config = RaftConfig { heartbeat: hour, election_min: hour * 2, election_max: hour * 3, ..Default::default() };
     let cluster = Cluster::start(3, config).await;
-    // The first entry may be part of a probe. After the second, requests do not wait for answers.
+    // The first entry may be sent as a probe. After the second entry, requests are pipelined.
     for name in ["first", "second"] {
         let index = Some(cluster.propose(name).await);
         until(|| cluster.nodes[&1].group.status().followers.iter().all(|follower| follower.matching >= index)).await;
@@ -70,7 +70,7 @@ async fn without_heartbeats() -> (Cluster, Arc<Group>) {
     (cluster, follower)
 }
 
-/// The leader sends no commit index alone to a follower that owes it an answer.
+/// The leader sends no commit-only request to a follower whose response is still outstanding.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_needs_no_further_message_of_the_leader() {
     let (cluster, follower) = without_heartbeats().await;
@@ -90,9 +90,9 @@ async fn a_follower_without_readers_applies_the_last_entry_too() {
     until(|| cluster.nodes.values().all(|node| node.group.status().applied >= Some(last))).await;
 }
 
-/// The old leader has an entry of its own at the index that the new one has committed.
+/// The old leader has a different entry at the index that the new leader has committed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_noted_index_commits_no_entry_of_another_leader() {
+async fn a_recorded_commit_index_commits_no_entry_of_another_leader() {
     let mut cluster = Cluster::start(3, RaftConfig::default()).await;
     let common = cluster.propose("first").await;
     cluster.all_equal_at(common).await;

@@ -16,7 +16,8 @@ const TURN_INTERVAL: Duration = Duration::from_millis(60);
 const RETRY_DELAY: Duration = Duration::from_millis(40);
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Schedules elections in all shards that `node` leads. Called when its connection for heartbeats ends.
+/// Schedules elections in all shards that `node` leads. Called when that node's control stream, which carries its
+/// heartbeats, ends.
 pub(super) fn connection_lost(groups: &Groups, node: u64) {
     for group in groups.groups() {
         // Learners cannot be elected.

@@ -3,13 +3,14 @@
 /// Reason why a proposal got no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Not accepted, and never will be. Retry at the named leader, or wait for one.
+    /// The proposal was not accepted and will never be applied. Retry at the named leader, or wait for an election.
     #[error("not the leader (leader: {leader:?})")]
     NotLeader { leader: Option<u64> },
-    /// May have been committed, or may still be. A retry with the same op id is safe and gets the answer.
+    /// The proposal may have been committed, or may still be. Retrying with the same op id is idempotent and returns
+    /// the answer.
     #[error("outcome unknown: {why}")]
     Unknown { why: String },
-    /// Not accepted: this node, or a majority of the voters, is short of disk space.
+    /// The proposal was not accepted, because this node or a majority of the voters is short of disk space.
     #[error("the disk is full")]
     DiskFull,
 }

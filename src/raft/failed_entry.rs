@@ -1,13 +1,17 @@
-//! Holds a replica at an entry that it cannot apply, until the replicas have agreed on what becomes of it
+//! Holds a replica at an entry that it cannot apply, until the replicas have agreed on the entry's outcome
 //! (docs/internals/adr/0011-quarantine.md). The group keeps replicating and voting meanwhile.
+//!
+//! A replica cannot skip the entry on its own: another replica may have applied it, and the two would diverge. So a
+//! replica that has failed first promises not to apply the entry. The entry is then either refused on all replicas, or
+//! retried because some replica did apply it. `src/cluster` runs the agreement; this file holds one replica's side.
 //!
 //! ```text
 //!   Failed ── promise ─► Promised ── refuse ─► the entry is applied as refused
 //!                            └────── retry ──► the entry is applied as proposed
 //! ```
 //!
-//! A promise or a refusal is appended to the entry in the log. It thus survives a restart, and goes wherever the entry goes: to
-//! followers that lack it, and into backups.
+//! A promise or refusal is appended to the entry's bytes in the log. It therefore survives a restart, and travels with
+//! the entry to lagging followers and into backups.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,28 +33,28 @@ use super::types::RaftEntry;
 use super::{codec, log};
 use crate::storage::{LogId, ShardLog};
 
-/// Numbers of `refusal` and `promise` in `op::Proposal`.
+/// Protobuf field numbers of `refusal` and `promise` in `op::Proposal`.
 const APPENDED_FIELDS: [u32; 2] = [7, 8];
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// How far a replica has come with an entry that it cannot apply.
+/// A replica's stage in the agreement on an entry that it cannot apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It has failed, but may succeed after a restart.
+    /// The replica failed to apply the entry, but may succeed after a restart.
     Failed,
-    /// It does not apply the entry unless another replica has.
+    /// The replica has durably promised not to apply the entry unless another replica already has.
     Promised,
-    /// It has failed even on the entry's refusal.
+    /// The replica failed even to apply the entry as refused.
     RefusalFailed,
 }
 
 /// The entry at which a replica waits.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailedEntry {
-    /// The promise, or else the replica's own failure.
+    /// The failure that the replica has promised or, before a promise, its own failure.
     pub failure: Refusal,
     pub stage: Stage,
-    /// Another program may have applied the entry on this node before a crash.
+    /// True if a different binary may have applied the entry on this node before a crash.
     pub may_have_applied: bool,
     id: LogId,
 }
@@ -60,15 +64,15 @@ struct Waiting {
     resume: oneshot::Sender<RaftEntry>,
 }
 
-/// Connects the replica that waits with those who decide.
+/// Connects a replica that waits at a failed entry with the code that runs the agreement.
 pub struct FailedEntries {
     log: Arc<ShardLog>,
     recipients: Arc<Recipients>,
-    /// The last entry that another program may have applied.
+    /// The last log entry that a different binary may have applied on this node.
     inherited: Option<LogId>,
     current: watch::Sender<Option<FailedEntry>>,
     waiting: Mutex<Option<Waiting>>,
-    /// False while the group is being opened: nobody could end a wait.
+    /// False while the group is opening: the agreement cannot run yet, so a wait would never end.
     may_wait: AtomicBool,
     failed_while_opening: AtomicBool,
     closed: CancellationToken,
@@ -121,7 +125,7 @@ impl FailedEntries {
         self.current.borrow().clone()
     }
 
-    /// Visits the proposals in the log from `index` on, until `visit` returns `false`. Blocks.
+    /// Visits the proposals in the log from `index` on, until `visit` returns `false`. Blocks on the disk.
     pub fn visit_log(&self, mut index: u64, mut visit: impl FnMut(op::Proposal) -> bool) -> io::Result<()> {
         let end = self.log.bounds().1.map_or(0, |last| last.index + 1);
         while index < end {
@@ -141,7 +145,7 @@ impl FailedEntries {
         self.current.borrow().is_some()
     }
 
-    /// Returns whether the replica goes on within this time.
+    /// Waits up to `time` for the replica to get past its failed entry, and returns whether it did.
     pub(super) async fn is_over_within(&self, time: Duration) -> bool {
         tokio::time::timeout(time, self.watch().wait_for(Option::is_none)).await.is_ok()
     }
@@ -150,7 +154,8 @@ impl FailedEntries {
         self.current.subscribe()
     }
 
-    /// Returns the entry's proposer and the nodes that this one has sent it to; `None` if they are unknown.
+    /// Returns the nodes that may hold the failed entry: its proposer, and the nodes that this node sent it to. Returns
+    /// `None` if the recipients are unknown.
     pub fn holders(&self, failed: &FailedEntry) -> Option<BTreeSet<u64>> {
         let mut holders = self.recipients.of(failed.id)?;
         holders.insert(failed.id.leader);
@@ -175,7 +180,7 @@ impl FailedEntries {
         Ok(())
     }
 
-    /// Lets the replica go on, with the entry refused.
+    /// Records the agreed refusal in the log entry, and lets the replica continue by applying the entry as refused.
     pub async fn refuse(&self, refusal: &Refusal) -> io::Result<()> {
         self.resume(refusal.index, &op::Proposal { refusal: Some(Box::new(refusal.clone())), ..Default::default() })
             .await
@@ -202,7 +207,7 @@ impl FailedEntries {
         self.current().filter(|failed| failed.id.index == index)
     }
 
-    /// Replaces what is appended to the entry, here and in the log.
+    /// Durably replaces the promise or refusal that is appended to the entry, in memory and in the log.
     async fn rewrite(&self, entry: &mut RaftEntry, appended: &op::Proposal) -> io::Result<()> {
         if let EntryPayload::Normal(command) = &mut entry.payload {
             command.proposal = [as_proposed(&command.proposal), &appended.encode_to_vec()].concat().into();

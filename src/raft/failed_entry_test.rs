@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
 use super::{FailedEntry, Group, ProposeError, RaftConfig, Stage};
 
-/// Returns an op that is a fault for the core: a reset without a namespace, which the server never proposes.
+/// Returns an op that causes a Fault in the state machine: a reset without a namespace, which the server never
+/// proposes.
 fn poison() -> Bytes {
     let kind = op::op::Kind::ResetWorkflow(op::ResetWorkflow::default());
     op::Proposal { op: Some(op::Op { kind: Some(kind) }), ..Default::default() }.encode_to_vec().into()
@@ -22,7 +23,7 @@ async fn failed_entry(group: &Group) -> FailedEntry {
     group.failed_entries().current().expect("it was waited for")
 }
 
-/// Proposes the poison at the leader, and returns its failure there.
+/// Proposes the poison op at the leader, and returns the leader's failed entry.
 async fn poisoned(cluster: &Cluster) -> FailedEntry {
     let leader = &cluster.nodes[&cluster.leader().await].group;
     tokio::select! {

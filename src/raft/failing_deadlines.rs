@@ -1,7 +1,8 @@
-//! Finds the other due deadlines that fail, once a Tick has failed on one.
+//! After a Tick has failed on one deadline, finds the other due deadlines that would fail too.
 //!
-//! A bug tends to hit many workflows at a time. Deadlines fire in order, so with a refusal for each of them, the timers of all other
-//! workflows would wait for as many agreements.
+//! A bug tends to hit many workflows at once. Deadlines fire in order, so if each failing deadline needed its own
+//! agreement between the replicas, the timers of all healthy workflows would wait behind all those agreements. Trying
+//! the due deadlines in advance lets one refusal cover many failures.
 
 use std::time::{Duration, Instant};
 
@@ -15,15 +16,15 @@ use statemachine::{shard_row_for, Fault, Kv, Txn};
 use super::binary::{Binary, Cause};
 use super::types::RaftEntry;
 
-/// Maximum number of deadlines that are tried, and time after which no further one is. Replicas may find different ones: they agree
-/// on the failure of one replica.
+/// Limits on the number of deadlines tried and on the time spent. The time limit may give each replica a different
+/// list, which is safe because all replicas adopt one replica's list.
 const TRIED_MAX: usize = 1024;
 const TIME_MAX: Duration = Duration::from_millis(100);
-/// Size of the failures after which no further one is added. A shard keeps its refusals as rows.
+/// The search stops once the encoded failures exceed this size, because a shard stores its refusals as rows.
 const BYTES_MAX: usize = 32 << 10;
 
-/// Fires each deadline that is due at a failed Tick by itself, and keeps nothing of that. Returns one failure for each subject besides
-/// that of `first`; none if the entry is no Tick.
+/// Dry-runs each deadline that is due at a failed Tick, discarding all writes. Returns one failure per affected
+/// subject, other than the subject of `first`. The result is empty if the entry is not a Tick.
 pub(super) fn find(
     binary: &Binary,
     rows: &dyn Kv,

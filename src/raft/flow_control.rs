@@ -1,5 +1,5 @@
-//! Flow control of append streams: limits the bytes that a stream has delivered and this node has not answered yet. A disk that is slower
-//! than the network then slows down the sender instead of filling this node's memory.
+//! Backpressure for append streams: limits the bytes that a follower has received but not yet acknowledged. A disk that
+//! is slower than the network then slows down the leader instead of filling the follower's memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// The receiving side, which reserves bytes for each request.
+/// The request side of a stream's flow-control window, which reserves bytes for each incoming request.
 #[derive(Clone)]
 pub struct Window(Arc<Shared>);
 
-/// The answering side, which releases the bytes of each request, in order. Dropping it ends the stream.
+/// The response side of a stream's flow-control window, which releases each request's bytes in order. Dropping it ends
+/// the stream.
 pub struct Releaser(Arc<Shared>);
 
 struct Shared {
@@ -21,7 +22,7 @@ struct Shared {
     reserved: Mutex<VecDeque<OwnedSemaphorePermit>>,
 }
 
-/// Returns both sides of the flow control of a new stream.
+/// Creates the flow-control window for a new append stream.
 pub fn window() -> (Window, Releaser) {
     let free = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     let shared = Arc::new(Shared { free, reserved: Mutex::default() });
@@ -29,8 +30,8 @@ pub fn window() -> (Window, Releaser) {
 }
 
 impl Window {
-    /// Waits until `bytes` fit into the window. A request larger than the whole window waits until it is the only one. Returns `false` once
-    /// the answering side is gone.
+    /// Waits until `bytes` fit into the window. A request larger than the window waits until the window is empty.
+    /// Returns `false` once the `Releaser` is dropped.
     pub async fn reserve(&self, bytes: usize) -> bool {
         let bytes = u32::try_from(bytes).unwrap_or(WINDOW_BYTES).min(WINDOW_BYTES);
         match self.0.free.clone().acquire_many_owned(bytes).await {
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_answered_makes_room() {
+    fn a_response_frees_window_capacity() {
         let (window, releaser) = window();
         let half = WINDOW_BYTES as usize / 2;
         for _ in 0..2 {
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_answers_that_never_come() {
+    fn dropping_the_releaser_ends_a_waiting_reservation() {
         let (window, releaser) = window();
         assert_eq!(window.reserve(usize::MAX).now_or_never(), Some(true));
         let mut waiting = Box::pin(window.reserve(1));

@@ -25,7 +25,7 @@ use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written}
 use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, ReadView};
 use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
 
-/// Time for which a proposal waits while this replica waits at an entry that it cannot apply.
+/// How long a new proposal waits for this replica to get past a failed entry before the proposal is refused.
 const FAILED_ENTRY_WAIT: Duration = Duration::from_secs(1);
 
 /// Result of a proposal that was committed and applied.
@@ -50,7 +50,7 @@ pub struct Group {
     pub(super) config: RaftConfig,
     pub(super) raft: RaftHandle,
     pub(super) log: Arc<ShardLog>,
-    /// Notes on disk how far the log has come, so that a later start notices lost entries.
+    /// Records on disk how far the log has reached, so that the next start detects lost entries.
     pub(super) log_watermark: LogWatermark,
     /// The shard's rows and snapshots.
     pub(super) store: Arc<StateStore>,
@@ -67,7 +67,7 @@ pub struct Group {
     /// `ShardLog::appended_bytes` at which the next snapshot is due.
     pub(super) snapshot_due_at: AtomicU64,
     pub(super) log_hold: LogHold,
-    /// Entries up to this one are not kept for followers.
+    /// Entries up to this index may be purged without regard for lagging followers. Set by `reclaim`.
     pub(super) unwanted_log: AtomicU64,
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
@@ -130,7 +130,8 @@ impl Group {
 
     async fn propose_inner(&self, term: Option<u64>, command: Command) -> Result<Applied, ProposeError> {
         let _in_flight = InFlight::new();
-        // Entries behind a failed one would only pile up, and their outcome would be unknown to their callers.
+        // Refuse proposals while the shard is stuck at a failed entry: they would only pile up in the log, with an
+        // outcome unknown to their callers.
         if self.failed_entries.is_waiting() && !Box::pin(self.failed_entries.is_over_within(FAILED_ENTRY_WAIT)).await {
             return Err(ProposeError::NotLeader { leader: None });
         }
@@ -188,7 +189,7 @@ impl Group {
             // Planted bug: a node that believes it leads answers without a quorum.
             return Ok(self.applied.borrow().map_or(0, |applied| applied.index));
         }
-        // A read would send heartbeats.
+        // A leader that is stepping down must send no heartbeats, and ReadIndex would send some.
         if self.is_stepping_down.load(Ordering::Relaxed) && self.is_leader() {
             return Err(ReadError::NotLeader { leader: None });
         }
@@ -215,7 +216,8 @@ impl Group {
         reached.map(|_| ()).map_err(|_| ReadError::Stopped { why: "the apply thread has ended".to_owned() })
     }
 
-    /// Keeps this replica's rows as new as possible while the result lives. Without readers, a follower applies entries in batches.
+    /// Makes this replica apply entries as soon as they commit, while the returned guard lives. Without readers, a
+    /// follower applies entries in batches.
     pub fn add_reader(&self) -> Reader {
         let (reader, heartbeat) = self.deferred_commit.add_reader();
         if let Some(heartbeat) = heartbeat {
@@ -226,7 +228,8 @@ impl Group {
         reader
     }
 
-    /// Notes that `leader` has appended and committed the entry `index` in `term`. `wait_applied` then needs no further message from it.
+    /// Records that `leader` has appended and committed entry `index` in `term`, so that `wait_applied` need not wait
+    /// for the leader's next message.
     pub fn note_committed(&self, term: u64, leader: u64, index: u64) {
         self.deferred_commit.note(codec::log_id_from_store(LogId { term, leader, index }));
     }
@@ -240,7 +243,7 @@ impl Group {
     pub async fn read_view_at(&self, index: u64) -> Option<ReadView> {
         let snapshot = self.captures.request(index);
         let is_past = self.applied.borrow().is_some_and(|applied| applied.index >= index);
-        // An entry that was applied just now may have sent it all the same.
+        // If the entry was applied just now, the apply task may still deliver the read view.
         if is_past {
             return tokio::time::timeout(Duration::from_millis(10), snapshot).await.ok()?.ok();
         }
@@ -259,7 +262,7 @@ impl Group {
         self.is_leader.load(Ordering::Relaxed)
     }
 
-    /// Records that a message from the group's leader has arrived. One of a replaced leader does not count.
+    /// Records that a message from the group's leader has arrived. Messages from a deposed leader are ignored.
     pub(super) fn record_contact(&self, from: &RaftVote) {
         if self.log.vote().is_some_and(|own| codec::vote_from_store(own).leader_id > from.leader_id) {
             return;
@@ -295,7 +298,7 @@ impl Group {
         super::status::of(self)
     }
 
-    /// Transfers the leadership to another voter, and waits until that one leads or the attempt has failed.
+    /// Transfers leadership to the voter `to`, and waits until that voter leads or the attempt has failed.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), ChangeError> {
         if !self.is_leader() {
             return Err(ChangeError::NotLeader { leader: self.leader() });
@@ -333,7 +336,7 @@ impl Group {
         &self,
         change: impl Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
     ) -> Result<(), ChangeError> {
-        // The replicas must agree on who has a say about a failed entry.
+        // Membership stays fixed during a failed entry, so that all replicas agree on who decides its outcome.
         if self.failed_entries.is_waiting() {
             return Err(ChangeError::Refused { why: "the shard waits at an entry that cannot be applied".to_owned() });
         }
@@ -355,15 +358,15 @@ impl Group {
         self.log.appended_bytes() >= self.snapshot_due_at.load(Ordering::Relaxed)
     }
 
-    /// Returns true if the log has grown beyond the position noted on disk.
+    /// Returns true if the log has grown beyond the watermark on disk.
     pub(super) fn watermark_is_behind(&self) -> bool {
         self.log_watermark.is_behind(&self.log, self.store.progress().applied)
     }
 
-    /// Notes on disk how far the log has come.
+    /// Writes the log's current position to the watermark file.
     pub(super) fn advance_watermark(&self) {
         if let Err(error) = self.log_watermark.advance(&self.log, self.store.progress().applied) {
-            // Harmless: without the note, a later loss of entries is noticed by the leader only.
+            // Harmless: with a stale watermark, only the leader would detect a later loss of entries.
             tracing::debug!(shard = self.shard, %error, "cannot note the end of the log");
         }
     }

@@ -46,11 +46,11 @@ pub struct Groups {
     peers: Arc<Peers>,
     disk: DiskWatch,
     groups: Mutex<BTreeMap<u32, Arc<Group>>>,
-    /// State stores of shards whose rows were read before their groups start.
+    /// State stores that `stored_rows` has opened for shards whose groups have not started yet.
     opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
     /// Held while a group starts, so that no group starts twice.
     starting: tokio::sync::Mutex<()>,
-    /// Heartbeats of all groups count from this time, so that the node wakes up once for them.
+    /// Common start time of all groups' heartbeat timers, so that one wakeup serves them all.
     opened_at: tokio::time::Instant,
     log_hold: Mutex<LogHoldOptions>,
     _maintenance: DropGuard,
@@ -61,7 +61,7 @@ struct Stores {
     log: Arc<ShardLog>,
     store: Arc<StateStore>,
     log_watermark: LogWatermark,
-    /// The last entry that another program may have applied.
+    /// The last log entry that a different binary may have applied on this node.
     inherited: Option<LogId>,
     bytes_since_snapshot: u64,
 }
@@ -100,7 +100,7 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Keeps log entries for backups from now on.
+    /// Sets how much log each shard keeps from being purged until a backup has copied it.
     pub fn hold_logs(&self, options: LogHoldOptions) {
         *self.log_hold.lock() = options;
     }
@@ -109,7 +109,7 @@ impl Groups {
         *self.log_hold.lock()
     }
 
-    /// Returns whether a shard has so much log that a backup should not wait any longer.
+    /// Returns whether any shard has so much uncopied log that the backup should copy it ahead of schedule.
     pub fn has_much_log_to_copy(&self) -> bool {
         self.groups().iter().any(|group| purge::has_much_to_copy(group, self.log_hold_options()))
     }
@@ -148,8 +148,8 @@ impl Groups {
         Ok(Some(rows))
     }
 
-    /// Opens the shard's state store and starts its group, or returns the group if it is already running. From the first group on, this
-    /// node takes calls of others, so it must know its cluster by then.
+    /// Opens the shard's state store and starts its group, or returns the group if it is already running. Starting the
+    /// first group makes this node accept peer RPCs, so the cluster's origin must be set by then.
     pub async fn start_shard(&self, shard: u32) -> Result<Arc<Group>, OpenError> {
         let _starting = self.starting.lock().await;
         if let Some(group) = self.group(shard) {
@@ -236,7 +236,8 @@ impl Groups {
             );
             Ok::<_, OpenError>((raft.await.map_err(|fatal| OpenError::Raft(fatal.to_string()))?, applied))
         };
-        // openraft applies the committed entries before it returns. If one fails, the group must run for the replicas to agree on it.
+        // openraft replays committed entries while it opens. If an entry fails, open again without the stored commit
+        // index: the group must be running for the replicas to agree on that entry.
         let started = match open(raft_log.clone()).await {
             Err(_) if failed_entries.failed_while_opening() => {
                 failed_entries.allow_waiting();
@@ -287,7 +288,7 @@ impl Groups {
         self.lock().values().cloned().collect()
     }
 
-    /// Returns how much of the data directory's reserve is left; the less, the fewer kinds of proposals are accepted.
+    /// Returns how much of the disk reserve is left, which determines the kinds of proposals that are accepted.
     pub fn disk(&self) -> DiskState {
         self.disk.state()
     }
@@ -309,7 +310,8 @@ impl Groups {
         self.groups().iter().try_for_each(|group| group.store().adapt_compactions(disk))
     }
 
-    /// Stops the process and marks its log as damaged, so that this node cannot start again: entries that it acknowledged are lost.
+    /// Stops the process and marks its log as damaged, so that this node can never start again. Used when the node has
+    /// lost entries that it acknowledged.
     pub(super) fn forbid_reopening(&self, why: &str) -> ! {
         self.log.forbid_reopening(why)
     }
@@ -371,7 +373,7 @@ async fn run_blocking<T: Send + 'static>(
     }
 }
 
-/// Translates our settings; those not listed keep openraft's defaults.
+/// Builds openraft's configuration from our settings. Options not listed keep openraft's defaults.
 fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let heartbeat = millis(config.heartbeat);
@@ -384,7 +386,7 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
         max_payload_entries: config.append_entries_max,
         replication_lag_threshold: config.lag_entries_max,
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        // `purge` decides that, because openraft knows nothing of backups.
+        // Our `purge` module decides when to purge the log, because openraft knows nothing of backups.
         max_in_snapshot_log_to_keep: u64::MAX,
         // Skips a heartbeat if replication has reached the follower this recently.
         heartbeat_min_interval: Some(heartbeat / 6),

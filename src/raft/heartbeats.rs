@@ -1,9 +1,12 @@
-//! Sends a leader's heartbeats, and lets openraft's timer run only while an election may be needed.
+//! Sends a leader's heartbeats, and runs openraft's timer only while an election may be needed.
 //!
-//! That timer wakes each group five times per heartbeat, even on an idle node (docs/internals/adr/0002-idle-cost.md).
+//! openraft's timer wakes each group five times per heartbeat, even on an idle node
+//! (docs/internals/adr/0002-idle-cost.md).
 //!
-//! A leader that no quorum answers steps down (Raft's CheckQuorum): it stops its heartbeats, which may still arrive and would keep the
-//! others from electing a leader. openraft can do this too, but from the moment its lease ends, so that one late answer causes an election.
+//! This file also implements Raft's CheckQuorum. A leader that gets no responses from a quorum may still be heard by
+//! its followers, and its heartbeats would keep them from electing a working leader. So it steps down by pausing its
+//! heartbeats. openraft has such a check too, but acts as soon as the lease ends, so that a single late response would
+//! cause an election.
 
 use std::sync::atomic::Ordering;
 use std::sync::Weak;
@@ -13,20 +16,21 @@ use tokio::time::{interval_at, Instant, MissedTickBehavior};
 
 use super::{status, Group};
 
-/// A leader pauses for so many times `raft.election_max`, which is time for two elections. If nobody has been elected, the others are
-/// no better off, and it tries again for as long.
+/// Length of a leader's heartbeat pause after it loses its quorum, in multiples of `raft.election_max`: enough for two
+/// elections. If no other node wins, the leader resumes its heartbeats for the same length of time.
 const PAUSE: u128 = 4;
 
-/// Runs until the group ends. Groups with the same `start` send their heartbeats at the same moments.
+/// Runs a group's heartbeat timer until the group ends. Groups with the same `start` send their heartbeats together.
 pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) {
     let mut rounds = interval_at(start, interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    // Counted in rounds, so that a pause of this process does not count.
+    // Time without a quorum is counted in heartbeat rounds, so that a pause of this process does not count.
     let mut unanswered = 0;
     loop {
         rounds.tick().await;
         let Some(group) = group.upgrade() else { return };
-        // An election is due after `election_max + election_min` of silence at the earliest, so the next round is early enough.
+        // An election is due only after `election_max + election_min` of silence, so it is early enough to enable
+        // openraft's timer in the round after `election_min` has passed.
         let follows = group.leader().is_some() && group.silence() < group.config.election_min;
         let leads = group.is_leader();
         group.raft.runtime_config().tick(!leads && !follows);
@@ -42,7 +46,8 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
     }
 }
 
-/// Returns whether a leader sends no heartbeats this long after the end of its lease. The first pause begins after one timeout.
+/// Returns whether a leader whose lease ended `without_lease` ago should pause its heartbeats. The first pause begins
+/// after one `election_max`; pauses and retries then alternate.
 fn is_silent(without_lease: Duration, election_max: Duration) -> bool {
     let timeouts = without_lease.as_nanos() / election_max.as_nanos().max(1);
     timeouts.checked_sub(1).is_some_and(|timeouts| (timeouts / PAUSE).is_multiple_of(2))

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::test_kit::{until, Cluster};
 use super::{codec, RaftConfig};
 
-/// A replaced leader that gets no answers goes on sending heartbeats.
+/// A deposed leader that receives no responses keeps sending heartbeats.
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeats_of_a_replaced_leader_do_not_prevent_an_election() {
     let config = RaftConfig::default();

@@ -1,6 +1,8 @@
-//! Identifies the nodes of a cluster to each other. The metadata of every call between nodes names the caller, the target and their
-//! cluster, and the target checks all of it before it reads the message. Operators choose the names of clusters, and two clusters may have
-//! the same one, so each also has an origin, which is unique.
+//! Identifies a cluster's nodes to each other.
+//!
+//! Every peer RPC names its caller, its target and their cluster in gRPC metadata, which the target checks before it
+//! reads the message. A cluster's name is not enough, because operators choose it and two clusters may share it. So
+//! each cluster also has a unique origin: its UUID and its founding nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,19 +15,19 @@ use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::Status;
 
-/// Metadata keys of a call: the cluster's name, the calling node, the target node, and the cluster's origin.
+/// gRPC metadata keys of a peer RPC: the cluster's name, the calling node, the target node, and the cluster's origin.
 pub const CLUSTER: &str = "everstep-cluster";
 pub const FROM: &str = "everstep-from";
 pub const TO: &str = "everstep-to";
 pub const ORIGIN: &str = "everstep-origin";
 
-/// Shortest time between two log lines about calls from another cluster, which may arrive several times a second.
+/// Minimum interval between log lines about RPCs from another cluster, which may arrive several times a second.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Origin of a cluster. Its text form is `UUID/1,2,3`; either part may be missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// Generated when the cluster is created; `None` until this node has learned it.
+    /// The cluster's UUID, generated at its creation; `None` until this node has learned it.
     pub uuid: Option<String>,
     /// The nodes that were listed to create the cluster. Empty if version 0.1.0 created it, or if it was recovered from one node.
     pub founders: BTreeSet<u64>,
@@ -45,8 +47,8 @@ impl Origin {
         *self != Self::default()
     }
 
-    /// Returns true if both nodes belong to the same cluster or are creating it. As long as one of them does not know the UUID, the
-    /// founders are compared.
+    /// Returns true if both origins describe the same cluster. Compares the UUIDs if both are known, and the founding
+    /// nodes otherwise.
     pub fn agrees(&self, other: &Self) -> bool {
         match (&self.uuid, &other.uuid) {
             (Some(own), Some(other)) => own == other,
@@ -65,11 +67,11 @@ impl fmt::Display for Origin {
     }
 }
 
-/// This node's identity, which it sends with its calls and checks in those of others.
+/// This node's identity, which it attaches to outgoing peer RPCs and checks against incoming ones.
 pub struct Identity {
     pub node: u64,
     cluster: MetadataValue<Ascii>,
-    /// True once this node accepts calls.
+    /// True once this node accepts peer RPCs.
     is_open: AtomicBool,
     known: RwLock<Known>,
     last_logged: Mutex<Option<Instant>>,
@@ -78,10 +80,10 @@ pub struct Identity {
 #[derive(Default)]
 struct Known {
     origin: Arc<Origin>,
-    /// The origin as metadata; `None` while it is unknown.
+    /// The origin encoded as a gRPC metadata value; `None` while the origin is unknown.
     sent: Option<MetadataValue<Ascii>>,
-    /// True once the cluster's format is one that version 0.1.0 does not know. Until then, a caller without an origin may run that
-    /// version.
+    /// True once the cluster uses a format that version 0.1.0 cannot run. Until then, a caller without an origin is
+    /// accepted, because it may run that version.
     origin_required: bool,
 }
 
@@ -98,8 +100,8 @@ impl Identity {
         }))
     }
 
-    /// Accepts calls from now on. A stream is checked only when it is opened, so one that another cluster opened before the origin was
-    /// known would reach this node's groups later.
+    /// Starts accepting peer RPCs. Must not run before the origin is set: a stream is checked only when it opens, so a
+    /// stream that another cluster opened earlier would keep reaching this node's groups.
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Release);
     }
@@ -114,12 +116,12 @@ impl Identity {
         known.origin = Arc::new(origin);
     }
 
-    /// Refuses calls without an origin from now on.
+    /// Starts refusing peer RPCs that carry no origin.
     pub fn require_origins(&self) {
         self.known.write().origin_required = true;
     }
 
-    /// Adds the caller, the target and the cluster to the metadata of a call.
+    /// Adds the caller, the target and the cluster to an outgoing RPC's metadata.
     pub fn sign(&self, to: u64, metadata: &mut MetadataMap) {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(FROM, self.node.into());
@@ -130,7 +132,7 @@ impl Identity {
         }
     }
 
-    /// Returns the calling node, or refuses a call from another cluster or for another node.
+    /// Returns the calling node's id, or refuses an RPC that comes from another cluster or is meant for another node.
     pub fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
         // Compared as bytes: `to_str` fails for names that are not ASCII.
@@ -157,17 +159,19 @@ impl Identity {
         let is_taken = match (own.is_known(), other.is_known()) {
             (true, true) => own.agrees(other),
             (true, false) => !origin_required,
-            // This node has joined a cluster of version 0.1.0 and has not received its record yet.
+            // This node has joined a cluster created by version 0.1.0, and has not learned its origin yet.
             (false, _) => true,
         };
-        // This node may have lost its data directory. With an empty log it would vote for a candidate that lacks committed entries.
+        // The cluster exists but this node does not know its UUID, so the node may have lost its data directory. With
+        // an empty log, it would vote for a candidate that lacks committed entries.
         if is_taken && own.is_known() && own.uuid.is_none() && other.uuid.is_some() {
             return Err(Status::unavailable("this node does not know yet whether it is a member"));
         }
         if is_taken {
             return Ok(());
         }
-        // A node that is starting has not read its origin yet, or is about to learn this one.
+        // Do not log callers that are merely starting: they have not read their origin yet, or are about to learn this
+        // cluster's.
         if other.is_known() && (other.uuid.is_some() || own.uuid.is_none()) {
             self.log_refusal(from, &own, other);
         }
@@ -194,7 +198,7 @@ mod tests {
         identity
     }
 
-    /// Returns true if node 2 with the origin `own` accepts a call of node 1 with the origin `other`.
+    /// Returns true if node 2 with the origin `own` accepts an RPC from node 1 with the origin `other`.
     fn takes(own: &str, other: &str) -> bool {
         let mut metadata = MetadataMap::new();
         identity(1, other).sign(2, &mut metadata);
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_make_a_cluster_go_by_the_list_that_each_was_given() {
+    fn founding_nodes_are_matched_by_their_founder_lists() {
         assert!(takes("/1,2,3", "/1,2,3"));
         // One node has learned the UUID before the other.
         assert!(takes("a/1,2,3", "/1,2,3"));
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_nothing_yet_is_told_and_the_first_version_says_nothing() {
+    fn an_unknown_origin_is_accepted_until_origins_are_required() {
         assert!(takes("", "a/1,2"));
         assert!(takes("a/1,2", ""));
         let (mut metadata, newer) = (MetadataMap::new(), identity(2, "a/1,2"));
@@ -261,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_node_meant_takes_a_call_and_only_of_the_same_name() {
+    fn an_rpc_needs_the_right_target_node_and_cluster_name() {
         let (mut metadata, nothing) = (MetadataMap::new(), MetadataMap::new());
         identity(1, "").sign(2, &mut metadata);
         assert_eq!(identity(2, "").admit(&metadata).expect("it is meant"), 1);

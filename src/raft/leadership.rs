@@ -11,7 +11,7 @@ use super::types::{RaftHandle, TypeConfig};
 use super::{metric, EffectSink, Leadership};
 use crate::storage::LogId;
 
-/// Watches one group.
+/// A task that publishes one group's leadership changes to this node's watchers and its `EffectSink`.
 pub struct LeadershipWatcher {
     pub shard: u32,
     pub node: u64,

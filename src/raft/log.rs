@@ -1,4 +1,8 @@
-//! Implements openraft's log store over a shard's log.
+//! Implements openraft's log storage traits on top of `storage::ShardLog`.
+//!
+//! `append` only queues entries for the syncer thread: they are readable at once, and openraft's callback runs after
+//! the fsync. A slow disk therefore does not block openraft's core task, which also sends heartbeats, unless the queue
+//! is full. `save_vote` does wait for its fsync, because a node that forgot its vote could vote twice in one term.
 
 use std::fmt::Debug;
 use std::io;
@@ -31,7 +35,7 @@ impl Log {
         Self { log, append_bytes_max, appended: watch::Sender::new(0), tells_committed: true }
     }
 
-    /// Keeps the stored commit index from openraft, which then applies nothing until a leader has told it the index.
+    /// Hides the stored commit index from openraft, which then applies nothing until it learns the index from a leader.
     pub fn without_committed(self) -> Self {
         Self { tells_committed: false, ..self }
     }
@@ -161,8 +165,8 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(self.log.truncate_after(last.as_ref().map(codec::log_id_to_store))?)
     }
 
-    /// Returns before the purge is on disk, because a leader's heartbeats would have to wait as well. That is safe: the WAL keeps the
-    /// order of writes, and a purge that is lost in a crash only leaves more log than needed.
+    /// Returns before the purge is on disk, because waiting would delay a leader's heartbeats. That is safe: the WAL
+    /// keeps the order of writes, and a purge that is lost in a crash only leaves more log than needed.
     async fn purge(&mut self, id: RaftLogId) -> io::Result<()> {
         Ok(self.log.purge(codec::log_id_to_store(&id), Box::new(|| {}))?)
     }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time for which a single copy keeps the log after its latest request.
+/// How long a backup's log request, or a report of a waiting replica, keeps the log from being purged.
 const LEASE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogHoldOptions {
-    /// Most log of one shard that is kept.
+    /// Maximum bytes of one shard's log that are held back from purging.
     pub bytes_max: u64,
-    /// The cluster has a continuous backup. Until it is known how far that has come, the whole log is kept.
+    /// True if the cluster has a continuous backup. The entire log is then held until the backup's position is known.
     pub is_continuous: bool,
 }
 
@@ -23,14 +23,14 @@ pub struct LogHold(Mutex<State>);
 struct State {
     /// The last entry in the continuous backup.
     copied: u64,
-    /// The last entry that some copy has, and when it said so.
+    /// The last entry that a running backup has copied, and when the backup reported it.
     lease: Option<(u64, Instant)>,
-    /// The entry before the one at which another replica waits, and when it was seen there.
+    /// The index just before the failed entry at which another replica waits, and when that was last reported.
     waiting: Option<(u64, Instant)>,
     measured: Option<Measured>,
 }
 
-/// The size of the log after an entry, at the time when `appended` bytes had been appended.
+/// A measurement of the log's size after index `after`, taken when `ShardLog::appended_bytes` was `appended`.
 #[derive(Debug, Clone, Copy)]
 struct Measured {
     after: u64,
@@ -44,18 +44,18 @@ impl LogHold {
         state.copied = state.copied.max(index);
     }
 
-    /// Keeps the entries after `index` for a while.
+    /// Keeps the entries after `index` from being purged for the next `LEASE`.
     pub fn lease(&self, index: u64) {
         self.0.lock().lease = Some((index, Instant::now()));
     }
 
-    /// Keeps the log for a while, because a replica waits at this failed entry. It cannot install a snapshot meanwhile, so it counts for
-    /// the quorum only as long as it can get the entries.
+    /// Holds the log for the next `LEASE`, because another replica waits at the failed entry `index`. A waiting replica
+    /// cannot install a snapshot, so it counts towards the quorum only while it can get log entries.
     pub fn note_waiting(&self, index: u64) {
         self.0.lock().waiting = Some((index.saturating_sub(1), Instant::now()));
     }
 
-    /// Returns the entry after which the log is wanted.
+    /// Returns the index after which a backup or a waiting replica still needs the log.
     pub(super) fn wanted_after(&self, options: LogHoldOptions) -> Option<u64> {
         let state = self.0.lock();
         let leased = [state.lease, state.waiting].into_iter().flatten().filter(|(_, at)| at.elapsed() < LEASE);

@@ -12,7 +12,7 @@ use crate::storage::{LogId, LogStore, Resources, StateStore, StorageConfig, Vote
 const SHARD: u32 = 0;
 const ROW: &[u8] = b"a row of entries that the log lacks";
 
-/// Runs a node that applies a few proposals. Returns the last entry of its log.
+/// Runs a node that applies a few proposals, and returns its last log entry.
 async fn prepare(directory: &Path) -> LogId {
     let groups = open(directory).await;
     let group = groups.group(SHARD).expect("it was started");

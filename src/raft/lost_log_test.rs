@@ -15,7 +15,7 @@ use super::{PeerDirectory, RaftConfig};
 use crate::storage::fatal;
 
 const CHILD: &str = "EVERSTEP_LOST_LOG_TEST_DIRECTORY";
-/// `id=address` of the other nodes.
+/// Environment variable that lists the other nodes as `id=address`.
 const OTHERS: &str = "EVERSTEP_LOST_LOG_TEST_OTHERS";
 const THIRD: u64 = 3;
 
@@ -35,10 +35,10 @@ fn note(data: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_ends_before_its_note_does_not_start() {
+async fn a_node_whose_log_ends_before_its_watermark_does_not_start() {
     let mut cluster = Cluster::start(1, RaftConfig::default()).await;
     let data = cluster.data.path().join("1");
-    // Two rounds, because the note must not prevent the restart of a node whose log is complete.
+    // Two rounds, because the watermark must not prevent the restart of a node whose log is complete.
     for round in ["first", "second"] {
         let mut last = 0;
         for number in 0..20 {
@@ -55,7 +55,7 @@ async fn a_node_whose_log_ends_before_its_note_does_not_start() {
     cut_wal(&data);
     let others = Arc::new(Others(BTreeMap::new()));
     let opened = Node::try_open(1, cluster.data.path(), others, RaftConfig::default(), 0).await;
-    // As the program prints it.
+    // Format the error as the binary prints it.
     let why = format!("{:#}", anyhow::Error::from(opened.map(|_| ()).expect_err("it is refused")));
     assert_eq!(why.matches("acknowledged entries are lost; replace this node").count(), 1, "{why}");
 }
@@ -69,7 +69,7 @@ impl PeerDirectory for Others {
     }
 }
 
-/// Not a test of its own: runs the third node until it is killed. Prints the address it listens at.
+/// Not a real test: a child process that prints its listen address and runs the third node until it is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
     let (Some(data), Ok(others)) = (std::env::var_os(CHILD), std::env::var(OTHERS)) else { return };
@@ -171,7 +171,7 @@ async fn a_follower_that_lost_what_it_acknowledged_is_fenced_by_its_leader() {
     third.kill();
     let data = cluster.data.path().join(THIRD.to_string());
     cut_wal(&data);
-    // Without the note, the node cannot notice the loss by itself; its leader must.
+    // Without its watermark, the node cannot detect the loss by itself; its leader must.
     if note(&data).exists() {
         fs_err::remove_file(note(&data)).expect("removed");
     }

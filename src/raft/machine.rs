@@ -31,7 +31,7 @@ impl Machine {
         Self { store, applier, captures, failed }
     }
 
-    /// Applies all entries of a batch. Waits at each one that fails.
+    /// Applies all entries of a batch. At an entry that fails, waits until the replicas have agreed on its outcome.
     async fn apply_batch(&self, mut entries: Batch) -> io::Result<()> {
         while !entries.entries.is_empty() {
             let Rest { mut batch, failure } = self.applier.apply(entries).await?;
@@ -106,7 +106,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 /// Completes a checkpoint whose files are already linked.
 pub struct Builder {
     store: Arc<StateStore>,
-    /// `None` after its use, and if the process is ending.
+    /// The checkpoint to complete; `None` once `build_snapshot` has taken it, or if the process is ending.
     unfinished: Option<crate::storage::UnfinishedCheckpoint>,
 }
 

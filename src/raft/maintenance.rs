@@ -1,5 +1,5 @@
-//! Maintains the groups once a second: flushes rows to keep replay short, makes snapshots so that old log can be purged, notes how far each
-//! log has come, adapts compactions to the free disk space, and updates gauges.
+//! Maintains the groups once a second: flushes rows to keep crash replay short, takes snapshots so that old log can be
+//! purged, advances each log's watermark, adapts compactions to the free disk space, and updates gauges.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
             purge::purge(group, disk, groups.log_hold_options()).await;
             if group.watermark_is_behind() {
                 let group = group.clone();
-                // Has no result. If it panicked, the next call panics as well.
+                // Ignore the join error: if `advance_watermark` panicked, it will panic again in the next round.
                 let _noted = blocking::spawn(move || group.advance_watermark()).await;
             }
         }

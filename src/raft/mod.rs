@@ -15,7 +15,7 @@
 //!
 //! **Reads** use Raft's ReadIndex. `Group::read_index` makes the leader confirm with a quorum, in one round of heartbeats, that it still
 //! leads, and returns its commit index. A reader waits until a replica has applied that index (`wait_applied`) and then reads a
-//! `snapshot` of the rows.
+//! `read_view` of the rows.
 //!
 //! **Applying.** Each shard has one apply thread. It runs committed entries through the state machine, writes what they changed as
 //! one batch, and only then publishes effects and answers. Followers without a [`Reader`] gather larger batches.

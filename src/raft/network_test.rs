@@ -1,5 +1,5 @@
-//! Tests the Raft server and its connections: a node accepts only calls that are meant for it and come from its own cluster, limits what
-//! others can send, and survives lost answers.
+//! Tests the Raft server and its connections: a node accepts only RPCs that are meant for it and come from its own
+//! cluster, limits what peers can send, and survives lost responses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::storage::test_disk::TestDisk;
 /// A shard that is not started anywhere.
 const UNKNOWN: u32 = 77;
 
-/// Metadata of a call: cluster, caller, target.
+/// Metadata of a peer RPC: cluster, caller, target.
 type Said<'s> = [(&'static str, &'s str); 3];
 
-/// Correct metadata of a call from node 1 to node 2.
+/// Correct metadata for an RPC from node 1 to node 2.
 const RIGHT: Said<'static> = [(CLUSTER, "test"), (FROM, "1"), (TO, "2")];
 
 fn request<T>(message: T, said: &Said<'_>) -> Request<T> {
@@ -60,7 +60,8 @@ async fn lone_and_empty() -> (Cluster, RaftClient<Channel>) {
     (cluster, RaftClient::new(channel))
 }
 
-/// Returns the results of the three kinds of calls. Once admitted, the snapshot is refused for its missing header.
+/// Returns the status codes of a control, an append and a snapshot RPC. An admitted snapshot RPC still fails, for its
+/// missing header.
 async fn ends(client: &mut RaftClient<Channel>, said: &Said<'_>) -> [Code; 3] {
     let code = |result: Result<(), tonic::Status>| result.err().map_or(Code::Ok, |status| status.code());
     let control = client.control(request(stream::empty(), said)).await.map(drop);
@@ -70,7 +71,7 @@ async fn ends(client: &mut RaftClient<Channel>, said: &Said<'_>) -> [Code; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_says_who_calls_whom_in_which_cluster() {
+async fn every_rpc_must_name_its_caller_target_and_cluster() {
     let (_cluster, mut client) = lone_and_empty().await;
     assert_eq!(ends(&mut client, &RIGHT).await, [Code::Ok, Code::Ok, Code::InvalidArgument]);
     let wrong_values = [(CLUSTER, "other"), (CLUSTER, ""), (TO, "3"), (TO, ""), (FROM, "2"), (FROM, "x"), (FROM, "")];
@@ -81,7 +82,7 @@ async fn every_call_says_who_calls_whom_in_which_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_names_a_shard_that_is_here() {
+async fn every_rpc_must_name_a_started_shard() {
     let (_cluster, mut client) = lone_and_empty().await;
     let requests = stream::iter([heartbeat(UNKNOWN)]);
     let mut replies = client.control(request(requests, &RIGHT)).await.expect("it is admitted").into_inner();
@@ -112,7 +113,7 @@ async fn entries_of_another_shard_are_not_taken_for_those_of_the_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_the_disk_has_no_room_for_is_refused_at_once() {
+async fn a_snapshot_larger_than_the_free_space_is_refused_at_once() {
     let (cluster, mut client) = lone_and_empty().await;
     let file = peer::SnapshotFile { name: "000001.sst".to_owned(), size: 1 << 60, ..Default::default() };
     let manifest = Some(peer::SnapshotManifest { files: vec![file.clone(), file], ..Default::default() });
@@ -162,7 +163,7 @@ async fn a_follower_whose_disk_stands_still_takes_a_bounded_number_of_bytes() {
     }
 }
 
-/// With one of three nodes down, the leader needs the answers of the other follower to commit.
+/// With one of three nodes down, the leader needs the remaining follower's responses to commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_whose_answers_are_lost_is_given_up_for_another() {
     let (election_min, election_max) = (Duration::from_millis(900), Duration::from_millis(1000));

@@ -8,9 +8,10 @@ use super::{Binary, Identity};
 use crate::storage::StorageConfig;
 
 pub struct RaftOptions {
-    /// Its node id must never be reused, not even for an empty node: a voter that has lost its log could vote twice in a term.
+    /// This node's identity. A node id must never be reused, not even for an empty node: a voter that has lost its log
+    /// could vote twice in a term.
     pub identity: Arc<Identity>,
-    /// Contains `log/` and `state/`.
+    /// The node's data directory, which contains `log/` and `state/`.
     pub data_dir: PathBuf,
     pub raft: RaftConfig,
     pub storage: StorageConfig,
@@ -47,7 +48,8 @@ impl RaftConfig {
     /// Refuses values that cannot work. The error names the key.
     pub fn check(&self) -> Result<(), String> {
         self.check_minimums()?;
-        // openraft refuses a shorter timeout: it adds a tick and `heartbeat_min_interval` (`groups.rs`) to the interval.
+        // openraft refuses a shorter election timeout: it must exceed the heartbeat interval plus a timer tick and
+        // `heartbeat_min_interval` (see `groups.rs`).
         if self.election_min * 5 < self.heartbeat * 7 {
             return Err("raft.election_min: must be at least 1.4 times raft.heartbeat".into());
         }

@@ -8,16 +8,17 @@ use crate::storage::{blocking, DiskState};
 
 /// Log bytes kept below a snapshot for followers that were briefly away. `log_entries_kept` is the other limit.
 const LOG_BYTES_KEPT: u64 = 256 << 20;
-/// Log entries kept for them while disk space is short; a follower that lacks older ones gets a snapshot.
+/// Log entries kept for lagging followers while disk space is short. A follower that needs older entries gets a
+/// snapshot.
 const LOG_ENTRIES_KEPT_WHEN_SHORT: u64 = 1000;
 
 pub(super) async fn purge(group: &Group, disk: DiskState, hold: LogHoldOptions) {
     let snapshot = group.store.checkpoint().and_then(|checkpoint| checkpoint.last()).map_or(0, |id| id.index);
     let purged = group.log.bounds().0.map_or(0, |id| id.index);
-    // Estimated from the mean size of recent entries.
+    // Convert the byte limit to an entry count using the mean size of recent entries.
     let kept = group.config.log_entries_kept.min(LOG_BYTES_KEPT / group.log.mean_entry_bytes().max(1));
     let kept = if disk == DiskState::Enough { kept } else { kept.min(LOG_ENTRIES_KEPT_WHEN_SHORT) };
-    // In large steps, because each purge leaves a range tombstone in RocksDB.
+    // Purge in large steps, because each purge leaves a range tombstone in RocksDB.
     let excess = if snapshot.saturating_sub(purged) > kept + kept / 4 { snapshot - kept } else { 0 };
     let mut last = excess.max(group.unwanted_log.load(Ordering::Relaxed).min(snapshot));
     if let Some(held) = held_after(group, hold).await.filter(|_| disk == DiskState::Enough) {
@@ -30,7 +31,8 @@ pub(super) async fn purge(group: &Group, disk: DiskState, hold: LogHoldOptions) 
     }
 }
 
-/// Returns the entry after which the log is kept for a backup. `None` if no backup waits, or for too much.
+/// Returns the index after which the log is held for a backup or a waiting replica. Returns `None` if nothing holds the
+/// log, or if the held part would exceed `bytes_max`.
 async fn held_after(group: &Group, options: LogHoldOptions) -> Option<u64> {
     let (hold, appended) = (&group.log_hold, group.log.appended_bytes());
     let index = hold.wanted_after(options)?;
@@ -43,12 +45,12 @@ async fn held_after(group: &Group, options: LogHoldOptions) -> Option<u64> {
 /// Estimates the size of the log after an entry.
 pub(super) async fn log_bytes_after(group: &Group, index: u64) -> u64 {
     let log = group.log.clone();
-    // A log that cannot be read stops its group as soon as it is needed.
+    // Read errors are ignored here: an unreadable log stops its group as soon as Raft needs it.
     let estimated = blocking::spawn(move || log.estimate_bytes(index.saturating_add(1))).await;
     estimated.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// Returns whether a quarter of the log that can be kept for a backup is waiting for it.
+/// Returns whether the log awaiting a backup exceeds a quarter of the limit that can be held.
 pub(super) fn has_much_to_copy(group: &Group, options: LogHoldOptions) -> bool {
     let waiting = |index| group.log_hold.bytes_after(index, group.log.appended_bytes());
     group.log_hold.wanted_after(options).and_then(waiting).is_some_and(|bytes| bytes > options.bytes_max / 4)

@@ -31,7 +31,7 @@ pub struct Rebuild {
     reached: ShardRow,
 }
 
-/// Ignores effects: the node finds the same work in its rows when it starts.
+/// An effect sink that drops everything: the restored node finds the same work in its rows when it starts.
 struct NoEffects;
 
 impl EffectSink for NoEffects {
@@ -80,7 +80,8 @@ impl Rebuild {
         self.store().read_view()
     }
 
-    /// Applies the entries that follow the last one, but none later than `until`. Returns false once there was a later one.
+    /// Applies the entries after the last applied entry, up to the time `until`. Returns false if it stopped at an
+    /// entry with a later time.
     pub fn apply(&mut self, entries: Vec<peer::Entry>, until: i64) -> Result<bool, StoreError> {
         let first = self.last() + 1;
         let (mut next, mut batch) = (first, Batch::default());
@@ -110,7 +111,7 @@ impl Rebuild {
         Ok(true)
     }
 
-    /// Applies a command as the last entry.
+    /// Applies a command as a new entry after the restored log, in a new term.
     pub fn apply_last(&mut self, command: Command) -> Result<(), StoreError> {
         self.apply_own(EntryPayload::Normal(command))
     }
@@ -124,9 +125,10 @@ impl Rebuild {
         self.apply_batch(batch)
     }
 
-    /// Makes the node the only voter and everything durable.
+    /// Makes this node the shard's only voter, and makes the rebuilt replica durable.
     pub fn finish(mut self) -> Result<(), StoreError> {
-        // The other nodes get this state as a snapshot. With the original cluster's voters in it, they would elect a leader of their own.
+        // Other nodes receive this state as a snapshot. If it still listed the original cluster's voters, they would
+        // elect a leader of their own.
         self.apply_own(EntryPayload::Membership(only_voter(self.node)?))?;
         let store = self.store().clone();
         store.flush()?;

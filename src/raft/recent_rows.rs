@@ -1,4 +1,5 @@
-//! Rows that the apply thread has written lately. It soon reads most of them again, and finds them here faster than in the store.
+//! A cache of the rows that the apply thread wrote recently. The thread soon reads most of them again, and the cache is
+//! faster than RocksDB. Only point lookups use the cache; scans go to the store.
 
 use std::collections::HashMap;
 
@@ -8,9 +9,9 @@ use statemachine::{Fault, Kv};
 
 use crate::storage::ReadView;
 
-/// Maximum size of a generation of rows.
+/// Maximum size of each of the cache's two generations.
 const BYTES_MAX: usize = 2 << 20;
-/// Tables whose rows are read again.
+/// The cached tables: those whose rows are usually read again soon after a write.
 const TABLES: [Table; 6] =
     [Table::Current, Table::Run, Table::Activity, Table::ActivityId, Table::Visible, Table::ShardTime];
 
@@ -27,7 +28,7 @@ pub(super) struct RecentRows {
 }
 
 impl RecentRows {
-    /// Keeps rows that have been written to the store.
+    /// Caches rows that have just been written to the store.
     pub(super) fn keep(&mut self, rows: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
         for (key, value) in rows {
             if !key.get(2).is_some_and(|table| TABLES.iter().any(|known| *known as u8 == *table)) {
@@ -43,7 +44,7 @@ impl RecentRows {
         }
     }
 
-    /// Forgets all rows, because a snapshot has replaced those of the store.
+    /// Empties the cache. Needed after a snapshot has replaced the store's rows.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -53,7 +54,7 @@ impl RecentRows {
     }
 }
 
-/// The rows of the store, with the recent ones in front.
+/// A read view of the store, with the cache of recently written rows in front of it.
 pub(super) struct CurrentRows<'r> {
     pub(super) recent: &'r RecentRows,
     pub(super) stored: &'r ReadView,

@@ -1,5 +1,8 @@
-//! Gives the disk space of deleted data back. A shard that is written to does so by itself, with its compactions and snapshots. A quiet
-//! one would keep the data three times: in its tables, in its snapshot and in its log.
+//! Reclaims the disk space of deleted data in quiet shards.
+//!
+//! A busy shard frees that space by itself, through compactions and new snapshots. A quiet shard would keep deleted
+//! data three times: in its RocksDB files, in its snapshot and in its log. So a periodic round compacts stores with
+//! many deletions, replaces their snapshots, and lets logs that are larger than their store be purged.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,14 +14,14 @@ use crate::periodic;
 use crate::storage::blocking;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(120);
-/// Less is not worth the work.
+/// Smallest amount of deleted data or log that is worth reclaiming.
 const BYTES_MIN: u64 = 8 << 20;
 
-/// What the previous round has seen, by shard.
+/// State carried between reclaim rounds, including each shard's applied index in the previous round.
 #[derive(Default)]
 pub(super) struct Reclaimer {
     applied: BTreeMap<u32, u64>,
-    /// Log was given up, whose files may be left.
+    /// True if the previous round released log entries, whose files the next round compacts away.
     has_purged: bool,
 }
 
@@ -44,7 +47,7 @@ impl Reclaimer {
             let is_compacted = compact(&group, groups.disk_free_bytes()).await;
             let applied = group.store.progress().applied.map_or(0, |applied| applied.index);
             let old = self.applied.insert(group.shard, applied).unwrap_or_default();
-            // A follower that was away is then better served by a snapshot.
+            // If the log is larger than the store, a snapshot is the cheaper way to catch up a lagging follower.
             let is_log_large = purge::log_bytes_after(&group, 0).await > group.store.file_bytes().max(BYTES_MIN);
             if is_log_large {
                 self.has_purged = true;
@@ -59,7 +62,8 @@ impl Reclaimer {
     }
 }
 
-/// Rewrites the store if a quarter of it is deleted. Until the next snapshot, the disk must have room for the old files and the new.
+/// Compacts the store if a quarter of it is deleted data, and returns whether it did. Needs free space for both old and
+/// new files, because the snapshot links to the old files until it is replaced.
 async fn compact(group: &Group, free_bytes: u64) -> bool {
     let (store, bytes) = (group.store.clone(), group.store.file_bytes());
     if store.deleted_bytes() < (bytes / 4).max(BYTES_MIN) || free_bytes < 2 * bytes {

@@ -26,7 +26,7 @@ async fn deleted_rows_and_their_log_leave_the_disk_within_four_rounds() {
     let payload: Vec<u8> = (0..256 << 10).map(|_| rand::random()).collect();
     let mut last = 0;
     for _ in 0..300 {
-        // Nobody can decode it, so it only fills the log.
+        // This entry cannot be decoded, so it fills the log without changing any rows.
         last =
             node.group.propose(Bytes::from([&[0xff; 9], &payload[..]].concat())).await.expect("it is answered").index;
     }

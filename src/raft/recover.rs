@@ -35,7 +35,7 @@ impl StoppedNode {
         Ok(Self { node, log, state_dir: data_dir.join("state"), resources })
     }
 
-    /// Makes the log durable and closes it. The replicas must be gone.
+    /// Makes the log durable and closes it. All `Replica`s must have been dropped.
     pub fn close(self) {
         self.log.close();
     }
@@ -66,7 +66,8 @@ impl Replica {
         self.store.read_view()
     }
 
-    /// Returns the index of the last log entry. Of several surviving nodes, the one with the highest has lost the least.
+    /// Returns the last log entry's index. Among several surviving nodes, the node with the highest index has lost the
+    /// least.
     pub fn last(&self) -> Option<u64> {
         self.log.bounds().1.map(|last| last.index)
     }

@@ -7,7 +7,7 @@ use crate::storage::StorageConfig;
 use statemachine::Format;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_left_leads_with_all_it_has() {
+async fn a_sole_surviving_node_leads_with_all_its_data() {
     let mut cluster = Cluster::start(3, RaftConfig::default()).await;
     let last = cluster.propose("before").await;
     cluster.all_equal_at(last).await;

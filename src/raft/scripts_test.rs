@@ -1,4 +1,5 @@
-//! Runs the core's scripts on a real store that is closed and reopened after every line, and checks that it has the same rows as memory.
+//! Runs the state machine's test scripts on a real store that is reopened after every line, and checks that its rows
+//! match the in-memory store's.
 
 use std::path::{Path, PathBuf};
 

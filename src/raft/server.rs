@@ -1,4 +1,4 @@
-//! Serves the Raft calls of other nodes: checks the caller's identity and passes each message to the shard's group.
+//! Serves other nodes' Raft RPCs: checks the caller's identity and passes each message to the shard's group.
 
 use std::sync::{Arc, Weak};
 
@@ -18,9 +18,9 @@ use super::types::TypeConfig;
 use super::{codec, early_election, machine, metric, Group, Groups};
 use crate::storage::{blocking, DiskState, StoreError};
 
-/// Maximum number of one peer's control messages that are being answered. Further ones wait.
+/// Maximum number of one peer's control messages that are handled concurrently.
 const CONTROL_MAX: usize = 1024;
-/// The shard whose rows have the members.
+/// The system shard, whose rows list the cluster's members.
 const SYSTEM_SHARD: u32 = 0;
 
 type Replies<T> = tonic::codegen::BoxStream<T>;
@@ -34,7 +34,8 @@ impl Service {
         Self { groups: Arc::downgrade(groups) }
     }
 
-    /// Returns the groups and the calling node, or refuses a call from another cluster or for another node.
+    /// Returns the groups and the calling node's id, or refuses an RPC from another cluster, from a removed node or for
+    /// another node.
     fn admit<T>(&self, request: &Request<T>) -> Result<(Arc<Groups>, u64), Status> {
         let groups = self.groups.upgrade().ok_or_else(|| Status::unavailable("this node is stopping"))?;
         let from = groups.identity().admit(request.metadata())?;
@@ -43,8 +44,9 @@ impl Service {
     }
 }
 
-/// Removed nodes that return with copies of their disks may be a majority of the voters that they remember. Their leader would replace
-/// this node's log, because Raft follows any higher term.
+/// Refuses RPCs from nodes that were removed from the cluster. Removed nodes that return with old disk images may form
+/// a majority of the voters they remember and elect a leader. That leader would overwrite this node's log, because Raft
+/// follows any higher term.
 fn refuse_if_removed(groups: &Groups, from: u64) -> Result<(), Status> {
     let member = match groups.group(SYSTEM_SHARD) {
         Some(system) => {
@@ -63,7 +65,8 @@ fn group(groups: &Groups, shard: u32) -> Result<Arc<Group>, Status> {
     groups.group(shard).ok_or_else(|| Status::unavailable(format!("shard {shard} is not started here")))
 }
 
-/// The control messages of one peer. Their end may mean that its process has ended.
+/// One peer's incoming control messages. The end of the stream suggests that the peer has died, and triggers early
+/// elections.
 struct ControlStream {
     groups: Weak<Groups>,
     from: u64,
@@ -104,7 +107,7 @@ impl Raft for Service {
             let kind = answer(&groups, request).await.unwrap_or_else(control_reply::Kind::Failure);
             Ok(peer::ControlReply { id, kind: Some(kind) })
         });
-        // In any order, so that a shard that waits for its disk does not delay the others.
+        // Respond in any order, so that a shard that waits for its disk does not delay the others.
         Ok(Response::new(replies.buffer_unordered(CONTROL_MAX).boxed()))
     }
 
@@ -252,7 +255,7 @@ fn result_to_peer(result: StreamAppendResult<TypeConfig>, disk: DiskState) -> pe
     peer::AppendReply { result: Some(kind), disk: disk.number(), commit_can_wait: false }
 }
 
-/// Answers one control message. An error is a text for the caller's log.
+/// Handles one control message. An error is returned as text for the calling node's log.
 async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<control_reply::Kind, String> {
     let group = groups.group(request.shard).ok_or_else(|| format!("shard {} is not started here", request.shard))?;
     let raft = group.raft();

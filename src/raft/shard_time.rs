@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A shard that is ahead of its leader's clock runs slower by an eighth, so that the clock catches up.
+/// Between entries, the estimated shard time runs one eighth slower than real time, so that a lagging leader clock
+/// eventually catches up.
 const SLOWER_BY: u32 = 8;
 
 /// A shard's estimated time. It follows the applied entries, and advances by itself between them.
@@ -24,7 +25,7 @@ impl ShardTime {
         Self(Mutex::new(Known { time, at: Instant::now() }))
     }
 
-    /// Takes over the time of an entry that was just applied.
+    /// Advances the estimate to the time of an entry that was just applied, unless the estimate is already later.
     pub fn applied(&self, time: i64) {
         self.0.lock().learn(time, Instant::now());
     }

@@ -9,7 +9,7 @@ use super::test_kit::{proposal, Cluster, Node, TEST_TIMEOUT};
 use super::{Command, ProposeError, RaftConfig, Work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_takes_no_new_work_that_a_majority_has_no_room_for() {
+async fn a_leader_refuses_new_work_if_a_majority_is_short_of_disk_space() {
     let mut cluster = Cluster::with_room(1, 3, RaftConfig::default()).await;
     cluster.propose("one").await;
     let free = rustix::fs::statvfs(cluster.data.path()).map(|stat| stat.f_bavail * stat.f_frsize).expect("a disk");

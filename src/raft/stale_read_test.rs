@@ -1,4 +1,4 @@
-//! Tests that answers which followers sent before a read began do not confirm it.
+//! Tests that responses which followers sent before a read began do not confirm that read.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use super::RaftConfig;
 /// Time for a node to act on what it has received.
 const STEP: Duration = Duration::from_millis(50);
 
-/// The first late answer commits an entry, which the old leader wants to tell the second follower. That follower's late answer names the
-/// same entry as an answer to this news would.
+/// The first follower's late response commits an entry, so the deposed leader sends the new commit index to the second
+/// follower. That follower's late response names the same entry as a response to the new request would, and must not be
+/// mistaken for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_answers_do_not_confirm_a_read_at_a_replaced_leader() {
     let mut cluster = Cluster::start(3, RaftConfig::default()).await;

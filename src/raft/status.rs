@@ -38,9 +38,9 @@ pub struct GroupStatus {
 pub struct FollowerStatus {
     pub node: u64,
     pub matching: Option<u64>,
-    /// Number of entries that it lacks of the leader's log.
+    /// Number of entries by which the follower is behind the leader's log.
     pub lag: u64,
-    /// Milliseconds since its last answer; `None` if it has not answered in this term.
+    /// Milliseconds since the follower's last response; `None` if it has not responded in this term.
     pub silent_millis: Option<u64>,
 }
 

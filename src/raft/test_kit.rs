@@ -184,12 +184,12 @@ impl Proxies {
         self.0[&(from, to)].answers_lost.send_replace(());
     }
 
-    /// Delays everything that `to` answers to `from`, until `deliver_answers`.
+    /// Delays all responses from `to` to `from` until `deliver_answers` is called.
     pub fn delay_answers(&self, from: u64, to: u64) {
         self.0[&(from, to)].answers_blocked.send_replace(true);
     }
 
-    /// Delivers the answers of `to` to `from`, even if one of them is cut off.
+    /// Delivers the delayed responses from `to` to `from`, even if either node is isolated.
     pub fn deliver_answers(&self, from: u64, to: u64) {
         self.0[&(from, to)].answers_blocked.send_replace(false);
     }
@@ -276,7 +276,8 @@ impl Node {
         self.server.abort();
         self.stop.cancel();
         self.groups.shutdown().await;
-        // Calls of other nodes end a moment later, and the stores close with the last one. A test may keep them open on purpose.
+        // The stores close only when the last peer RPC has ended. The wait has a timeout, because a test may keep them
+        // open on purpose.
         let databases = self.groups.resources().databases.clone();
         drop(self);
         tokio::time::timeout(Duration::from_secs(2), databases.closed()).await.ok();

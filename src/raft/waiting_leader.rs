@@ -1,7 +1,9 @@
 //! Sends snapshots while a leader waits at an entry that it cannot apply (`failed_entry`).
 //!
-//! openraft fetches a snapshot from the task that applies entries, so a leader that waits would send none. But the wait may end only once
-//! a follower that needs one has come to the entry too.
+//! openraft gets its snapshots from the task that applies entries, and that task is blocked during the wait. But the
+//! agreement on the failed entry may need a follower that can reach the entry only through a snapshot, which would be a
+//! deadlock. So this task sends the snapshot itself, and then triggers an election to restart openraft's replication to
+//! that follower.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, Weak};
@@ -24,7 +26,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(group: Weak<Group>, mut network: Factory, mut failed: watch::Receiver<Option<FailedEntry>>) {
     while failed.wait_for(Option::is_some).await.is_ok() {
         let rounds = async {
-            // The term in which each follower has got the snapshot.
+            // For each follower that has received the snapshot, the term in which it did.
             let mut served = BTreeMap::new();
             loop {
                 tokio::time::sleep(ROUND_INTERVAL).await;
@@ -60,7 +62,8 @@ async fn serve_followers(group: Arc<Group>, network: &mut Factory, served: &mut 
         needs_election |= served.get(&follower.node) == Some(&status.term);
     }
     if let Some(voter) = best_voter(&status, answers).filter(|_| needs_election) {
-        // Only a new term makes openraft give up its own attempt, and send the entries after the snapshot. The voter need not win.
+        // Trigger an election: only a new term makes openraft abandon its own stuck snapshot transfer and send the
+        // entries after the snapshot. The chosen voter need not win.
         let mut client = network.new_client(voter, &EmptyNode::default()).await;
         let request = TransferLeaderRequest::new(vote, voter, None);
         if let Err(error) = client.transfer_leader(request, RPCOption::new(config.election_max)).await {
@@ -69,7 +72,7 @@ async fn serve_followers(group: Arc<Group>, network: &mut Factory, served: &mut 
     }
 }
 
-/// Returns the other voter that has most of the log.
+/// Returns the responsive voter with the longest matching log, other than this node.
 fn best_voter(status: &GroupStatus, answers: impl Fn(&&FollowerStatus) -> bool) -> Option<u64> {
     let voters = status.followers.iter().filter(answers).filter(|follower| status.voters.contains(&follower.node));
     voters.max_by_key(|follower| follower.matching).map(|follower| follower.node)

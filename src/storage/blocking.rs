@@ -12,7 +12,7 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Jo
     tokio::task::spawn_blocking(work)
 }
 
-/// Runs `work` on the current thread, while another one takes over the other tasks of this thread.
+/// Runs blocking `work` on the current thread, after handing this thread's other async tasks to another worker.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -76,7 +76,8 @@ fn is_immutable(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
-/// Hashes of such files, so that each file is read only once, and a file that the disk changes later never gets a matching hash.
+/// Caches the hashes of immutable table and blob files. Each file is hashed only once, which saves reads and ensures
+/// that later corruption on disk never gets a matching hash.
 #[derive(Default)]
 pub(super) struct HashCache(Mutex<BTreeMap<FileId, SnapshotFile>>);
 
@@ -97,7 +98,8 @@ impl FileId {
 }
 
 impl HashCache {
-    /// Replaces the hashes by those in a snapshot's manifest. Later snapshots have hard links to most of its files.
+    /// Replaces the cached hashes with those in a snapshot's manifest. Later snapshots share most of its files through
+    /// hard links.
     pub(super) fn reset_to(&self, checkpoint: &Checkpoint) -> std::io::Result<()> {
         let mut hashes = BTreeMap::new();
         for file in checkpoint.manifest.files.iter().filter(|file| is_immutable(&file.name)) {

@@ -1,4 +1,5 @@
-//! Counts a node's open databases. Each closes when its last user drops it, and until then it locks its directory and may compact.
+//! Counts a node's open RocksDB databases, so that callers can wait for them to close. A database closes when its last
+//! user drops it; until then it locks its directory and may compact.
 
 use std::ops::Deref;
 
@@ -14,7 +15,7 @@ impl OpenDatabases {
         Database { db, _counted: self.0.token() }
     }
 
-    /// Waits until all of them are closed.
+    /// Waits until every database has closed.
     pub async fn closed(&self) {
         self.0.close();
         self.0.wait().await;
@@ -22,7 +23,7 @@ impl OpenDatabases {
 }
 
 pub(super) struct Database {
-    // Fields are dropped in this order.
+    // Fields are dropped in this order, so the database is closed before it stops being counted.
     db: DB,
     _counted: TaskTrackerToken,
 }

@@ -5,15 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rocksdb::DB;
 use statemachine::tables::Table;
 
-/// The size of one in so many deleted rows is looked up.
+/// Sampling rate for the estimate: the size of one in this many deleted rows is looked up.
 const SAMPLE: u32 = 4;
 
-/// Bytes that were deleted, less those written since: new rows make RocksDB compact, which frees the space by itself.
+/// Estimated bytes deleted from a state store, minus the bytes written since. Writes are subtracted because they
+/// trigger compactions, which free the space anyway.
 #[derive(Default)]
 pub(super) struct DeletedBytes(AtomicU64);
 
 impl DeletedBytes {
-    /// Counts a batch before it is written. Only rows that grow with their payloads are worth a lookup.
+    /// Updates the estimate for a batch; must run before the batch is written. Only rows of tables that hold payloads
+    /// are worth a size lookup.
     pub(super) fn count<'k>(&self, db: &DB, deleted: impl Iterator<Item = &'k [u8]>, written: usize) {
         let large = [Table::History as u8, Table::Standalone as u8];
         let sample = deleted

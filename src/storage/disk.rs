@@ -23,7 +23,7 @@ pub struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Must be called within a tokio runtime.
+    /// Starts watching the free space of `directory`. Must be called within a tokio runtime.
     pub fn start(directory: &Path, reserve_bytes: u64) -> Self {
         let free = free_bytes_on(directory);
         let (report, state) = watch::channel(state_of(free, reserve_bytes));
@@ -42,7 +42,7 @@ impl DiskWatch {
         *self.state.borrow()
     }
 
-    /// Returns the free space as last measured; 0 if that is not possible.
+    /// Returns the free disk space as last measured, or 0 if the measurement failed.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
     }
@@ -74,7 +74,8 @@ async fn check(
         }
         let free = free_bytes_on(&directory);
         free_bytes.store(free.unwrap_or(0), Ordering::Relaxed);
-        // Ending the shortage takes an eighth more space than starting it, because compactions use and free space all the time.
+        // Hysteresis: leaving the low-space state takes an eighth more than the reserve, because compactions constantly
+        // use and free space.
         let wanted =
             if now == DiskState::Enough { reserve_bytes } else { reserve_bytes.saturating_add(reserve_bytes / 8) };
         let room = state_of(free, wanted) == DiskState::Enough;
@@ -95,7 +96,7 @@ fn log_change(directory: &Path, reserve_bytes: u64, now: DiskState) {
     tracing::warn!(%directory, reserve_bytes, "disk full: {what}; free some space");
 }
 
-/// Decides by the free space. If it is unknown, nothing is refused.
+/// Maps free space to a disk state. Unknown free space counts as enough, so that no work is refused.
 fn state_of(free_bytes: Option<u64>, reserve_bytes: u64) -> DiskState {
     free_bytes.map_or(DiskState::Enough, |free_bytes| DiskState::of(free_bytes, reserve_bytes))
 }

@@ -14,11 +14,11 @@ pub enum DiskState {
     Scarce = 2,
     /// No compaction is started, because each needs space before it frees any.
     Critical = 3,
-    /// Nothing is accepted. The remaining space is for votes and for flushing rows that are still in memory.
+    /// No log entries are accepted. The remaining space is for votes and for flushing rows that are still in memory.
     Full = 4,
 }
 
-/// Purpose of a log entry.
+/// The kind of work that a log entry does, which decides whether it is accepted when disk space is short.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Work {
@@ -57,7 +57,7 @@ impl DiskState {
         self as u32
     }
 
-    /// Decodes a state. Unknown ones, sent by a newer node, count as full.
+    /// Decodes a peer's disk state. An unknown value from a newer node counts as `Full`.
     pub fn from_number(number: u32) -> Self {
         match number {
             0 => Self::Enough,
@@ -74,7 +74,7 @@ impl Work {
         self as u32
     }
 
-    /// Decodes a kind of work. Unknown ones count as new work, as do those of older nodes, which send none.
+    /// Decodes a kind of work. Unknown values count as `New`, as does the missing value from older nodes.
     pub fn from_number(number: u32) -> Self {
         match number {
             1 => Self::Running,

@@ -1,6 +1,5 @@
 //! Errors of this node's storage.
 
-/// Error of this node's storage.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     #[error("{what}: {why}")]

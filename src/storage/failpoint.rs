@@ -58,7 +58,8 @@ pub const NAMES: &[&str] = &[
     "install.after_marker",
 ];
 
-/// Passes the failpoint `name`. On an error, the caller must act as if its I/O had failed.
+/// Runs the action configured for the failpoint `name`, if any. On an error, the caller must act as if its I/O had
+/// failed.
 #[inline]
 pub fn hit(name: &'static str) -> std::io::Result<()> {
     match STATE.load(Ordering::Relaxed) {
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_becomes_points() {
+    fn failpoints_are_parsed_and_invalid_parts_ignored() {
         let points = parse("a=abort; b=delay(20);c=eio(3);nonsense;d=what");
         assert_eq!(points.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
         assert_eq!((points["b"].action, points["b"].number), (Action::Delay, 20));

@@ -7,7 +7,8 @@ use proto::everstep::peer::v1::{HashFunction, SnapshotFile};
 use sha2::{Digest, Sha256};
 use statemachine::{Format, Rule};
 
-/// Returns the function for new files of a shard with this format. Programs of format 1 know only SHA-256.
+/// Returns the hash function for new snapshot files of a shard in this format. Binaries limited to format 1 know only
+/// SHA-256.
 pub(super) fn function_for(format: Format) -> HashFunction {
     if format.has(Rule::Blake3Hashes) {
         HashFunction::Blake3
@@ -16,7 +17,7 @@ pub(super) fn function_for(format: Format) -> HashFunction {
     }
 }
 
-/// The hash of the bytes that were added so far.
+/// An incremental hasher for a snapshot file.
 pub enum FileHash {
     Sha256(Sha256),
     Blake3(Box<blake3::Hasher>),
@@ -46,7 +47,7 @@ impl FileHash {
         }
     }
 
-    /// Returns true if the bytes are those of `file`.
+    /// Returns true if the hashed bytes match the hash that the manifest lists for `file`.
     pub fn matches(self, file: &SnapshotFile) -> bool {
         self.finish() == *file.hash
     }

@@ -12,7 +12,7 @@ use super::options::{BLOB_FILES_COLLECTED, FLUSHES_PER_COMPACTION};
 use super::queue_heads::QueueHeads;
 use super::{DiskState, OpenDatabases, Resources, StoreError};
 
-/// Share of deleted payloads in the blob files above which compactions move the others out of old files.
+/// Percentage of garbage in the blob files above which compactions move live payloads out of old blob files.
 const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
 
 /// An open database. The files of an old generation are removed when its last reader drops it.
@@ -44,17 +44,18 @@ impl Generation {
         Ok(Self::new(resources.databases.add(db), directory))
     }
 
-    /// Opens the database for reading. It does not change the files.
+    /// Opens a stopped node's database read-only, without changing its files.
     pub(super) fn open_stopped(directory: PathBuf) -> Result<Self, StoreError> {
         let db = DB::open_for_read_only(&Options::default(), &directory, false)
             .map_err(|error| StoreError::io("opening a state store", error))?;
         Ok(Self::new(OpenDatabases::default().add(db), directory))
     }
 
-    /// Compacts after every flush while disk space is short, so that deletions free it at once, and not at all while it is critical.
+    /// Adapts compactions to the free disk space. While space is short, every flush is compacted, so that deletions
+    /// free space at once. While it is critical, compactions are off.
     pub(super) fn adapt_compactions(&self, disk: DiskState) -> Result<(), StoreError> {
         let mut adapted_to = self.disk.lock();
-        // RocksDB writes all options to a file whenever one is set.
+        // Skip unchanged options, because RocksDB rewrites its options file whenever an option is set.
         if *adapted_to != disk {
             let flushes = if disk == DiskState::Enough { FLUSHES_PER_COMPACTION } else { 1 }.to_string();
             let is_disabled = (disk >= DiskState::Critical).to_string();
@@ -69,12 +70,13 @@ impl Generation {
         Ok(())
     }
 
-    /// Switches the collection of old blob files on while there is garbage to collect. RocksDB would copy them even without any.
+    /// Enables blob garbage collection only while there is enough garbage. RocksDB would otherwise rewrite old blob
+    /// files even if all their payloads are live.
     pub(super) fn adapt_blob_collection(&self) -> Result<(), rocksdb::Error> {
         let bytes = |property| self.db.property_int_value(property).map(Option::unwrap_or_default);
         let (garbage, all) = (bytes("rocksdb.live-blob-file-garbage-size")?, bytes("rocksdb.live-blob-file-size")?);
         let is_wanted = garbage * 100 > all * BLOB_GARBAGE_PERCENT_MAX;
-        // Held for as long as `compact` runs, which flushes must not wait for.
+        // A manual `compact` holds this lock for its entire run, and a flush must not wait for that.
         let Some(mut collects) = self.collects_blobs.try_lock() else { return Ok(()) };
         if *collects != is_wanted {
             self.db.set_options(&[("enable_blob_garbage_collection", &is_wanted.to_string())])?;

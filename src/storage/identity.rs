@@ -12,7 +12,7 @@ use super::StoreError;
 const FILE: &str = "identity";
 const CLUSTER: &str = "cluster";
 const STATE: &str = "state";
-/// Name of the folder of the replicas while it is being deleted.
+/// Name to which `state/` is renamed while it is being deleted.
 const DISCARDED: &str = "discarded";
 const INCARNATION_BYTES: usize = 16;
 
@@ -34,12 +34,12 @@ pub fn identify(directory: &Path, node_id: u64, fresh: [u8; INCARNATION_BYTES]) 
     }
 }
 
-/// Returns the directory's node and incarnation, unless no node has started with it.
+/// Returns the node id and incarnation that own the data directory, or `None` if no node has started with it.
 pub fn owner(directory: &Path) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
     note(directory, FILE)?.as_deref().map(parse).transpose()
 }
 
-/// Returns true if the directory has data of any shard. What an interrupted restore has left does not count.
+/// Returns true if the directory has data of any shard. Leftovers of an interrupted restore do not count.
 pub fn has_replicas(directory: &Path) -> Result<bool, StoreError> {
     match fs_err::read_dir(directory.join(STATE)) {
         Ok(mut shards) => Ok(shards.next().is_some() && check_finished(directory).is_ok()),
@@ -48,8 +48,8 @@ pub fn has_replicas(directory: &Path) -> Result<bool, StoreError> {
     }
 }
 
-/// Deletes the data and the identity, so that a new node can use the directory. The replicas go first and at once, so that an
-/// interruption leaves a directory without them.
+/// Deletes the data and the identity, so that a new node can use the directory. The replicas are removed first, by one
+/// atomic rename, so that an interruption never leaves partial replicas.
 pub fn discard(directory: &Path) -> Result<(), StoreError> {
     let ignore_missing = |done: std::io::Result<()>| match done {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
@@ -80,7 +80,7 @@ pub fn noted_cluster(directory: &Path) -> Result<Option<String>, StoreError> {
     note(directory, CLUSTER)
 }
 
-/// Stores a text that identifies the cluster.
+/// Durably stores a text that identifies the data directory's cluster.
 pub fn note_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
     match noted_cluster(directory)?.as_deref() == Some(text) {
         true => Ok(()),

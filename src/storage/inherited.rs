@@ -1,7 +1,9 @@
-//! Notes in a file beside the shard's rows which program has opened them last, and where the log ended when another one had.
+//! Records which binary last opened a shard's rows, and where the log ended when the binary last changed.
 //!
-//! A crash loses the rows of the last seconds, and their entries are applied again. If another program fails on one of them, it must
-//! not conclude that nobody has ever applied it.
+//! State stores have no WAL, so a crash loses the newest rows and their entries are applied again. If the node restarts
+//! with a different binary that fails on such an entry, it must not conclude that the entry was never applied: the
+//! previous binary may have applied and acknowledged it. The agreement on failed entries uses this record for that
+//! reason.
 
 use std::path::Path;
 
@@ -10,7 +12,8 @@ use super::{LogId, ShardLog, StoreError};
 
 const FILE: &str = "PROGRAM";
 
-/// Returns the last log entry that another program than this one may have applied.
+/// Returns the last log entry that a different binary may have applied, and records `binary` as the shard's current
+/// binary.
 pub fn inherited(directory: &Path, log: &ShardLog, binary: &str) -> Result<Option<LogId>, StoreError> {
     let noted = note(directory, FILE)?;
     if let Some((last, _)) = noted.as_deref().and_then(decode).filter(|(_, noted)| *noted == binary.trim()) {
@@ -19,7 +22,7 @@ pub fn inherited(directory: &Path, log: &ShardLog, binary: &str) -> Result<Optio
     let last = log.bounds().1;
     let LogId { term, leader, index } = last.unwrap_or(NONE);
     if let Err(error) = write_small_file(directory, FILE, &format!("{term} {leader} {index} {binary}")) {
-        // Harmless: the next start assumes that the whole log is another program's.
+        // Harmless: the next start assumes that a different binary may have applied the entire log.
         tracing::debug!(shard = log.shard(), %error, "cannot record the binary's version");
     }
     Ok(last)

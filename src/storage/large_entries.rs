@@ -1,8 +1,9 @@
-//! Keeps the payloads of large log entries out of RocksDB, which would write them twice (docs/internals/adr/0010-payload-files.md). Decides which
-//! entries go to payload files, and when a file is removed.
+//! Keeps the payloads of large log entries out of RocksDB, which would write them twice
+//! (docs/internals/adr/0010-payload-files.md). Decides which entries go to payload files, and when a file is removed.
 //!
-//! All shards share the files. For each file that a shard uses, a row has the shard's last entry in it. These rows change in the same
-//! batch as the entries, so a file without any holds nothing that the log needs.
+//! All shards share the payload files. For each file that a shard uses, a metadata row records the shard's last entry
+//! in that file, and is deleted when that entry is purged. These rows change in the same write batch as the entries, so
+//! even after a crash, a file without such a row holds nothing that the log needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,15 +17,16 @@ use super::options::takes_direct_writes;
 use super::payload_files::{self, FileWriter, Location};
 use super::{failpoint, LogEntry, StoreError};
 
-/// Smaller payloads always stay in their rows.
+/// Minimum payload size for a payload file. Smaller payloads stay in their RocksDB rows.
 const PAYLOAD_BYTES_MIN: usize = 8 << 10;
-/// A batch with fewer bytes of large payloads keeps them in their rows, because a second sync would cost more than it saves.
+/// Minimum total size of a batch's large payloads for using a payload file. Below it, the file's extra fsync would cost
+/// more than it saves.
 pub(super) const BATCH_BYTES_MIN: usize = 128 << 10;
-/// A file ends with the batch that fills it up to this size.
+/// Target size of a payload file. The file is closed after the batch that reaches this size.
 pub(super) const FILE_BYTES: u64 = 16 << 20;
 
-/// Returns true if the entry's payload may go to a file. Entries of format 1 never do: a node may still return to a program that knows
-/// no payload files.
+/// Returns true if the entry's payload may go to a payload file. Entries of format 1 never do, because the node may
+/// still be rolled back to a binary that cannot read such files.
 pub(super) fn is_large(entry: &LogEntry) -> bool {
     entry.payload.len() >= PAYLOAD_BYTES_MIN && entry.kind == EntryKind::ProposalWithFormat as u8
 }
@@ -34,15 +36,17 @@ pub(super) struct LargeEntries {
     directory: PathBuf,
     is_direct: bool,
     files: BTreeSet<u64>,
-    /// By file and shard.
+    /// Each shard's last entry in each payload file, keyed by file number and shard.
     uses: BTreeMap<(u64, u32), FileUse>,
     last_number: u64,
-    /// `None` until a payload needs a new file. A file of an earlier process is never continued.
+    /// The payload file being appended to; `None` until a payload needs a new file. Files from before a restart are
+    /// never appended to.
     writer: Option<FileWriter>,
 }
 
 impl LargeEntries {
-    /// Fails if a file that is in use is missing or too short. Removes the unused ones, which a crash has left.
+    /// Loads the list of payload files. Fails if a file in use is missing or too short, and removes unused files left
+    /// by a crash.
     pub(super) fn open(db: &DB) -> Result<Self, StoreError> {
         let directory = db.path().to_owned();
         let mut uses = BTreeMap::new();
@@ -96,7 +100,7 @@ impl LargeEntries {
         failpoint::hit("payloads.after_sync")
     }
 
-    /// Ends a shard's use of the files in which it has no entry after `index`.
+    /// Releases the payload files in which the shard has no entry after `index`.
     pub(super) fn purge(&mut self, batch: &mut WriteBatch, meta: &ColumnFamily, shard: u32, index: u64) {
         self.uses.retain(|&(file, user), used| {
             let is_purged = user == shard && used.last_index <= index;
@@ -107,7 +111,8 @@ impl LargeEntries {
         });
     }
 
-    /// Removes the files that no shard uses. All batches must be durable.
+    /// Removes the payload files that no shard uses. All write batches must be durable first, or a crash could bring
+    /// back rows that point to a removed file.
     pub(super) fn remove_unused(&mut self) {
         let used: BTreeSet<u64> = self.uses.keys().map(|&(file, _)| file).collect();
         self.writer.take_if(|writer| !used.contains(&writer.number()));

@@ -1,4 +1,8 @@
-//! Writes a batch of the syncer's jobs: large payloads first, then all rows with one sync, and then runs the callbacks.
+//! Writes one batch of the syncer's jobs.
+//!
+//! The order matters for crash safety. Large payloads are synced to their file first, so that no durable row points to
+//! missing bytes. Then all rows are written as one RocksDB batch with one WAL sync. Only after that do the callbacks
+//! acknowledge the writes, and only then are the files of purged entries removed.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +29,7 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     let mut sync_time = Duration::ZERO;
     if kinds.payload_files {
         large.sync().map_err(io)?;
-        // Direct writes wait for the disk too, so they count.
+        // Count the payload writes as sync time, because O_DIRECT writes also wait for the disk.
         sync_time = started.elapsed();
     }
     if kinds.votes {
@@ -50,7 +54,8 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     if is_awaited {
         failpoint::hit("log.before_sync").map_err(io)?;
     }
-    // Even a write that nobody waits for is synced: only the WAL's last write may be unfinished (`WAL`).
+    // Sync even if nobody waits for this write: crash repair (`wal`) assumes that only the WAL's last write can be
+    // unfinished.
     // Planted bug: a vote alone is not synced.
     let syncs = kinds.entries > 0 || kinds.purges || !cfg!(feature = "bug-vote-nosync");
     let started = Instant::now();
@@ -87,7 +92,7 @@ fn bytes_for_files(jobs: &[Job]) -> usize {
     }
 }
 
-/// What a batch writes.
+/// The kinds of writes in a batch, which decide the syncs, failpoints and cleanup that it needs.
 #[derive(Default)]
 struct Kinds {
     entries: usize,

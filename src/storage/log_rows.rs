@@ -45,11 +45,11 @@ pub enum Payload {
     InFile(Location),
 }
 
-/// The entry that a shard has appended last to a payload file.
+/// A shard's use of a payload file: the last entry that the shard appended to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileUse {
     pub(super) last_index: u64,
-    /// Offset after its payload.
+    /// File offset just past that entry's payload.
     pub(super) end: u64,
 }
 
@@ -75,7 +75,7 @@ pub fn file_key(shard: u32, file: u64) -> Vec<u8> {
     [meta_key(shard, Field::File).as_slice(), &file.to_be_bytes()].concat()
 }
 
-/// Returns the shard and the file; `None` for other keys of `meta`.
+/// Decodes the shard and the file number from a `FileUse` row's key. Returns `None` for other `meta` keys.
 pub fn decode_file_key(key: &[u8]) -> Option<(u32, u64)> {
     let (shard, rest) = key.split_first_chunk()?;
     Some((u32::from_be_bytes(*shard), number(rest.strip_prefix(&[Field::File as u8])?)?))
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_for_ever() {
+    fn the_row_encoding_is_stable() {
         let entry =
             LogEntry { id: LogId { term: 2, leader: 3, index: 4 }, kind: 1, payload: Bytes::from_static(b"hi") };
         let key = entry_key(7, 4);

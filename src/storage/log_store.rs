@@ -1,4 +1,8 @@
-//! The node's log database and its syncer thread.
+//! The node's log store: one RocksDB database with the Raft logs and votes of all shards, and the thread that writes
+//! it.
+//!
+//! The shards share one WAL, so a single fsync covers the appends of them all (`syncer`). Each shard accesses its part
+//! through a `ShardLog`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -73,7 +77,7 @@ impl LogStore {
 
     /// Switches automatic compactions on or off.
     pub fn allow_compactions(&self, allowed: bool) -> Result<(), StoreError> {
-        // RocksDB writes all options to a file whenever one is set.
+        // Skip an unchanged option, because RocksDB rewrites its options file whenever an option is set.
         if self.compacts.swap(allowed, Ordering::Relaxed) == allowed {
             return Ok(());
         }
@@ -82,7 +86,7 @@ impl LogStore {
             .map_err(|error| StoreError::io("switching compactions", error))
     }
 
-    /// Removes the files of purged entries that share a table with others, and the WAL that still has them.
+    /// Frees the space that purged entries still take up, in the WAL and in table files that also hold live entries.
     pub fn compact(&self) -> Result<(), StoreError> {
         let (entries, meta) = (family(&self.db, ENTRIES)?, family(&self.db, META)?);
         let flushed = self.db.flush_cf(entries).and_then(|()| self.db.flush_cf(meta));
@@ -141,7 +145,8 @@ fn open_database(directory: &Path, resources: &Resources) -> Result<DB, StoreErr
     opened.map_err(not_opened)
 }
 
-/// Converts an error of opening the log. Only its text shows that another process has locked the directory.
+/// Converts an error from opening the log database. RocksDB reports a directory locked by another process only in the
+/// message text.
 fn not_opened(error: rocksdb::Error) -> StoreError {
     let why = error.to_string();
     let taken = ["While lock file", "lock hold by current process"].iter().any(|text| why.contains(text));

@@ -194,7 +194,7 @@ fn a_replaced_entry_survives_reopening() {
 }
 
 #[test]
-fn a_log_is_inherited_as_far_as_it_went_when_the_program_changed() {
+fn a_new_binary_inherits_the_log_up_to_its_last_entry() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(&directory.path().join("log"));
     let log = store.shard(7).expect("a log");

@@ -1,8 +1,11 @@
-//! Notes in a file beside the shard's rows how far its log has come, to detect lost entries at the next start. The WAL alone cannot
-//! show a loss: without its end, it looks as if the node had never finished those writes.
+//! Records how far a shard's log has reached, to detect lost entries at the next start.
 //!
-//! The note is the index of an entry that was synced and applied. It is updated about once a second and never synced itself. After a power
-//! cut an older note or none may be left, which can hide a loss but never report a false one.
+//! The WAL alone cannot reveal such a loss: a WAL that lost its end looks as if the last writes had never happened. Yet
+//! the node may have acknowledged those entries, and must not vote without them.
+//!
+//! The watermark is the index of an entry that was both synced and applied, kept in a file beside the shard's rows. The
+//! file is updated about once a second and never synced. A power cut may leave an older watermark or none, which can
+//! hide a loss but never report a false one.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,14 +16,14 @@ use super::{LogId, ShardLog, StoreError};
 
 const FILE: &str = "LOGGED";
 
-/// The note of one shard.
+/// One shard's log watermark and the file that stores it.
 pub struct LogWatermark {
     path: PathBuf,
     watermark: Mutex<Option<u64>>,
 }
 
 impl LogWatermark {
-    /// Reads the note in `directory`. Fails if the log ends before it.
+    /// Reads the watermark in `directory`. Fails if the log ends before the watermark, because entries were then lost.
     pub fn open(directory: &Path, log: &ShardLog) -> Result<Self, StoreError> {
         let path = directory.join(FILE);
         let watermark = fs_err::read_to_string(&path).ok().and_then(|text| decode(&text));
@@ -39,7 +42,7 @@ impl LogWatermark {
         Ok(Self { path, watermark: Mutex::new(watermark) })
     }
 
-    /// Updates the note if more of the log has been synced and applied.
+    /// Raises the watermark if more of the log has been synced and applied.
     pub fn advance(&self, log: &ShardLog, applied: Option<LogId>) -> std::io::Result<()> {
         let mut watermark = self.watermark.lock();
         let now = certain(log, applied);
@@ -51,18 +54,19 @@ impl LogWatermark {
         Ok(())
     }
 
-    /// Returns true if the note can be updated.
+    /// Returns true if `advance` would raise the watermark.
     pub fn is_behind(&self, log: &ShardLog, applied: Option<LogId>) -> bool {
         certain(log, applied) > *self.watermark.lock()
     }
 }
 
-/// Returns the last entry that is both synced and applied. Entries that are not applied yet may still be replaced by fewer others.
+/// Returns the last entry that is both synced and applied. Unapplied entries do not count, because a new leader may
+/// still truncate them.
 fn certain(log: &ShardLog, applied: Option<LogId>) -> Option<u64> {
     log.synced().min(applied.map(|id| id.index))
 }
 
-/// Encodes the index twice, with a fixed length, so that a partly written note is recognised as invalid.
+/// Encodes the index twice at a fixed length, so that a torn write is recognised as invalid.
 pub fn encode(index: u64) -> String {
     format!("{index:020} {index:020}\n")
 }
@@ -78,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_note_is_none() {
+    fn a_torn_watermark_is_ignored() {
         let (old, new) = (encode(199), encode(200));
         assert_eq!((decode(&old), decode(&new), decode("")), (Some(199), Some(200), None));
         for length in 0..new.len() {

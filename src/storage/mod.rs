@@ -14,8 +14,8 @@
 //! * **Callbacks run only after the fsync that covers their write.** One fsync covers the writes of all shards.
 //! * **A payload file is synced before a row names it**, and removed after the purge of its last entry is synced.
 //! * **A failed write or fsync ends the process**, because the contents of the disk are then unknown (`fatal`).
-//! * **Rows and last-applied are written in one batch.** Rows that a crash takes are rebuilt by replaying the log.
-//! * **A log that has lost acknowledged entries is never opened again**: either it ends before the position noted beside the rows
+//! * **Rows and last-applied are written in one batch.** Rows lost in a crash are rebuilt by replaying the log.
+//! * **A log that has lost acknowledged entries is never opened again**: either it ends before its watermark
 //!   (`log_watermark`), or a leader has noticed the loss (`lost_log_marker`).
 
 pub mod blocking;

@@ -13,8 +13,9 @@ use rustix::fs::{Mode, OFlags};
 
 use super::{OpenDatabases, StoreError};
 
-/// Space for everything that is still written after new work is refused: rows in memory (96 MiB), the log's WAL and the tables
-/// made from it (2 × 96) and a compaction (512), plus a quarter for running workflows.
+/// Default disk reserve: space for everything that is still written after new work is refused. That is the memtables
+/// (96 MiB), the log's WAL and the tables made from it (2 × 96 MiB) and one compaction (512 MiB), plus a quarter for
+/// running workflows.
 const DISK_RESERVE_BYTES: u64 = ((96 + 2 * 96 + 512) * 5 / 4) << 20;
 
 setting::section! {
@@ -51,12 +52,12 @@ pub fn background_jobs(cores: usize) -> i32 {
 
 /// Values of at least this size are stored in blob files, smaller ones in tables.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
-/// Share of the blob files, the oldest, from which compactions move payloads. Most are deleted in the order of their age, which empties
-/// whole files, so few need to be moved.
+/// Fraction of the blob files, oldest first, that garbage collection rewrites. It can be small because payloads are
+/// mostly deleted oldest first, which empties entire files.
 pub(super) const BLOB_FILES_COLLECTED: f64 = 0.1;
 /// Number of flushed tables of a state store that are compacted together.
 pub(super) const FLUSHES_PER_COMPACTION: i32 = 8;
-/// Maximum number of tombstones that a table of a state store keeps close together.
+/// A state store's table file is compacted at once if it has this many tombstones among twice as many consecutive keys.
 const TOMBSTONES_MAX: usize = 64 << 10;
 /// RocksDB's own minimum for the open table files of a database.
 const TABLE_FILES_MIN: u64 = 20;
@@ -107,8 +108,8 @@ impl Resources {
         self.state_stores.store(count, Ordering::Relaxed);
     }
 
-    /// Returns the table files that each state store may keep open. The log gets a quarter of all; one share is spare, because a store is
-    /// briefly open twice while it installs a snapshot.
+    /// Returns how many table files each state store may keep open. The log gets a quarter of the total, and one
+    /// store's share is kept spare, because a store is briefly open twice while it installs a snapshot.
     fn table_files_of_each(&self, state_stores: u64) -> u64 {
         self.config.table_files * 3 / 4 / (state_stores + 1)
     }
@@ -130,8 +131,8 @@ impl Resources {
         // Each database has a single writer.
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
-        // Compactions do not write large payloads again, except to remove old blob files of a state store. A blob file of the log
-        // disappears with its last entry.
+        // Store large values in blob files, so that compactions do not rewrite them. Only state stores garbage-collect
+        // blob files; a log's blob file disappears with its last entry.
         options.set_enable_blob_files(true);
         options.set_min_blob_size(BLOB_BYTES_MIN);
         options.set_blob_file_size(32 << 20);
@@ -180,14 +181,15 @@ impl Resources {
         let mut options = self.common_options(self.table_files_of_each(self.state_stores.load(Ordering::Relaxed)));
         let mut blocks = self.blocks();
         blocks.set_bloom_filter(10.0, false);
-        // The indexes and filters of a large store exceed the cache. In parts, a miss reads 4 KiB instead of those of a whole table.
+        // A large store's indexes and filters do not fit in the cache. When partitioned, a cache miss reads 4 KiB
+        // instead of a table's entire index or filter.
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
         options.set_block_based_table_factory(&blocks);
         options.set_write_buffer_manager(&self.write_buffers);
         options.set_write_buffer_size((self.config.write_buffers_bytes / 3).min(32 << 20));
         options.set_max_write_buffer_number(3);
-        // Each new workflow looks for rows that do not exist.
+        // Use a memtable bloom filter, because each new workflow looks up rows that do not exist.
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(0.01);
         options.set_target_file_size_base(16 << 20);
@@ -201,14 +203,15 @@ impl Resources {
         options.set_blob_gc_force_threshold(0.5);
         options.set_blob_gc_age_cutoff(BLOB_FILES_COLLECTED);
         options.set_avoid_unnecessary_blocking_io(true);
-        // Compacts a table at once if its tombstones would slow scans down, or if it is mostly deletions. Half of an ordinary flush is
-        // tombstones of tasks and deadlines. That must not be enough, because a compaction of it rewrites the whole next level.
+        // Compact a table file at once if its tombstones would slow down scans, or if 80% of it is deletions. The
+        // threshold must be above half: an ordinary flush is half tombstones of tasks and deadlines, and compacting it
+        // would rewrite the entire next level.
         options.add_compact_on_deletion_collector_factory(2 * TOMBSTONES_MAX, TOMBSTONES_MAX, 0.8);
         options
     }
 }
 
-/// Returns a batch with room for so many rows with so many bytes in all, and for their headers. A batch that grows is copied.
+/// Returns a write batch preallocated for `rows` rows totalling `bytes`, because growing a batch copies it.
 pub(super) fn batch_with_room(rows: usize, bytes: usize) -> WriteBatch {
     WriteBatch::with_capacity_bytes(bytes + 64 * (rows + 1))
 }

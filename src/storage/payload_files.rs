@@ -1,5 +1,5 @@
 //! Writes and reads payload files: `<number>.payloads` in the log's directory, with the payloads of large entries one after the other.
-//! The files have no structure of their own. An entry's row has the place and the checksum of its payload.
+//! The files have no structure of their own: an entry's row holds its payload's location and checksum.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use super::options::sync_dir;
 use super::StoreError;
 
 const SUFFIX: &str = ".payloads";
-/// Unit of all writes. O_DIRECT requires it, and no write touches a block that an earlier one has made durable.
+/// Block size to which all writes are padded. O_DIRECT requires this, and it keeps a write from touching a block that
+/// is already durable.
 const BLOCK: usize = 4096;
 /// Maximum size of one write.
 const BUFFER_BYTES: usize = 256 * BLOCK;
@@ -65,14 +66,15 @@ pub(super) struct FileWriter {
     number: u64,
     file: fs_err::File,
     written: u64,
-    /// Has the bytes that are not written yet from `start` on. It never outgrows its capacity, so it never moves.
+    /// Holds the unwritten bytes, from offset `start` on. It never exceeds its capacity, so it is never reallocated and
+    /// stays aligned for O_DIRECT.
     buffer: Vec<u8>,
-    /// The first place in `buffer` whose address is a multiple of `BLOCK`.
+    /// The first offset in `buffer` whose memory address is a multiple of `BLOCK`.
     start: usize,
 }
 
 impl FileWriter {
-    /// Creates the file durably. `is_direct`: writes bypass the page cache.
+    /// Durably creates a payload file. With `is_direct`, writes bypass the page cache.
     pub(super) fn create(directory: &Path, number: u64, is_direct: bool) -> io::Result<Self> {
         let flags = if is_direct { OFlags::DIRECT.bits().cast_signed() } else { 0 };
         let file =

@@ -103,7 +103,7 @@ impl Caller {
         self.acknowledged.store(self.seen.len() - 1, Ordering::SeqCst);
     }
 
-    /// Does what another leader's term may bring: replaces the last entries and purges the first. Needs a log of 8 entries.
+    /// Simulates a new leader's term: replaces the last entries and purges the first. Needs a log of 8 entries.
     fn replace_tail(&mut self, term: u64) {
         let ids: Vec<LogId> = self.seen[self.seen.len() - 1].entries.iter().map(|entry| entry.id).collect();
         let (purged, kept, last) = (ids[2], ids[4], ids[ids.len() - 1]);
@@ -180,7 +180,7 @@ fn the_wal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
     wait(&mut caller);
     caller.replace_tail(2);
     wait(&mut caller);
-    // These are written in one batch, because they arrive while a sync is stalled.
+    // The following calls are written in one batch, because they arrive while a sync is stalled.
     let stall = disk.stall();
     caller.append(2, 13..14);
     stall.is_felt();
@@ -195,7 +195,7 @@ fn the_wal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
     let file = fs_err::File::options().write(true).open(&wal_left).expect("a file");
     let ends: Vec<u64> = acknowledged.iter().map(|(length, _)| *length).collect();
     let mut highest = caller.seen.len() - 1;
-    // From the end, because removed bytes cannot be restored.
+    // Cut the WAL at decreasing lengths, because removed bytes cannot be put back.
     for cut in (ends[0]..=length).rev().filter(|cut| cut % 40 == 0 || ends.contains(cut)) {
         file.set_len(cut).expect("cut");
         let image = directory.path().join("image");
@@ -213,7 +213,7 @@ fn the_wal_cut_anywhere_leaves_the_log_as_it_was_after_one_of_the_calls() {
 
 /// The pages of a write reach the disk in any order until it is synced.
 #[test]
-fn a_hole_in_the_last_write_takes_that_write_and_a_hole_before_it_is_damage() {
+fn a_hole_in_the_last_write_drops_it_and_an_earlier_hole_is_corruption() {
     let directory = tempfile::tempdir().expect("a directory");
     let (live, image) = (directory.path().join("live"), directory.path().join("image"));
     let store = open(&live);

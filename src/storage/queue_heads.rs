@@ -1,18 +1,20 @@
-//! Lets scans of queues begin where the last one found its first row.
+//! Lets a scan of a queue table start where the previous scan found its first row.
 //!
-//! RocksDB keeps a tombstone for each deleted row until a compaction, and a scan steps over them one by one. In a table that is used as a
-//! queue, they pile up right where every scan begins. So each scan notes the range that it found empty, and the writer notes the keys that
-//! it adds. The next scan skips that range, up to the lowest key added to it since. Results never depend on what is noted here.
+//! RocksDB keeps a tombstone for each deleted row until a compaction, and a scan steps over them one by one. In a table
+//! that is used as a queue, they pile up right where every scan begins. So each scan records the range that it found
+//! empty, and the writer records the keys that it adds. The next scan skips that range, up to the lowest key added to
+//! it since. This is only an optimization: scan results never depend on it.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use statemachine::tables::{self, Table};
 
-/// Maximum bytes of added keys, and of empty ranges, for each table. Beyond them, scans begin at their own first key again.
+/// Per-table memory limit for the added keys, and for the empty ranges. Past the limit, records are dropped and scans
+/// skip nothing.
 const BYTES_MAX: usize = 256 << 10;
 
-/// A sequence number of RocksDB. A snapshot sees the writes up to its own.
+/// A RocksDB sequence number. A read view sees the writes up to its own sequence number.
 type Sequence = u64;
 
 #[derive(Default)]
@@ -23,7 +25,7 @@ struct Queue {
     /// The keys added lately, oldest first.
     added: VecDeque<(Sequence, Vec<u8>)>,
     added_bytes: usize,
-    /// The newest write that `added` no longer has.
+    /// Sequence number of the newest key evicted from `added`. Empty ranges seen before it cannot be trusted.
     forgotten: Sequence,
     /// Empty ranges by their first key.
     empty: BTreeMap<Vec<u8>, EmptyRange>,
@@ -36,7 +38,7 @@ struct EmptyRange {
 }
 
 impl QueueHeads {
-    /// Notes a key of the batch that begins at `sequence`. Must be called before the batch is written.
+    /// Records a key added by the write batch that begins at `sequence`. Must be called before the batch is written.
     pub(super) fn add(&self, key: &[u8], sequence: Sequence) {
         let Some(table) = tables::queue_of_key(key) else { return };
         let mut queues = self.0.lock();
@@ -50,7 +52,7 @@ impl QueueHeads {
         }
     }
 
-    /// Notes that a snapshot has no row in `[from, end)`.
+    /// Records that the read view with this sequence number has no row in `[from, end)`.
     pub(super) fn note_empty(&self, from: &[u8], end: &[u8], snapshot: Sequence) {
         let Some(table) = tables::queue_of_range(from, end) else { return };
         let mut queues = self.0.lock();
@@ -64,7 +66,7 @@ impl QueueHeads {
         }
     }
 
-    /// Returns the key up to which a snapshot is known to have no rows, beginning at `from`.
+    /// Returns the key to which a scan from `from` can skip, in the read view with this sequence number.
     pub(super) fn empty_until(&self, from: &[u8], snapshot: Sequence) -> Option<Vec<u8>> {
         let table = tables::queue_of_key(from)?;
         let queues = self.0.lock();

@@ -40,9 +40,9 @@ fn a_range_is_skipped_up_to_the_lowest_key_added_since() {
     assert_eq!(heads.empty_until(&key(10), 100_000), None, "key 50 is forgotten");
 }
 
-/// `Visible` is no queue, and lies between the two others.
+/// `Visible` is not a queue table, and its keys lie between those of the two queue tables in this test.
 #[test]
-fn old_and_new_snapshots_find_the_same_rows_as_a_map() {
+fn old_and_new_read_views_find_the_same_rows_as_a_map() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = StateStore::open(directory.path(), &Resources::new(StorageConfig::default())).expect("it opens");
     let mut random = StdRng::seed_from_u64(1);

@@ -21,7 +21,8 @@ self_cell::self_cell!(
     }
 );
 
-/// The rows as they were when the snapshot was taken. Cheap to clone, but holding one for long keeps old versions of rows on disk.
+/// A shard's rows as they were when the read view was created. Cheap to clone, but a long-lived view keeps old row
+/// versions on disk.
 #[derive(Clone)]
 pub struct ReadView(Arc<Frozen>);
 
@@ -30,7 +31,7 @@ impl ReadView {
         Self(Arc::new(Frozen::new(generation, |generation| generation.db.snapshot())))
     }
 
-    /// Returns the last applied entry that is included.
+    /// Returns the last applied entry that this read view includes.
     pub fn applied(&self) -> Result<Option<LogId>, StoreError> {
         let value = self
             .0
@@ -44,7 +45,7 @@ impl ReadView {
     pub fn digest(&self) -> Result<[u8; 32], Fault> {
         let mut hash = Sha256::new();
         let mut options = Self::bounded(&[], META_PREFIX);
-        // Frequently read rows stay in the cache.
+        // Bypass the block cache, so that this full scan does not evict frequently read rows.
         options.fill_cache(false);
         let mut rows = self.0.borrow_dependent().raw_iterator_opt(options);
         rows.seek_to_first();

@@ -1,14 +1,14 @@
-//! Builds the contents of a data directory beside its final place, so that no node starts with a part of them.
+//! Builds a restored data directory in a staging folder, so that no node starts with a partial restore.
 
 use std::path::{Path, PathBuf};
 
 use super::options::{create_dir, sync_dir};
 use super::StoreError;
 
-/// Folder in the data directory that exists until all contents are complete.
+/// Staging folder inside the data directory. Its presence marks a restore as unfinished.
 const UNFINISHED: &str = "restoring";
 const CONTENTS: [&str; 2] = ["log", "state"];
-/// Folder at the top of some file systems.
+/// Some file systems create this folder at their root; a data directory that has nothing else counts as empty.
 const LOST_FOUND: &str = "lost+found";
 
 /// A data directory that is being restored.
@@ -40,7 +40,7 @@ impl RestoringDirectory {
         self.directory.join(UNFINISHED)
     }
 
-    /// Moves the contents to their place.
+    /// Moves `log/` and `state/` into place, and then removes the staging folder, which marks the restore as finished.
     pub fn finish(self) -> Result<(), StoreError> {
         for name in CONTENTS {
             fs_err::rename(self.path().join(name), self.directory.join(name)).map_err(failed)?;

@@ -1,4 +1,12 @@
-//! One shard's log. Appends, truncations and purges are queued for the syncer thread, and reads see them at once.
+//! One shard's Raft log and vote, within the node's shared log store.
+//!
+//! Writes are asynchronous. An append, truncation or purge updates the in-memory state, which reads see at once, and
+//! queues a job for the syncer thread under the same lock, so that the disk sees changes in the same order. A `Done`
+//! callback runs when its write is durable.
+//!
+//! The newest entries, including all that are not written yet, are served from memory (`Tail`). Older entries are read
+//! from RocksDB without the lock, so a truncation or purge may overtake a read. The read detects this and starts over,
+//! and thus never mixes entries with those that replaced them.
 
 use std::sync::Arc;
 
@@ -11,7 +19,8 @@ use super::syncer::{Done, Job, Queue};
 use super::tail::Tail;
 use super::{failpoint, payload_files, LogEntry, LogId, StoreError, Vote};
 
-/// A sample of a log has up to so many runs of consecutive entries, each with up to so many entries and bytes.
+/// To estimate a log's size, up to `SAMPLE_RUNS` runs of consecutive entries are read, each limited to `SAMPLE_RUN`
+/// entries and `SAMPLE_RUN_BYTES`.
 const SAMPLE_RUNS: u64 = 16;
 const SAMPLE_RUN: u64 = 32;
 const SAMPLE_RUN_BYTES: usize = 1 << 20;
@@ -35,7 +44,8 @@ struct State {
     /// The last entry or, if the log is empty, the last purged one.
     last: Option<LogId>,
     tail: Tail,
-    /// Number of truncations. Prevents that entries count as written when the syncer has written the ones they replaced.
+    /// Incremented by each truncation, and by a purge that empties the log. A write queued in an earlier epoch must not
+    /// mark the entries that replaced it as written.
     epoch: u64,
     /// Bytes appended since the log was opened.
     appended_bytes: u64,
@@ -120,7 +130,8 @@ impl ShardLog {
         };
         let count = range.end.saturating_sub(range.start);
         let (parts, mut total) = (count.min(SAMPLE_RUNS), 0);
-        // Each part counts with its own mean, because a sample of large entries has fewer of them.
+        // Extrapolate each part of the log separately: samples of large entries have fewer entries, and would be
+        // underweighted in one overall mean.
         for part in 0..parts {
             let (start, end) = (range.start + count * part / parts, range.start + count * (part + 1) / parts);
             let sample = self.read(start, end.min(start + SAMPLE_RUN), SAMPLE_RUN_BYTES)?;
@@ -177,7 +188,8 @@ impl ShardLog {
         self.queue.push(Job::Append { log: self.clone(), epoch: state.epoch, entries, done })
     }
 
-    /// Overwrites a committed entry, unless it is purged. `done` runs once that is durable; until then, a read may return either.
+    /// Overwrites a committed entry, unless it is purged. `done` runs once the new version is durable; until then, a
+    /// read may return either version.
     pub fn replace(&self, entry: LogEntry, done: Done) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         if !(state.first_index()..state.next_index()).contains(&entry.id.index) {
@@ -296,7 +308,7 @@ impl ShardLog {
                 Payload::InRow(payload) => Some(payload),
                 Payload::InFile(location) => payload_files::read(self.db.path(), location)?,
             };
-            // Purged or truncated meanwhile: the caller tries again.
+            // The entry was purged or truncated during this read; the caller tries again.
             let Some(payload) = payload else { return Ok(()) };
             let entry = LogEntry { id: row.id, kind: row.kind, payload };
             *bytes += entry.size();

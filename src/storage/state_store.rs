@@ -1,5 +1,10 @@
 //! Stores one shard's rows, its last applied entry, and its snapshots.
 //!
+//! The store has no WAL, because the Raft log already serves as one. Each write batch includes the id of its last
+//! entry, so after a crash the flushed rows say exactly where replay must resume. A snapshot is a RocksDB checkpoint,
+//! made of hard links. Installing a snapshot builds a new database (a generation) beside the old one and switches to it
+//! by atomically replacing the `LIVE` file, so a crash leaves either all the old rows or all the new ones.
+//!
 //! Files in `state/<shard>/`: `LIVE` contains the name of the generation in use; `gen-<n>/` is a database; `snap-<n>/` is a complete
 //! snapshot; `tmp-<n>/` is incomplete and removed at the next start.
 
@@ -29,7 +34,7 @@ pub(super) const META_APPLIED: &[u8] = &[0xff, 0xff, 0xff, 0xff, 1];
 const META_MEMBERSHIP: &[u8] = &[0xff, 0xff, 0xff, 0xff, 2];
 pub(super) const LIVE: &str = "LIVE";
 
-/// Progress of a state store.
+/// How far a state store has applied and flushed the log.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     /// The last applied entry.
@@ -203,7 +208,7 @@ impl StateStore {
         self.generation().file_bytes()
     }
 
-    /// Estimates how much of that is deleted, and will not be compacted away by itself.
+    /// Estimates the bytes of deleted data in the store's files that automatic compactions will not free.
     pub fn deleted_bytes(&self) -> u64 {
         self.generation().deleted.get()
     }
@@ -219,8 +224,8 @@ impl StateStore {
         self.newest.lock().clone()
     }
 
-    /// Starts a snapshot: links the files of everything applied so far into a new directory. Batches wait meanwhile, so it flushes most
-    /// rows before it blocks them.
+    /// Starts a snapshot by hard-linking the files of everything applied so far into a new directory. Writes are
+    /// blocked during the final flush and the linking, so most rows are flushed beforehand.
     pub fn begin_checkpoint(&self) -> Result<UnfinishedCheckpoint, StoreError> {
         let io = |error: std::io::Error| StoreError::io("building a snapshot", error);
         self.flush()?;
@@ -236,7 +241,8 @@ impl StateStore {
         Ok(UnfinishedCheckpoint { number, directory, progress: self.progress(), format: shard.format })
     }
 
-    /// Completes a snapshot and makes it the newest one. If a newer one was installed meanwhile, discards this one and returns the newer.
+    /// Hashes a checkpoint's files and makes it the newest snapshot. If a newer snapshot was installed meanwhile,
+    /// discards the checkpoint and returns that snapshot.
     pub fn finish_checkpoint(&self, unfinished: UnfinishedCheckpoint) -> Result<Arc<Checkpoint>, StoreError> {
         let io = |error: std::io::Error| StoreError::io("building a snapshot", error);
         let _snapshot_lock = self.snapshot_lock.lock();

@@ -64,7 +64,7 @@ fn send(from: &Checkpoint, to: &StateStore, chunk: usize) -> Result<Arc<Checkpoi
     receiver.finish()
 }
 
-/// Returns the kinds of entries in a store's directory: the beginnings of their names.
+/// Returns the name prefixes (such as `gen` or `snap`) of the entries in a store's directory.
 fn names(directory: &std::path::Path) -> Vec<String> {
     let entries = fs_err::read_dir(directory).expect("a directory");
     let mut names: Vec<_> =
@@ -91,7 +91,7 @@ fn flushed_rows_survive() {
 }
 
 #[test]
-fn a_snapshot_view_does_not_move() {
+fn a_read_view_does_not_see_later_writes() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
     write(&store, 1);
@@ -277,7 +277,7 @@ fn only_files_made_after_the_switch_to_format_2_get_its_hash_function() {
 }
 
 #[test]
-fn a_cut_does_not_replace_a_newer_snapshot() {
+fn an_older_checkpoint_does_not_replace_a_newer_snapshot() {
     let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (source, target) = (open(here.path()), open(there.path()));
     (1..=9).for_each(|index| write(&source, index));

@@ -27,7 +27,7 @@ pub struct StoredLog {
 impl StoppedNode {
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
         if !directory.join("log").is_dir() {
-            // RocksDB would create it.
+            // Check first, because RocksDB would create the missing directory.
             return Err(StoreError::io("data directory", "it contains no data of a node"));
         }
         let log = DB::open_cf_for_read_only(&Options::default(), directory.join("log"), [ENTRIES, META], false);

@@ -1,5 +1,6 @@
-//! The thread that writes the log database. Everything that arrives during one fsync, from all shards, is written as the next batch with
-//! one more fsync.
+//! The thread that writes the log database, with group commit: all jobs that arrive from any shard during one fsync are
+//! written as the next batch, with a single fsync. Jobs reach the disk in queue order, so a shard's votes, appends,
+//! truncations and purges are never reordered.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use super::{fatal, log_batch, metric, LogEntry, LogId, ShardLog, StoreError, Vot
 /// Callback that runs once its write is durable.
 pub type Done = Box<dyn FnOnce() + Send>;
 
-/// Longest time that a committed index waits to be written together with something else. It is only a hint for restarts.
+/// Longest time that a commit index waits to share a write with another job. It can wait because it is only a hint for
+/// restarts.
 const COMMITTED_DELAY: Duration = Duration::from_millis(100);
 /// Queued bytes above which appends have to wait.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -42,13 +44,13 @@ pub(super) enum Job {
         shard: u32,
         id: Option<LogId>,
     },
-    /// Removes `[from, to]`.
+    /// Removes the shard's entries with indexes in `[from, to]`, at the end of its log.
     Truncate {
         shard: u32,
         from: u64,
         to: u64,
     },
-    /// Removes `[from, id]`.
+    /// Removes the shard's entries from index `from` through `id`, at the start of its log.
     Purge {
         shard: u32,
         from: u64,
@@ -82,7 +84,7 @@ impl Job {
 struct Waiting {
     jobs: Vec<Job>,
     urgent: bool,
-    /// The thread does not look at the jobs until it is woken.
+    /// True while the syncer thread waits without a timeout, so that even a non-urgent job must wake it.
     asleep: bool,
     stop: bool,
 }
@@ -131,7 +133,8 @@ impl Queue {
         Duration::from_micros(self.sync_micros.load(Ordering::Relaxed))
     }
 
-    /// Adds a sync to the mean, in which it has the weight of a tenth. Only the syncer thread calls this.
+    /// Updates the moving average of the sync time, giving the new sample a weight of one tenth. Only the syncer thread
+    /// calls this.
     pub(super) fn note_sync(&self, time: Duration) {
         let (mean, micros) =
             (self.sync_micros.load(Ordering::Relaxed), u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
@@ -148,7 +151,8 @@ impl Queue {
     fn take(&self) -> Option<Vec<Job>> {
         let mut waiting = self.waiting.lock();
         loop {
-            // Entries are usually committed soon after they are written, so the committed index finds the thread waiting here.
+            // Wait with a timeout before sleeping: a commit index usually follows soon after a write, and can then be
+            // queued without waking this thread.
             let patience = |waiting: &mut Waiting| !waiting.urgent && !waiting.stop;
             waiting = self
                 .arrived

@@ -19,7 +19,7 @@ impl Tail {
         self.entries.front().map(|entry| entry.id.index)
     }
 
-    /// Returns the last entry in the database, of those appended since the log was opened.
+    /// Returns the index of the last entry that the syncer has written since the log was opened.
     pub(super) fn last_written(&self) -> Option<u64> {
         self.written.checked_sub(1)
     }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_until_the_bytes_are_spent_but_one_at_least() {
+    fn reads_stop_at_the_byte_limit_but_return_at_least_one_entry() {
         let tail = tail(5..10);
         assert_eq!(read(&tail, 6, 9, 1 << 20), [6, 7, 8]);
         assert_eq!(read(&tail, 6, 99, 150), [6, 7]);

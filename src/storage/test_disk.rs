@@ -16,9 +16,10 @@ static DISKS: Mutex<BTreeMap<PathBuf, Arc<Disk>>> = Mutex::new(BTreeMap::new());
 
 struct Disk {
     directory: PathBuf,
-    /// Copy of the synced data, which a power cut leaves.
+    /// Directory with a copy of the synced data, which is what survives a power cut.
     kept: PathBuf,
-    /// Next ticket to give out, and ticket whose turn it is to copy. A plain mutex would let the log's thread starve the others.
+    /// A ticket lock for copying: the next ticket to hand out, and the ticket being served. A plain mutex would let the
+    /// log's thread starve the others.
     turns: Mutex<(u64, u64)>,
     next: Condvar,
     stall: Mutex<Stall>,
@@ -68,11 +69,12 @@ impl Disk {
     }
 }
 
-/// A watched directory. Its files stay when this is dropped.
+/// A directory on a simulated disk. Dropping it stops the simulation but keeps the files.
 pub struct TestDisk(Arc<Disk>);
 
 impl TestDisk {
-    /// Starts to maintain in `kept` the files that a power cut would leave of `directory`; at first, these are all of them.
+    /// Starts simulating a disk for `directory`. `kept` mirrors the files that would survive a power cut, initially all
+    /// of them.
     pub fn watch(directory: &Path, kept: &Path) -> Self {
         fs_err::create_dir_all(directory).expect("a directory");
         copy(directory, kept);

@@ -4,8 +4,9 @@
 //! corruption and refuses to open the log. If nothing follows the damage, it is safe to remove that write: each write waits for the sync of
 //! the one before it, so the last one was never acknowledged.
 //!
-//! The WAL is RocksDB's write-ahead log (see its `db/log_format.h`): blocks of 32 KiB with fragments, which are checksum u32 | length
-//! u16 | kind u8 | bytes. A write is one whole fragment, or a first one, middle ones and a last one.
+//! The WAL's format is RocksDB's (see its `db/log_format.h`): 32 KiB blocks of fragments, each laid out as checksum u32
+//! | length u16 | kind u8 | bytes. A write is either one `Whole` fragment, or a `First`, any number of `Middle` and a
+//! `Last` fragment.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,13 @@
-//! Streams log entries to one follower of one shard. Requests are pipelined: they do not wait for the answers to earlier ones.
+//! Streams one shard's log entries to one follower. Requests are pipelined: each is sent without waiting for earlier
+//! responses.
 //!
-//! A new commit index travels with the next entries. It gets a request of its own only when the follower has answered everything, and
-//! either has readers or gets no entries for a while.
+//! A new commit index normally travels with the next entries. It gets a request of its own only when the follower has
+//! responded to everything, and either has readers or gets no entries for `COMMIT_DELAY`.
+//!
+//! Pipelining endangers linearizable reads. openraft matches a response to a request by the log id that it names, and a
+//! request without entries names the same id as the request before it. A late response to the earlier request could
+//! thus confirm a read that began after that request was sent, even on a deposed leader. `Session::next` drops such
+//! ambiguous responses.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +30,7 @@ use crate::raft::types::TypeConfig;
 
 /// Maximum requests queued between openraft and the connection. Small, so that waiting entries are combined into larger requests.
 const QUEUE_MAX: usize = 2;
-/// Time for which a commit index waits for entries, if the follower has no readers.
+/// How long a new commit index waits for entries to travel with, if the follower has no readers.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -40,7 +46,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// Turns a request into the message that `target` gets.
+    /// Encodes an append request and records `target` as a recipient of its entries. Fails if an entry may have been
+    /// rewritten since it was read.
     fn message(
         &self,
         target: u64,
@@ -93,8 +100,9 @@ struct Session {
     failed: bool,
 }
 
-/// Opens the stream once there is something to send: after a failure, openraft delays its first request, and until then a peer that is down
-/// must not be contacted. The stream ends when `input` has ended and everything is answered, or with the first error.
+/// Opens an append stream once there is something to send: after a failure, openraft backs off by delaying its first
+/// request, and a peer that is down must not be contacted before then. The stream ends with the first error, or when
+/// `input` has ended and every request has its response.
 pub async fn open<S>(
     connection: Arc<Connection>,
     mut source: Source,
@@ -121,7 +129,8 @@ where
             return Err(unreachable("timed out while opening a stream".to_owned()));
         }
     };
-    // Only now, so that a node that is down does not count as a recipient.
+    // Record the recipient only after the stream has opened, so that a node that is down does not count as holding the
+    // entries.
     let target = connection.target();
     requests.try_send(source.message(target, &first, read)?).map_err(|error| unreachable(error.to_string()))?;
     let (unanswered, mut answers) = watch::channel(Unanswered::default());
@@ -131,7 +140,7 @@ where
     let cut_off = connection.clone();
     let pump: Pump = Box::pin(async move {
         loop {
-            // openraft builds a request when it is asked for one, with the newest commit index.
+            // Delay pulling the next request from openraft: it is built on demand, with the newest commit index.
             tokio::select! {
                 biased;
                 _ = source.appended.wait_for(|last| Some(*last) > last_sent) => {}
@@ -142,7 +151,7 @@ where
             last_sent = last_index(&request);
             sent.send_modify(|unanswered| unanswered.add(Sent::of(&request)));
             if cut_off.is_cut() {
-                // Simulates a network partition: the request is lost, and no answer arrives.
+                // Simulates a network partition: the request is lost, and no response arrives.
                 std::future::pending::<()>().await;
             }
             if requests.send(source.message(target, &request, read)?).await.is_err() {
@@ -182,8 +191,9 @@ fn last_index(request: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
 }
 
 impl Session {
-    /// Returns the next answer, but leaves out an acknowledgement if the request after it has no entries. Both name the same entry, so
-    /// openraft would take the first for the answer to the later request, and with it confirm reads that began after it was sent.
+    /// Returns the follower's next response, but drops an acknowledgement if the following request has no entries. Both
+    /// responses name the same log id, so openraft would match the first to the later request, and wrongly confirm
+    /// reads that began after the first request was sent.
     async fn next(&mut self) -> Option<Item> {
         while !self.failed {
             let item = self.answer().await?;
@@ -230,8 +240,8 @@ impl Session {
                     }
                     self.connection.discard(self.epoch);
                     if self.unanswered.borrow().oldest() == Some(Sent::End) {
-                        // Only the end of the stream was lost. No request lacks an answer, and openraft sends nothing else to this node
-                        // until the stream ends.
+                        // Only the end of the stream was lost; every request has its response. End the stream here,
+                        // because openraft sends nothing else to this node until it ends.
                         return None;
                     }
                     let why = format!("node {} does not answer", self.connection.target());
@@ -242,7 +252,7 @@ impl Session {
     }
 }
 
-/// Runs the pump to its end, and waits forever if it has already ended.
+/// Drives the future that forwards requests to the connection. Never returns if that future has already finished.
 async fn run(pump: &mut Option<Pump>) -> Result<(), RPCError<TypeConfig>> {
     match pump {
         Some(pump) => pump.await,

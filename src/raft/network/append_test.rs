@@ -1,4 +1,4 @@
-//! Tests append streams whose other side answers late, or stops answering at the worst moments.
+//! Tests append streams whose follower responds late, or stops responding at the worst moments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::raft::{Identity, PeerDirectory};
 use crate::storage::LogId;
 
 const SHARD: u32 = 0;
-/// Longer than an answer takes on a busy machine.
+/// A timeout longer than any response takes on a busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Much longer than any stream in these tests may take.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -94,8 +94,8 @@ fn source(appended: watch::Receiver<u64>) -> append::Source {
     append::Source { shard: SHARD, appended, recipients: Arc::default() }
 }
 
-/// Runs a stream with so many requests against a server that answers the first `answers`. Returns whether each result was a success, and
-/// whether the connection was replaced.
+/// Sends `requests` requests on a stream to a server that responds only to the first `answers`. Returns whether each
+/// result was a success, and whether the connection was replaced.
 async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
     let connection = connection_to(Peer { answers, delay: Duration::ZERO }).await;
     let epoch = connection.connect().expect("an address").epoch;

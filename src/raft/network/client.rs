@@ -33,7 +33,7 @@ type Results<'s> = BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>;
 pub struct Factory {
     pub shard: u32,
     pub peers: Arc<Peers>,
-    /// This node's log store, which is marked as damaged if its disk turns out to have changed data.
+    /// This node's log store, which is marked as damaged if a snapshot turns out to be corrupt on disk.
     pub log: Arc<LogStore>,
     /// Index of the last entry that was appended to the shard's log.
     pub appended: watch::Receiver<u64>,
@@ -93,7 +93,8 @@ impl Client {
         kind: control_request::Kind,
         option: &RPCOption,
     ) -> Result<control_reply::Kind, RPCError<C>> {
-        // A heartbeat gets its whole interval, which is thus the longest round trip that works.
+        // A heartbeat may take its full interval, so the heartbeat interval is the longest round trip that a cluster
+        // tolerates.
         let ttl = if action == RPCTypes::AppendEntries { option.hard_ttl() } else { option.soft_ttl() };
         self.peer.control.call(self.shard, kind, ttl).await.map_err(|failure| match failure {
             Failure::Unreachable(why) => RPCError::Unreachable(Unreachable::from_string(why)),
@@ -150,7 +151,8 @@ impl Client {
             acknowledged: Some(codec::log_id_to_peer(acknowledged)),
         });
         if let Err(error) = self.control(RPCTypes::AppendEntries, kind, option).await {
-            // Expected: the node stops itself. If it is still running, the next heartbeat repeats this.
+            // No response is expected, because the node stops itself. If it keeps running, the next heartbeat repeats
+            // the notice.
             tracing::debug!(shard, node, %error, "no answer from a node that has lost log entries");
         }
         lost_entries::unreachable()

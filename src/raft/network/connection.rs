@@ -14,7 +14,7 @@ use crate::raft::{Identity, PeerDirectory};
 use crate::storage::DiskState;
 use crate::transport::{self, Settings};
 
-/// Calls to a peer that is gone or frozen fail after at most twice the keepalive interval.
+/// With these settings, RPCs to a dead or frozen peer fail after at most twice the keepalive interval.
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 
 pub struct Connection {
@@ -27,7 +27,8 @@ pub struct Connection {
 
 #[derive(Default)]
 struct State {
-    /// Number of connections opened so far, so that a caller can only discard the one that it has used.
+    /// Number of connections opened so far. `discard` compares it, so that a caller with a stale failure cannot close a
+    /// newer connection.
     epoch: u64,
     open: Option<(String, Channel)>,
 }
@@ -51,7 +52,7 @@ impl Connection {
         self.directory.is_cut(self.target)
     }
 
-    /// Returns the peer's free disk space according to its last answer.
+    /// Returns the peer's disk state as reported in its last response.
     pub fn disk(&self) -> DiskState {
         DiskState::from_number(self.disk.load(Ordering::Relaxed))
     }

@@ -1,4 +1,5 @@
-//! Sends small, urgent messages to one peer. All shards share one stream, and answers may arrive in any order.
+//! Sends small, urgent Raft messages (heartbeats, votes, leadership transfers) to one peer. All shards share one
+//! stream. Responses may arrive in any order and are matched to their requests by id.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +16,7 @@ use super::silence::Silence;
 
 const QUEUE_MAX: usize = 1024;
 
-/// Reason why a call got no answer.
+/// Reason why a control request got no response.
 #[derive(Debug)]
 pub enum Failure {
     Unreachable(String),
@@ -28,7 +29,7 @@ pub struct Control {
     link: Mutex<Option<Arc<Link>>>,
 }
 
-/// One stream, with the calls that wait for answers on it.
+/// One control stream, with the requests that await a response on it.
 struct Link {
     requests: mpsc::Sender<ControlRequest>,
     epoch: u64,
@@ -103,7 +104,7 @@ impl Control {
         Ok(link)
     }
 
-    /// Drops a link that does not answer, together with its connection.
+    /// Drops an unresponsive control stream, together with its connection.
     fn discard(&self, link: &Arc<Link>) {
         link.closed.store(true, Ordering::Release);
         self.connection.discard(link.epoch);
@@ -158,7 +159,7 @@ impl Link {
     }
 }
 
-/// Removes a call from the waiting ones, even if the caller is cancelled.
+/// A guard that removes a request from the waiting list, even if the caller is cancelled.
 struct Forget<'l> {
     link: &'l Link,
     id: u64,

@@ -1,5 +1,6 @@
-//! Detects a follower that has lost entries it acknowledged, because its disk lost the end of its log or an older copy of its data was
-//! restored. Its answers must not reach openraft, which relies on acknowledged entries forever.
+//! Detects a follower that has lost entries it acknowledged, because its disk lost the end of its log or an older copy
+//! of its data was restored. Such a follower's responses must not reach openraft, which assumes that acknowledged
+//! entries are never lost.
 
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
@@ -8,13 +9,13 @@ use crate::raft::types::{RaftLogId, TypeConfig};
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Returns the error that replaces the answers of such a follower.
+/// Returns the error that openraft sees instead of responses from a follower that has lost entries.
 pub fn unreachable() -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string("the node has lost log entries that it had acknowledged"))
 }
 
-/// Returns the answer unless it contradicts an earlier acknowledgement. This check is sound because answers arrive in the order of the
-/// requests, and a leader's log only grows within its term.
+/// Passes a follower's response through unless it contradicts an earlier acknowledgement. The check is sound because
+/// responses arrive in request order, and a leader's log only grows within its term.
 pub fn check_acknowledged(acknowledged: &mut Option<RaftLogId>, answer: Answer) -> Answer {
     match answer {
         Ok(Ok(last)) => {

@@ -3,11 +3,12 @@
 //! ```text
 //!   control   one stream, multiplexed over all shards: heartbeats, votes, pre-votes, transfers
 //!   bulk      one stream per shard and follower: log entries, pipelined
-//!   snapshot  one call per snapshot
+//!   snapshot  one RPC per snapshot
 //! ```
 //!
-//! The metadata of every call names the caller, the target and their cluster, and the target checks them (`identity`). A peer that stops
-//! answering gets a new connection, because after a network partition TCP may wait for minutes before it retries on the old one.
+//! Every RPC's metadata names the caller, the target and their cluster, and the target checks them (`identity`). A peer
+//! that stops responding gets a new connection, because after a network partition TCP may wait for minutes before it
+//! retransmits on the old connection.
 
 mod append;
 #[cfg(test)]
@@ -35,7 +36,8 @@ use self::control::Control;
 use super::{Identity, PeerDirectory};
 use crate::storage::Work;
 
-/// Largest message between nodes. An entry may be as large as a client's gRPC request; this leaves room for many of them.
+/// Maximum size of a message between nodes. It fits many entries, each of which may be as large as a client's gRPC
+/// request.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The connections to one peer.
@@ -43,12 +45,12 @@ pub struct Peer {
     control: Control,
     bulk: Arc<Connection>,
     snapshot: Arc<Connection>,
-    /// Shards whose log has lost entries on that peer.
+    /// Shards in which this peer is known to have lost acknowledged entries.
     shards_with_losses: Mutex<BTreeSet<u32>>,
 }
 
 impl Peer {
-    /// Records that the shard's log has lost entries on that peer. Returns true the first time.
+    /// Records that the peer has lost entries of this shard. Returns true the first time.
     fn record_loss(&self, shard: u32) -> bool {
         self.shards_with_losses.lock().insert(shard)
     }
@@ -58,7 +60,7 @@ impl Peer {
 pub struct Peers {
     identity: Arc<Identity>,
     directory: Arc<dyn PeerDirectory>,
-    /// Time without an answer after which a connection is considered dead.
+    /// Time without a response after which a connection is considered dead.
     answer_timeout: Duration,
     peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
 }
@@ -72,7 +74,7 @@ impl Peers {
         self.directory.is_cut(node)
     }
 
-    /// Returns the nodes that lack disk space for this kind of work, according to their last answers.
+    /// Returns the nodes that lack disk space for this kind of work, according to their last responses.
     pub fn without_room(&self, work: Work) -> BTreeSet<u64> {
         let peers = self.peers.lock();
         peers.iter().filter(|(_, peer)| !peer.bulk.disk().accepts(work)).map(|(node, _)| *node).collect()

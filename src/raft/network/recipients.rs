@@ -13,7 +13,7 @@ use crate::storage::{LogId, Vote};
 #[derive(Default)]
 pub struct Recipients {
     node: u64,
-    /// This node's vote when the process started. It has led no later term before that.
+    /// This node's vote at process start. Earlier processes on this node cannot have led a later term.
     first_vote: Option<Vote>,
     state: Mutex<State>,
 }
@@ -27,7 +27,7 @@ struct State {
     rewritten: u64,
 }
 
-/// The moment before entries were read from the log.
+/// The rewrite count just before entries were read from the log, from which `admit` detects a stale read.
 #[derive(Clone, Copy)]
 pub struct BeforeRead(u64);
 
@@ -40,7 +40,8 @@ impl Recipients {
         BeforeRead(self.state.lock().rewrites)
     }
 
-    /// Notes that entries are about to be sent. Returns false if they must be read again, because one may have been rewritten since.
+    /// Records that entries are about to be sent to `target`. Returns false if they must be read again, because an
+    /// entry may have been rewritten since `read`.
     pub(super) fn admit(&self, target: u64, entries: RangeInclusive<u64>, read: BeforeRead) -> bool {
         let mut state = self.state.lock();
         if state.rewrites != read.0 && *entries.start() <= state.rewritten {
@@ -51,13 +52,14 @@ impl Recipients {
         true
     }
 
-    /// From now on, the entry is sent only as it is in the log now.
+    /// Records that the entry's promise or refusal has changed, so that copies read earlier are not sent.
     pub fn rewritten(&self, index: u64) {
         let mut state = self.state.lock();
         (state.rewrites, state.rewritten) = (state.rewrites + 1, index);
     }
 
-    /// Returns the nodes that may have got the entry from this one. `None` if an earlier process may have sent it.
+    /// Returns the nodes to which this node may have sent the entry. Returns `None` if this node may have sent it
+    /// before its last restart, because recipients are kept only in memory.
     pub fn of(&self, entry: LogId) -> Option<BTreeSet<u64>> {
         let may_have_led = |vote: Vote| match (vote.term, vote.node).cmp(&(entry.term, entry.leader)) {
             std::cmp::Ordering::Less => false,
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_may_have_led_before_its_restart_does_not_know() {
+    fn recipients_are_unknown_if_the_node_may_have_led_before_its_restart() {
         let knows = |node, term, voted_for| {
             Recipients::new(node, Some(Vote { term, node: voted_for, committed: true })).of(ENTRY).is_some()
         };

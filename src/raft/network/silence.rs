@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-/// The time for which requests to a peer have been waiting without any answer.
+/// Tracks how long requests to a peer have been waiting without any response.
 #[derive(Default)]
 pub struct Silence {
-    /// Time of the last answer, or of the first request after it if none was waiting then.
+    /// When the peer's silence began: at its last response if other requests were waiting, otherwise at the next
+    /// request.
     since: Option<Instant>,
 }
 

@@ -20,7 +20,7 @@ const BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 /// Reason why a snapshot was not installed.
 pub enum Failure {
     Unreachable(String),
-    /// The snapshot's files on this node have changed since it was made.
+    /// The snapshot's files on this node do not match their hashes.
     Damaged(StoreError),
 }
 
@@ -49,7 +49,7 @@ pub async fn send(
     let (chunks, queue) = mpsc::channel(QUEUE_MAX);
     let request = connection.request(ReceiverStream::new(queue));
     let (started, last) = (Instant::now(), checkpoint.last());
-    // At level debug, because this repeats while the follower is down.
+    // Logged at debug level, because the attempt repeats for as long as the follower is down.
     tracing::debug!(shard, to = connection.target(), bytes, ?last, "sending a snapshot");
     let reader = tokio::spawn(feed(checkpoint, header, chunks));
     match tokio::time::timeout(timeout, connected.client.install_snapshot(request)).await {
@@ -71,8 +71,8 @@ pub async fn send(
     }
 }
 
-/// Reads the snapshot's files into the queue; stops early if the call has ended. After an error the files remain incomplete, which the
-/// follower notices.
+/// Reads the snapshot's files into the send queue, and stops early if the RPC has ended. After a read error, the
+/// follower sees an incomplete snapshot and rejects it.
 async fn feed(
     checkpoint: Arc<Checkpoint>,
     header: SnapshotHeader,

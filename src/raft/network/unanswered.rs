@@ -1,4 +1,4 @@
-//! The requests of an append stream that have no answer yet.
+//! Tracks the requests on an append stream that still await a response.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use openraft::raft::AppendEntriesRequest;
 use super::silence::Silence;
 use crate::raft::types::TypeConfig;
 
-/// Something that the follower has to answer.
+/// The kind of a message on an append stream that awaits the follower's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
     Entries,
@@ -27,12 +27,13 @@ impl Sent {
     }
 }
 
-/// Answers arrive in the order of the requests. The connection's flow control limits their number.
+/// The outstanding requests of an append stream, oldest first; responses arrive in the same order. The connection's
+/// flow control bounds the queue.
 #[derive(Default)]
 pub(super) struct Unanswered {
     requests: VecDeque<Sent>,
     pub(super) silence: Silence,
-    /// True if the follower had no readers at its last answer.
+    /// True if the follower's last response said that it has no readers, so that a new commit index is not urgent.
     pub(super) commit_can_wait: bool,
 }
 
