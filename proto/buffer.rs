@@ -1,17 +1,18 @@
-//! Buffers into which payloads are copied behind a short header.
+//! Buffers for copying a payload behind a short header.
 //!
-//! Large allocations begin at a page boundary, so such a copy would go to a few bytes past the place that its source has in its page. On
-//! AMD's Zen 3, `memcpy` is then several times slower (glibc bug 30994).
+//! Large allocations begin at a page boundary, so the copy's destination would lie a few bytes past the source's offset
+//! within its page. On AMD's Zen 3, `memcpy` is then several times slower (glibc bug 30994). Large buffers therefore
+//! start with some unused bytes.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 
-/// Shorter copies use other instructions, and are not affected.
+/// Smallest buffer that gets padding. Shorter copies use other instructions, and are not slowed down.
 const LARGE_BYTES_MIN: usize = 4 << 10;
 /// Unused bytes at the start of a large buffer's allocation.
 const OFFSET: usize = 256;
 
-/// Returns an empty buffer with room for `bytes`.
+/// Returns an empty buffer with capacity for `bytes`.
 pub fn with_capacity(bytes: usize) -> BytesMut {
     let offset = if bytes < LARGE_BYTES_MIN { 0 } else { OFFSET };
     let mut buffer = BytesMut::with_capacity(offset + bytes);
@@ -20,7 +21,7 @@ pub fn with_capacity(bytes: usize) -> BytesMut {
     buffer
 }
 
-/// Encodes a message into such a buffer.
+/// Encodes a message into a buffer from [`with_capacity`].
 pub fn encode(message: &impl Message) -> Bytes {
     let mut buffer = with_capacity(message.encoded_len());
     message.encode_raw(&mut buffer);

@@ -14,13 +14,13 @@ const ROOTS: &[&str] = &[
     "health/v1/health.proto",
     "google/rpc/status.proto",
 ];
-/// Written by hand, in `history.rs` and `failure.rs`: name, path, and what is exported where it would be if it had been
-/// generated.
+/// Messages that are written by hand (`history.rs`, `failure.rs`): the protobuf name, the Rust path, and the re-export
+/// that is appended to the generated module.
 const BY_HAND: &[(&str, &str, &str)] = &[
     (".temporal.api.history.v1.History", "crate::history::History", "pub use crate::history::History;\n"),
     (".temporal.api.failure.v1.Failure", "crate::failure::Failure", "pub use crate::failure::{failure, Failure};\n"),
 ];
-/// Large fields that most messages lack. Inline, they would be copied with every message.
+/// Fields to box: they are large and usually absent, and inline they would be copied with every message.
 const BOXED: &[&str] = &[
     ".temporal.api.history.v1.HistoryEvent.attributes.workflow_execution_started_event_attributes",
     ".temporal.api.history.v1.HistoryEvent.attributes.workflow_execution_continued_as_new_event_attributes",
@@ -94,7 +94,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Where Cargo keeps the .proto files of `temporalio-protos`.
+/// Returns the directory in which Cargo keeps the .proto files of `temporalio-protos`.
 fn temporal_protos(here: &std::path::Path) -> Result<PathBuf, Box<dyn Error>> {
     let output = Command::new(env::var("CARGO")?)
         .args(["metadata", "--format-version", "1", "--locked", "--manifest-path"])

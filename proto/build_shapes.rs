@@ -25,7 +25,7 @@ const SHAPES: &[(&str, &str)] = &[
     ("UPDATE_RESPONSE", ".temporal.api.update.v1.Response"),
 ];
 
-/// Messages that take several times the usual memory even if they are empty.
+/// Messages that take several times the usual memory when decoded, even if they are empty.
 const LARGE: &[&str] = &[".temporal.api.command.v1.Command", ".temporal.api.history.v1.HistoryEvent"];
 
 type Messages<'d> = BTreeMap<String, &'d DescriptorProto>;

@@ -1,5 +1,5 @@
-//! The codec of all services: prost's, with buffers as large as their messages. tonic's default allocates 8 KB twice for each call, and
-//! copies a large message again each time its buffer grows.
+//! The gRPC codec of all services: prost, with buffers sized to their messages. tonic's default allocates 8 KB twice
+//! for each RPC, and copies a large message again each time its buffer grows.
 
 use std::marker::PhantomData;
 
@@ -8,12 +8,12 @@ use tonic::codec::{self, BufferSettings, EncodeBuf};
 use tonic::Status;
 use tonic_prost::ProstDecoder;
 
-/// First size of a buffer, which is enough for most requests.
+/// Initial buffer size, which is enough for most requests.
 const BUFFER_BYTES: usize = 1 << 10;
 /// Messages of a stream are combined up to this size (tonic's default).
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Sends messages of type `T` and receives those of type `U`.
+/// Sends messages of type `T` and receives messages of type `U`.
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {

@@ -1,7 +1,9 @@
-//! `temporal.api.failure.v1.Failure` by hand: the one message of ours that contains itself. Decoders allow a hundred
-//! levels, whatever a message stands in counts, and nobody may store what cannot be read again. So a chain of causes
-//! counts for nothing here, however long, and ends after [`CAUSES_KEPT`]: whoever reports a long one must get through
-//! (Temporal: common/failure/failure.go Truncate).
+//! A hand-written `temporal.api.failure.v1.Failure`, the only stored message that contains itself (as its `cause`).
+//!
+//! Protobuf decoders allow 100 levels of nesting, including the enclosing messages. With generated code, a long chain
+//! of causes would make a worker's request undecodable, or be stored inside a message that nobody can read again. So
+//! this implementation decodes the chain in a loop, which does not count towards the nesting limit, and cuts it after
+//! [`CAUSES_KEPT`] causes (Temporal: common/failure/failure.go Truncate).
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{
@@ -11,9 +13,10 @@ use prost::{DecodeError, Message, Name};
 
 use crate::temporal::api::common::v1::Payload;
 
-/// The field `cause` of the .proto file.
+/// Protobuf field number of `cause`.
 const CAUSE: u32 = 4;
-/// Causes of one failure that are kept. With whatever they stand in they are no deeper than clients decode.
+/// Maximum number of causes kept for a failure. Together with the enclosing messages, the chain stays within the
+/// nesting limit of clients' decoders.
 pub const CAUSES_KEPT: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,7 +29,7 @@ pub struct Failure {
     pub failure_info: Option<failure::FailureInfo>,
 }
 
-/// Where it would be if it had been generated.
+/// The nested types of `Failure`, in the module that prost would generate for them.
 pub mod failure {
     use crate::temporal::api::failure::v1 as info;
 
@@ -56,7 +59,7 @@ pub mod failure {
 }
 
 impl Failure {
-    /// Any field but the cause.
+    /// Decodes any field except `cause`.
     fn merge_own(
         &mut self,
         tag: u32,
@@ -74,7 +77,7 @@ impl Failure {
         }
     }
 
-    /// One failure of a chain, and its cause, encoded.
+    /// Decodes one failure of a chain, and returns it with its still encoded cause.
     fn level(mut encoded: Bytes) -> Result<(Self, Option<Bytes>), DecodeError> {
         let (mut level, mut cause) = (Self::default(), None);
         while encoded.has_remaining() {
@@ -87,7 +90,7 @@ impl Failure {
         Ok((level, cause))
     }
 
-    /// A failure with its causes, level by level: nothing here recurses.
+    /// Decodes a failure and its causes without recursion, keeping at most [`CAUSES_KEPT`] levels.
     fn chain(encoded: Bytes) -> Result<Box<Self>, DecodeError> {
         let (first, mut rest) = Self::level(encoded)?;
         let mut levels = vec![first];
@@ -101,12 +104,12 @@ impl Failure {
     }
 }
 
-/// The bytes of a field that has a length.
+/// Reads the bytes of a length-delimited field.
 fn take(wire_type: WireType, buffer: &mut impl Buf) -> Result<Bytes, DecodeError> {
     check_wire_type(WireType::LengthDelimited, wire_type)?;
     let length = usize::try_from(decode_varint(buffer)?).unwrap_or(usize::MAX);
     if length > buffer.remaining() {
-        // What a decoder says of a buffer that ends early.
+        // Decode a truncated varint, to get prost's own error for a buffer that ends early.
         decode_varint(&mut [0x80_u8].as_slice())?;
     }
     Ok(buffer.copy_to_bytes(length))
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
     use crate::temporal::api::failure::v1::ApplicationFailureInfo;
 
-    /// What decoders allow.
+    /// Nesting limit of protobuf decoders.
     const LEVELS: usize = 100;
 
     fn deep(causes: usize) -> Failure {
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_reads_as_it_was_written() {
+    fn a_failure_survives_a_round_trip() {
         let info = ApplicationFailureInfo { r#type: "T".into(), non_retryable: true, ..Default::default() };
         let failure = Failure {
             message: "m".into(),
@@ -220,7 +223,7 @@ mod tests {
         assert!(Failure::decode([0x20, 2].as_slice()).is_err());
     }
 
-    /// How deep messages of this type can be; the chain of causes counts for what is kept of it.
+    /// Returns the maximum nesting depth of a message type. A failure's chain of causes counts as `CAUSES_KEPT` levels.
     fn depth(all: &BTreeMap<String, DescriptorProto>, name: &str, above: &mut Vec<String>) -> usize {
         assert!(!above.iter().any(|upper| upper == name), "a message within itself: {above:?}, {name}");
         above.push(name.to_owned());
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_stored_can_be_read_again() {
+    fn stored_messages_stay_within_the_nesting_limit() {
         let files = FileDescriptorSet::decode(crate::ALL_DESCRIPTORS).expect("descriptors");
         let mut all = BTreeMap::new();
         for file in &files.file {

@@ -1,5 +1,5 @@
-//! `temporal.api.history.v1.History` by hand: the one message of the API that the server passes on without looking into
-//! it. The tables hold it encoded, and so it goes to the client.
+//! A hand-written `temporal.api.history.v1.History` that can hold encoded events. The tables store histories encoded,
+//! so the server can pass the stored bytes on to a client without decoding and encoding them again.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{message, skip_field, DecodeContext, WireType};
@@ -7,26 +7,26 @@ use prost::{DecodeError, Message};
 
 use crate::temporal::api::history::v1::HistoryEvent;
 
-/// The field `events` of the .proto file.
+/// Protobuf field number of `events`.
 const EVENTS: u32 = 1;
 
-/// A history. On the wire its encoded part comes first; what is decoded has none.
+/// A workflow history: encoded events, followed by decoded events. Decoding a `History` fills only `events`.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Events as they are encoded: History messages one after the other are a longer one.
+    /// Encoded `History` messages. In protobuf, their concatenation is a valid longer `History`.
     pub encoded: Vec<Vec<u8>>,
-    /// The events after those.
+    /// Decoded events, which follow the encoded events.
     pub events: Vec<HistoryEvent>,
 }
 
 impl History {
-    /// Adds an encoded History. Nothing decoded may come before it.
+    /// Appends an encoded `History`. Panics if this history already has decoded events.
     pub fn append(&mut self, encoded: Vec<u8>) {
         assert!(self.events.is_empty(), "encoded events come first");
         self.encoded.push(encoded);
     }
 
-    /// All events, decoded.
+    /// Returns all events, decoding the encoded part.
     pub fn into_events(self) -> Result<Vec<HistoryEvent>, DecodeError> {
         if self.encoded.is_empty() {
             return Ok(self.events);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_decoded_reads_as_if_it_had_been() {
+    fn encoded_and_decoded_events_give_the_same_history() {
         let whole = History::from(events(&[1, 2, 3, 4]));
         let mut passed_on = History::default();
         passed_on.append(History::from(events(&[1, 2])).encode_to_vec());

@@ -1,7 +1,8 @@
-//! Generated code only: Temporal's public API (`temporal`, `google`, `grpc`) and Everstep's own messages
-//! (`everstep`). It never holds logic; [`buffer`], [`codec`], [`weight`] and two messages ([`history`], [`failure`]) are
-//! written by hand. Maps are ordered and byte fields are [`bytes::Bytes`], so that the same
-//! message encodes the same way on every replica and payloads are slices of the request that carried them.
+//! Protobuf types: Temporal's public API (`temporal`, `google`, `grpc`) and Everstep's own messages (`everstep`).
+//!
+//! The crate has no server logic. Everything is generated except [`buffer`], [`codec`], [`weight`] and two messages
+//! ([`history`], [`failure`]). Maps are ordered, so that a message has the same encoding on every replica. Byte fields
+//! are [`bytes::Bytes`], so that payloads are slices of the request that carried them.
 #![allow(clippy::all, clippy::pedantic, rustdoc::all, reason = "generated code")]
 
 pub mod buffer;
@@ -12,8 +13,8 @@ pub mod weight;
 
 include!(concat!(env!("OUT_DIR"), "/all.rs"));
 
-/// The public API as an encoded `FileDescriptorSet`, with its options; what server reflection answers from.
+/// The public API as an encoded `FileDescriptorSet`, including its options. gRPC server reflection serves it.
 pub static PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public_descriptors.bin"));
 
-/// The same of all messages, Everstep's own included.
+/// All messages, including Everstep's own, as an encoded `FileDescriptorSet`.
 pub static ALL_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/all_descriptors.bin"));

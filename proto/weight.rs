@@ -1,4 +1,4 @@
-//! The weight of an encoded message: a measure of its parts, found without decoding it.
+//! The weight of an encoded message: an estimate of its decoding cost, computed without decoding it.
 //!
 //! The size of a message says little about the cost of decoding it: an empty payload has two bytes on the wire and a
 //! hundred in memory. A nested message weighs 1, an element of a list 2, an entry of a map 4, and a command or an event 6.
@@ -6,10 +6,10 @@
 
 use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, WireType};
 
-/// Depth below which nothing is counted. No decoder goes further.
+/// Maximum nesting depth that is weighed. Decoders refuse deeper messages anyway.
 const DEPTH_MAX: u32 = 200;
 
-/// A type of message. `build_shapes.rs` lists the constants.
+/// A message type that can be weighed. `build_shapes.rs` lists the constants.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape(usize);
 
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_count_and_bytes_do_not() {
+    fn weight_counts_nested_fields_and_ignores_payload_bytes() {
         assert_eq!(weight_of(vec![Payload::default(); 1000]), 1 + 2 * 1000);
         let data = Payloads { payloads: vec![Payload::default(); 1000] }.encode_to_vec().into();
         let metadata = [("encoding".to_owned(), "binary/protobuf".into())].into();
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_message_is_weighed_up_to_its_mistake() {
+    fn a_malformed_message_is_weighed_up_to_its_first_bad_field() {
         assert_eq!(Shape::HISTORY.weigh(&[0x0a, 0x00, 0x0a, 0x7f, 0x00]), 6);
     }
 }

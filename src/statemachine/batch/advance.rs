@@ -1,4 +1,7 @@
-//! Advances jobs: counts the results of targets, and stores the targets that are processed next.
+//! Advances batch jobs: counts the results of processed targets, and stores the targets to process next.
+//!
+//! Each Advance op names the job's turn that it was built for. A retry of the latest op is accepted without effect, and
+//! any other op for an old turn is ignored, so no result is counted twice after a leader change.
 
 use proto::everstep::batch::v1::{answer::Kind, Advance, Advanced, Answer, Failure, Job};
 use proto::temporal::api::enums::v1::BatchOperationState as State;
@@ -9,9 +12,9 @@ use crate::reject::Decided;
 use crate::tables::{self, RunKey};
 use crate::{text, Context};
 
-/// Number of failures that a job remembers. The others are only counted.
+/// Number of failure messages that a job keeps. Older failures are only counted.
 const FAILURES_MAX: usize = 20;
-/// Maximum length of a remembered failure.
+/// Maximum length of a stored failure message.
 const FAILURE_BYTES_MAX: usize = 500;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Advance) -> Decided<answer::Kind> {
@@ -41,7 +44,7 @@ fn advance(ctx: &mut Context<'_, '_>, op: &Advance) -> Decided<bool> {
         }
     }
     if !is_running(&job) && op.has_all {
-        // The last turn of a stopped job: what is left was never begun.
+        // This is a stopped job's last turn: the leader never began the remaining targets.
         tables::delete_batch_targets(ctx.txn, key)?;
     }
     tables::put_batch(ctx.txn, key, &job);

@@ -1,4 +1,4 @@
-//! Batch operations: jobs that apply one operation to many executions, those that match a query or those that are named.
+//! Batch operations: jobs that apply one operation to many executions, selected by a query or listed by id.
 //!
 //! ```text
 //!   start ─► RUNNING ─► effect: `src/batches` reads targets and proposes the operation for each
@@ -7,8 +7,8 @@
 //!               └── stop, or an error ──► FAILED ────┘
 //! ```
 //!
-//! The targets are stored before they are processed. So a new leader repeats exactly those whose results are missing, and
-//! the counts are right even for targets that no longer match the query after the operation.
+//! A job stores its targets before the leader processes them. So a new leader repeats exactly the targets without a
+//! result, and the counts are right even for targets that no longer match the query after the operation.
 
 mod advance;
 mod start;
@@ -80,7 +80,7 @@ pub fn type_of(operation: Option<&Operation>) -> BatchOperationType {
     }
 }
 
-/// Ends a job. The caller stores its row.
+/// Closes a job and sets its retention deadline. The caller stores the job's row.
 fn close(ctx: &mut Context<'_, '_>, key: RunKey, job: &mut Job, state: State) -> Decided<()> {
     let old = visible_key(key, job);
     running(key, job).delete(ctx.txn);
@@ -121,7 +121,7 @@ fn visible_key(key: RunKey, job: &Job) -> VisibleKey {
     VisibleKey { list: List::Batches.id(&job.namespace_id), closed, time, run: key }
 }
 
-/// Returns the information about a job that lists show.
+/// Returns a job's visibility record, which lists show.
 fn info(job: &Job, kind: Option<WorkflowType>) -> WorkflowExecutionInfo {
     let status = match job.state() {
         State::Running => Status::Running,

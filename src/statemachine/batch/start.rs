@@ -1,4 +1,4 @@
-//! Starts jobs. A job id can be used once, until the retention of its job has ended.
+//! Starts batch jobs. A job id cannot be reused until its job's retention has ended.
 
 use proto::everstep::batch::v1::{answer::Kind, Answer, Job, Start, Started};
 use proto::temporal::api::common::v1::WorkflowType;
@@ -43,7 +43,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<answer::Kind> {
     Ok(started)
 }
 
-/// The job id has a job, running or ended. Temporal's jobs are workflows, which the message shows.
+/// Returns the refusal for a job id that is in use. The message speaks of a workflow, as Temporal's jobs are workflows.
 fn in_use(job: &Job) -> Reject {
     let (what, why) = match is_running(job) {
         true => ("Workflow execution is already running.", ""),

@@ -1,4 +1,4 @@
-//! Stops jobs. The leader finishes the targets that it has begun, and reports them with a last turn.
+//! Stops batch jobs. The leader finishes the targets that it has begun, and reports their results in a last Advance op.
 
 use proto::everstep::batch::v1::{answer::Kind, Answer, Stop, Stopped};
 use proto::temporal::api::enums::v1::BatchOperationState as State;

@@ -1,5 +1,5 @@
-//! Completion callbacks: addresses that get a request when a workflow closes. They come with the start request, or with
-//! a later start request that uses the running workflow. The next run of a chain takes them over.
+//! Completion callbacks: URLs that get a request when a workflow closes. A start request attaches them, either to its
+//! new run or to the running workflow that it reuses. The next run of a chain inherits them.
 //!
 //! ```text
 //!   attach ─► STANDBY ──the run closes for good──► SCHEDULED ─► effects: the request ─► settle ─► SUCCEEDED | FAILED
@@ -25,13 +25,13 @@ use crate::{Fault, Kv};
 
 /// Maximum number of callbacks of a run (Temporal: `system.maxCallbacksPerWorkflow`).
 pub const PER_RUN_MAX: usize = 32;
-/// Backoff after the first failed attempt. It doubles with each further one.
+/// Backoff after the first failed attempt. It doubles with each further failure.
 const BACKOFF_FIRST: i64 = SECOND;
 const BACKOFF_MAX: i64 = HOUR;
 /// Maximum length of a destination in the ready table. The API refuses callbacks with longer ones.
 const DESTINATION_MAX: usize = 1000;
 
-/// Adds callbacks to a run. Part of applying its events.
+/// Adds callbacks to a run, while an event is applied to the run's rows.
 pub fn attach(txn: &mut Txn<'_>, run: &mut Run, sent: &[Callback], request_id: &str, time: i64) {
     for callback in sent {
         run.row.callbacks += 1;
@@ -97,14 +97,14 @@ fn ready_key(run: &Run, row: &state::Callback) -> CallbackKey {
     CallbackKey { destination, ready_time: row.ready_time, run: run.key, number: row.number }
 }
 
-/// Returns the encoded key that the ready row of a settled callback has, or had.
+/// Returns the encoded key of the ready row for the callback that a SettleCallback op names. The row may be gone.
 pub fn ready_key_of(kv: &dyn Kv, op: &SettleCallback) -> Result<Option<Vec<u8>>, Fault> {
     let Some(run) = run::find(kv, &op.namespace_id, &op.workflow_id, &op.run_id)? else { return Ok(None) };
     Ok(tables::callback(kv, run.key, op.number)?.map(|row| ready_key(&run, &row).encode()))
 }
 
-/// Returns the scheme, host and port of an address. Callbacks to the same destination are delivered together, since it
-/// may be unavailable as a whole.
+/// Returns a callback URL's scheme, host and port. Callbacks are grouped by this destination, so that an unavailable
+/// server does not delay the callbacks to other servers.
 pub fn destination(url: &str) -> &str {
     let host = url.find("://").map_or(0, |at| at + 3);
     let end = url.get(host..).and_then(|rest| rest.find(['/', '?', '#'])).map_or(url.len(), |at| host + at);
@@ -146,7 +146,7 @@ fn failure(op: &SettleCallback) -> Failure {
     }
 }
 
-/// Returns the backoff after this number of attempts.
+/// Returns the backoff after `attempts` failed attempts.
 fn backoff(attempts: i32) -> i64 {
     let doublings = (attempts - 1).clamp(0, 30);
     BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX)
@@ -163,7 +163,7 @@ fn deadline(run: &Run, row: &state::Callback) -> DeadlineKey {
     }
 }
 
-/// Ends the backoff after a failed attempt.
+/// Schedules a callback again when its backoff has ended.
 pub fn retry(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(row) = tables::callback(ctx.txn, key.run, key.entity as u64)? else { return Ok(()) };
     if row.state() == CallbackState::BackingOff && row.attempt as u64 == key.stamp {

@@ -1,5 +1,9 @@
-//! Handles due deadlines. The leader proposes a Tick when the earliest deadline is due. Applying it takes the due rows
-//! in order and calls the entity of each. A row with an old stamp is dropped: its entity has changed since.
+//! Fires deadlines: the timers, timeouts, retries and retention periods of a shard.
+//!
+//! Replicas have no clock, so time passes through the log: the leader proposes a Tick op when the earliest deadline is
+//! due. Applying the Tick deletes the due rows in time order and calls each row's entity. An entity ignores a deadline
+//! with an outdated stamp, because the entity has changed since the deadline was set. If rows may be left, the Tick's
+//! answer says so.
 
 use crate::op::{answer, Tick, TickAnswer};
 use crate::quarantine::{self, About, Subject, SubjectKind};
@@ -37,7 +41,7 @@ pub fn visit_due(kv: &dyn Kv, now: i64, max: usize, mut visit: impl FnMut(Subjec
     Ok(due.len() < max)
 }
 
-/// Returns what the run in the key of a deadline is; `None` if the deadline belongs to the shard.
+/// Returns the kind of subject that owns a deadline, or `None` if the deadline belongs to the shard itself.
 fn owner(key: &DeadlineKey) -> Option<SubjectKind> {
     use DeadlineKind::*;
     match key.kind {

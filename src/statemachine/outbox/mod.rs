@@ -1,13 +1,17 @@
-//! Messages between workflows, and between schedules and workflows, on the same shard or on different ones. The op that causes a message writes it, the
-//! leader delivers it until the target has applied it, and the target applies it once.
+//! Messages between workflows, and between schedules and workflows.
+//!
+//! An op can write only to its own shard, but the target of a child start or a signal may be on another shard. So the
+//! op stores a message in its shard's outbox, atomically with its other writes. The leader then proposes the message to
+//! the target's shard until it is acknowledged. Messages within one shard take the same path.
 //!
 //! ```text
 //!   source: send ─► Outbox row ─► effects: Deliver{from, id, floor} ─► target: Inbox row + the message's own effect
 //!              ◄─ AckOutbox ◄──────────── Done ◄──────────────────────┘   (delivered again: Done, nothing else)
 //! ```
 //!
-//! The target keeps a message's id in its inbox until the source's floor has passed it. From then on the source has no
-//! older message, and a late delivery by an earlier leader is recognised because its id is below the floor. A message
+//! A message may be delivered several times, so the target records its id in an inbox and applies it only once. To keep
+//! the inbox small, each delivery carries the source's floor: the lowest id still in its outbox. The target forgets ids
+//! below the floor and treats them all as applied, which also covers a late delivery by a former leader. A message
 //! never fails at its target: if the source needs a result, the target sends a message back.
 
 use bytes::Bytes;
@@ -24,8 +28,9 @@ pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
 /// Maximum number of inbox rows that one delivery removes.
 const RECORDS_REPLACED_MAX: usize = 1024;
 
-/// Returns the time of a proposal that may deliver a message, which is never before the message was sent. All shards of a
-/// backup end at the same time, so it never has a message without its cause. A source that is far ahead is not followed.
+/// Returns the time at which a proposal is applied: `now`, or the send time of its message if that is later. A backup
+/// restores all shards to the same moment, and must never contain a message's effect without its cause. A send time
+/// more than `CLOCKS_DIFFER_MAX` ahead is ignored, because the source's clock is wrong.
 pub fn not_before_sent(now: i64, format: Format, proposal: &Proposal) -> i64 {
     match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
         Some(Kind::Deliver(deliver))
@@ -48,7 +53,7 @@ pub fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, workflow_id: &str, ki
     Ok(id)
 }
 
-/// Withdraws a message that is no longer needed. It may have been delivered.
+/// Removes a message from the outbox that is no longer needed. The message may already have been delivered.
 pub fn withdraw(ctx: &mut Context<'_, '_>, id: u64) {
     if id != 0 {
         tables::delete_outbox(ctx.txn, id);
@@ -63,8 +68,8 @@ pub fn ack(ctx: &mut Context<'_, '_>, op: &AckOutbox) -> answer::Kind {
     answer::Kind::Done(Done {})
 }
 
-/// Applies messages from another shard or this one, in their order. After a Reject they are sent again. If only some are applied, the op
-/// is repeated for the rest.
+/// Applies delivered messages in order, skipping duplicates. If the op is rejected, the source sends the messages
+/// again. If only some messages are applied, the answer asks for the op to be proposed again.
 pub fn deliver(ctx: &mut Context<'_, '_>, op: &Deliver) -> Decided<answer::Kind> {
     let later = op.later.iter().filter(|_| ctx.format.has(Rule::DeliveryInBatches));
     let messages: Vec<_> = [(op.id, &op.op)].into_iter().chain(later.map(|later| (later.id, &later.op))).collect();
@@ -91,7 +96,8 @@ fn deliver_one(ctx: &mut Context<'_, '_>, from_shard: u32, id: u64, encoded: &By
     quarantine::guard_message(ctx, &message, encoded, receive)
 }
 
-/// Returns `false` if the message is refused or does not fit into the entry. The messages before it stay applied.
+/// Applies a further message of a delivery. Returns `false` and rolls back only this message if it is refused or
+/// exceeds the entry's budget.
 fn try_to_deliver(ctx: &mut Context<'_, '_>, from_shard: u32, id: u64, encoded: &Bytes) -> Decided<bool> {
     let mark = ctx.mark();
     match deliver_one(ctx, from_shard, id, encoded).and_then(|()| Ok(ctx.txn.budget.check()?)) {
@@ -104,13 +110,13 @@ fn try_to_deliver(ctx: &mut Context<'_, '_>, from_shard: u32, id: u64, encoded: 
     }
 }
 
-/// Decodes a message. Its size was checked when it was sent, so it is counted but not refused.
+/// Decodes a message and charges the entry's budget. It never fails for size, which was checked on sending.
 pub(crate) fn decode(ctx: &Context<'_, '_>, encoded: Bytes) -> Decided<Op> {
     ctx.txn.budget.spend_on_decoding(Shape::OP, &encoded).ok();
     Ok(Op::decode(encoded).map_err(|error| Reject::new(code::INTERNAL, error.to_string()))?)
 }
 
-/// Drops a message. If its sender waits for an answer, the answer is that it has failed.
+/// Drops a message without applying it. A sender that waits for a result is told that the message has failed.
 pub(crate) fn discard(ctx: &mut Context<'_, '_>, encoded: Bytes) -> Decided<()> {
     let Ok(message) = decode(ctx, encoded) else { return Ok(()) };
     match &message.kind {

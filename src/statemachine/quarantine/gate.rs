@@ -1,5 +1,8 @@
-//! Stands between an entry and each subject that it works on: notes the subject as the suspect of a failure, and keeps the work
-//! from a subject that is quarantined.
+//! Guards that wrap all work on a subject: ops, deadlines, messages and sweeps.
+//!
+//! Each guard records the subject as the suspect, so that a failure of the entry can be blamed on it. If the subject is
+//! quarantined, the guard refuses client requests and parks the leader's work: it moves the row that causes the work to
+//! the `Parked` table, so that the leader does not propose the same op for ever.
 
 use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
 use proto::temporal::api::common::v1::Priority;
@@ -11,11 +14,11 @@ use crate::reject::{code, Decided, Stop};
 use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, VisibleKey};
 use crate::{callback, paging, Context, Fault, Kv, Reject, Rule};
 
-/// Number of sweeps that fail on a subject before sweeps leave it out. The second one finds it quarantined, and so deletes it
+/// Number of failed sweeps after which sweeps skip a subject. The second sweep finds it quarantined, and deletes it
 /// in a simpler way.
 const FAILED_SWEEPS_MAX: u32 = 2;
 
-/// Notes the suspect, and returns its quarantine if it has one.
+/// Records the subject as the entry's suspect, and returns the subject's quarantine, if any.
 fn enter(ctx: &mut Context<'_, '_>, about: About) -> Decided<Option<Quarantine>> {
     let is_observed = ctx.txn.suspect.observer.is_some();
     ctx.txn.suspect.set(about.clone());
@@ -23,7 +26,7 @@ fn enter(ctx: &mut Context<'_, '_>, about: About) -> Decided<Option<Quarantine>>
     if !may_be_quarantined && !is_observed {
         return Ok(None);
     }
-    // An observer on one replica must not change what the entry spends.
+    // A read that only the observer needs must not be charged, or this replica would spend more than the others.
     let budget = (!may_be_quarantined).then(|| std::mem::take(&mut ctx.txn.budget));
     let subject = about.subject(ctx.txn)?;
     if let Some(budget) = budget {
@@ -59,7 +62,8 @@ pub fn is_quarantined(ctx: &mut Context<'_, '_>) -> Result<bool, Fault> {
     Ok(tables::quarantine(ctx.txn, subject)?.is_some_and(|row| !row.releasing))
 }
 
-/// Decides an op. If its subject is quarantined, only an op that ends the subject is decided, and ends the quarantine too.
+/// Decides an op, unless its subject is quarantined. Ops that terminate, delete or stop the subject are decided anyway,
+/// and release the quarantine if no open run is left.
 pub fn guard<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     kind: &Kind,
@@ -81,10 +85,10 @@ pub fn guard<'a, 'b>(
         let why = format!("{} is being released from quarantine; try again", super::describe(&subject));
         return Err(Reject::new(code::UNAVAILABLE, why).into());
     }
-    // Whatever changes the subject expects its ready rows in their places.
+    // The op expects to find the subject's ready rows in their usual tables.
     release::put_back_work(ctx, &row)?;
     if !row.releasing {
-        // The subject must end even if its rows exceed the budget, as those of an earlier format can.
+        // Ending the subject must succeed even if its rows exceed the budget, as rows from an earlier format can.
         ctx.txn.budget.lift();
     }
     let decided = decide(ctx);
@@ -102,14 +106,14 @@ pub fn guard<'a, 'b>(
     Ok(answer)
 }
 
-/// Returns whether a quarantine holds a workflow id without a run, such as that of a child whose start fails.
+/// Returns whether a quarantine is for a workflow id without a run, such as the id of a child whose start failed.
 fn is_only_an_id(ctx: &Context<'_, '_>, row: &Quarantine) -> Result<bool, Fault> {
     let subject = row.subject.clone().unwrap_or_default();
     Ok(!row.releasing && subject.kind() == SubjectKind::Workflow && !subject::exists(ctx.txn, &subject)?)
 }
 
-/// Ends those quarantines of a deleted namespace that no list has a row for. Returns whether the budget has left some for another
-/// entry.
+/// Releases a deleted namespace's quarantined workflow ids that have no run, and so no visibility row for the sweep to
+/// find. Returns whether another entry must continue because the budget ran out.
 pub(crate) fn remove_ids_with_namespace(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<bool> {
     if !any_quarantined(ctx)? {
         return Ok(false);
@@ -126,7 +130,8 @@ pub(crate) fn remove_ids_with_namespace(ctx: &mut Context<'_, '_>, namespace_id:
     Ok(next.is_some() && has_removed)
 }
 
-/// Returns whether the op would overtake the messages and timers that have waited for the release.
+/// Returns whether the op is a client's signal, cancel request or update. During a release, such an op would overtake
+/// the parked messages and timers.
 fn is_message_of_client(kind: &Kind) -> bool {
     matches!(
         kind,
@@ -150,7 +155,7 @@ fn ends_subject(kind: &Kind) -> bool {
     )
 }
 
-/// Returns whether the subject goes on after one of its runs was ended.
+/// Returns whether the subject still has an open run.
 fn has_open_run(ctx: &Context<'_, '_>, subject: &Subject) -> Result<bool, Fault> {
     let (namespace_id, id) = (&subject.namespace_id, &subject.id);
     Ok(match subject.kind() {
@@ -165,7 +170,7 @@ fn has_open_run(ctx: &Context<'_, '_>, subject: &Subject) -> Result<bool, Fault>
     })
 }
 
-/// Parks the row that has made the leader propose an op, so that it does not propose the op again.
+/// Parks the row that made the leader propose an op, so that the leader does not propose the op again.
 fn park_work(ctx: &mut Context<'_, '_>, row: &Quarantine, kind: &Kind) -> Decided<()> {
     let keys = match kind {
         Kind::StartTask(StartTask { task: Some(task), .. }) | Kind::UnqueueTask(UnqueueTask { task: Some(task) }) => {
@@ -190,7 +195,7 @@ fn park_work(ctx: &mut Context<'_, '_>, row: &Quarantine, kind: &Kind) -> Decide
     Ok(())
 }
 
-/// Returns the keys that the ready row of a task may have. The reference does not name its fairness key.
+/// Returns the possible keys of a task's ready row. A `TaskRef` lacks the fairness key, which is part of the row's key.
 fn ready_keys(kv: &dyn Kv, task: &TaskRef) -> Result<Vec<Vec<u8>>, Fault> {
     let Some(plain) = ReadyKey::of_task(task, String::new()) else { return Ok(Vec::new()) };
     if kv.get(&plain.encode())?.is_some() {
@@ -205,7 +210,7 @@ fn ready_keys(kv: &dyn Kv, task: &TaskRef) -> Result<Vec<Vec<u8>>, Fault> {
     Ok(lanes.map(|lane| ReadyKey { lane, ..plain.clone() }.encode()).collect())
 }
 
-/// Fires a deadline whose row is already deleted, or parks it.
+/// Fires a deadline, or parks it if its subject is quarantined. The caller has already deleted the deadline's row.
 pub fn guard_deadline<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     about: About,
@@ -218,7 +223,7 @@ pub fn guard_deadline<'a, 'b>(
             tables::put_parked(ctx.txn, row.number, Shelf::Deadlines, &key.encode(), name.into());
             return Ok(());
         }
-        // The parked messages may be the answers that a resync would ask for.
+        // Postpone a resync until the release is over: the parked messages may be the results that it would ask for.
         if matches!(key.kind, DeadlineKind::ResyncRun | DeadlineKind::ResyncSchedule) {
             DeadlineKey { due: ctx.now.saturating_add(release::RETRY_DELAY), ..*key }.put(ctx.txn, name);
             return Ok(());
@@ -228,7 +233,7 @@ pub fn guard_deadline<'a, 'b>(
     let mark = ctx.mark();
     let fired = fire(ctx, key, name);
     match leave(ctx, fired) {
-        // Refusing the Tick instead would keep every later deadline of the shard from firing.
+        // Quarantine the subject: refusing the whole Tick would keep the shard's later deadlines from firing.
         Err(Stop::Reject(reject)) if ctx.has(Rule::Quarantine) => {
             ctx.roll_back_to(mark);
             let row = impose(ctx, &about.subject(ctx.txn)?, "Tick", reject.message(), Role::Work)?;
@@ -239,7 +244,8 @@ pub fn guard_deadline<'a, 'b>(
     }
 }
 
-/// Applies a delivered message, or parks it. Until a release has applied all parked messages, new ones queue behind them.
+/// Applies a delivered message, or parks it if its target is quarantined. During a release, new messages queue behind
+/// the parked messages.
 pub(crate) fn guard_message<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     message: &Op,
@@ -266,17 +272,18 @@ pub(super) fn receive_parked(ctx: &mut Context<'_, '_>, subject: &Subject, encod
     leave(ctx, received)
 }
 
-/// What a sweep has done with a row of a list.
+/// Whether a sweep has processed a visibility row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Swept {
     Yes,
-    /// Nothing: sweeps keep failing on it.
+    /// The row was skipped, because sweeps keep failing on its subject.
     LeftOut,
-    /// Nothing, and a sweep has failed even after leaving it out, so its row in the list must not be read.
+    /// The row was skipped and must not be read: a sweep failed on it even while skipping its subject.
     Unreadable,
 }
 
-/// Does the work of a sweep on one row of a list. Being quarantined does not keep a subject from that.
+/// Runs a sweep's work on one visibility row, even if the subject is quarantined. Skips a subject on which
+/// `FAILED_SWEEPS_MAX` sweeps have failed.
 pub fn guard_sweep<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     key: &VisibleKey,
@@ -290,8 +297,8 @@ pub fn guard_sweep<'a, 'b>(
     leave(ctx, done).map(|()| Swept::Yes)
 }
 
-/// Deletes a subject with its namespace. Its quarantine ends too, without the parked messages. One that is left out is deleted
-/// after its release.
+/// Deletes a subject of a deleted namespace, and releases its quarantine, discarding the parked messages. If the sweep
+/// skips the subject, a deadline deletes the subject after its release.
 pub(crate) fn remove_with_namespace<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     key: &VisibleKey,

@@ -10,6 +10,11 @@
 //!
 //! Putting a subject in quarantine writes one row and reads none of the subject's own, since they may be what failed. Its
 //! deadlines and ready tasks stay where they are, and are parked when they come up. Reads are not affected.
+//!
+//! A bug that makes `apply` fail on a log entry fails on every replica, and would block the shard for good. Instead,
+//! the replicas agree to refuse the entry and quarantine its subject: the workflow or other entity that the entry was
+//! working on. The rest of the shard continues. `suspect` tracks the subject, `gate` keeps work away from it, and
+//! `release` lets the parked work continue.
 
 mod gate;
 pub mod release;
@@ -28,12 +33,13 @@ use crate::op::{answer, op::Kind};
 use crate::reject::{code, Decided};
 use crate::{op_metadata, tables, text, Context, Effect, Reject};
 
-/// Number of refused entries that a shard remembers, for replicas that were away.
+/// Number of refused entries that a shard remembers, so that replicas that were offline can learn of the refusals.
 const REFUSED_ENTRIES_KEPT: u64 = 10_000;
-/// Maximum length of a reason. The message of a panic may contain a whole payload.
+/// Maximum length of a stored failure reason. A panic message may contain a whole payload.
 pub const REASON_BYTES_MAX: usize = 500;
 
-/// Applies an entry that the replicas have agreed to refuse: quarantines what it failed on, and does nothing of its op.
+/// Applies a log entry that the replicas have agreed to refuse: skips its op, and quarantines the subject that it
+/// failed on.
 pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -> Decided<answer::Kind> {
     let mut totals = tables::quarantine_totals(ctx.txn)?;
     totals.refused_entries += 1;
@@ -50,7 +56,8 @@ pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -
     let Some(subject) = &refusal.subject else { return Ok(failed(&refusal.reason).into()) };
     let (own, role) = subject::of_op(kind);
     if own.as_ref().is_some_and(|own| own != subject) {
-        // The entry failed on a waiting task that it took along.
+        // The entry failed while starting another subject's waiting task for a reserved poller, so the op can be
+        // retried.
         impose(ctx, subject, "StartTask", &refusal.reason, Role::Work)?;
         ctx.repeat = true;
         return Ok(Reject::new(code::UNAVAILABLE, "the operation was not applied; try again").into());
@@ -63,8 +70,8 @@ pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -
     Ok(refusal_of_call(&row).into())
 }
 
-/// Refuses an op that has exceeded the budget and was rolled back. If the leader would propose it again, what it was working
-/// on is quarantined. All replicas count alike, so they need not agree on that first.
+/// Refuses an op that exceeded the entry's budget and was rolled back. If the leader would propose the op again, the
+/// op's subject is quarantined. All replicas count the budget alike, so they need no agreement first.
 pub fn refuse_costly(ctx: &mut Context<'_, '_>, kind: &Kind, why: String) -> Decided<answer::Kind> {
     let (_, role) = subject::of_op(kind);
     match ctx.txn.suspect.about().map(|about| about.subject(ctx.txn)).transpose()? {
@@ -103,7 +110,8 @@ fn impose(ctx: &mut Context<'_, '_>, subject: &Subject, op: &str, reason: &str, 
     Ok(row)
 }
 
-/// Returns the refusal of a call that the server failed on. SDKs do not retry its code, so the shard does not stop at it again.
+/// Returns the refusal for a request that the server failed on. SDKs do not retry FAILED_PRECONDITION, so the same
+/// request does not stall the shard again.
 fn failed(reason: &str) -> Reject {
     Reject::failed_precondition(format!("the operation was refused because the server failed on it: {reason}"))
 }

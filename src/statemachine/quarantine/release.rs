@@ -1,5 +1,9 @@
-//! Ends a quarantine: puts the parked rows back, and lets deadlines and messages take effect in the order of their times. That continues in later
-//! entries. Meanwhile workers are served again, and only new messages of clients have to wait.
+//! Releases a subject from quarantine.
+//!
+//! The parked rows may exceed one entry's budget, so a `Release` deadline continues the work in steps. Ready tasks and
+//! callbacks are put back first, so workers are served again. Then parked deadlines and messages take effect in time
+//! order. Until the last step, clients' signals, cancel requests and updates get UNAVAILABLE, because they would
+//! overtake the parked messages.
 
 use proto::everstep::quarantine::v1::Release;
 
@@ -10,7 +14,7 @@ use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, KeyReader, Read
 use crate::time::SECOND;
 use crate::{outbox, paging, standalone, task_queue, Context, Effect, Reject};
 
-/// Delay before a parked message is applied again that its target has refused, such as a signal to a run that is closing.
+/// Delay before retrying a parked message that its target refused, such as a signal to a closing run.
 pub(super) const RETRY_DELAY: i64 = SECOND;
 
 /// What happens to the parked messages.
@@ -41,11 +45,12 @@ pub(super) fn begin(ctx: &mut Context<'_, '_>, mut row: Quarantine, messages: Me
     continue_at(ctx, &row, ctx.now);
 }
 
-/// Drops the parked deadlines that mean nothing once the subject has ended. One of them may be what failed.
+/// Drops the parked deadlines that are obsolete once the subject has ended. Such a deadline may have caused the
+/// failure.
 pub(super) fn drop_moot_deadlines(ctx: &mut Context<'_, '_>, row: &Quarantine) -> Decided<()> {
     use DeadlineKind::*;
     let prefix = tables::shelf_key(row.number, Shelf::Deadlines);
-    // Those beyond the budget are put back, and do nothing.
+    // Deadlines that the budget does not reach are put back later, and fire without effect.
     paging::each_row(ctx, &prefix, &[], |ctx, parked, _| {
         let key = DeadlineKey::decode(parked.get(prefix.len()..).unwrap_or_default())?;
         let is_moot = match key.kind {
@@ -71,7 +76,7 @@ fn continue_at(ctx: &mut Context<'_, '_>, row: &Quarantine, due: i64) {
     key.put(ctx.txn, &format!("{kind} {namespace_id} {id}"));
 }
 
-/// Reads the value of a deadline row that `continue_at` has written.
+/// Parses the subject from the value of a `Release` deadline, as written by `continue_at`.
 fn subject_named(name: &str) -> Option<Subject> {
     let mut parts = name.splitn(3, ' ');
     Some(Subject { kind: parts.next()?.parse().ok()?, namespace_id: parts.next()?.into(), id: parts.next()?.into() })
@@ -98,8 +103,8 @@ pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decid
     Ok(())
 }
 
-/// Applies the first parked message, or puts back the deadlines that were due before it came. Returns the delay before the next step,
-/// or `None` if nothing is parked any more.
+/// Takes one step of a release: puts back the deadlines that were due before the first parked message arrived, or else
+/// applies that message. Returns the delay before the next step, or `None` if nothing is parked any more.
 fn advance(ctx: &mut Context<'_, '_>, row: &Quarantine, subject: &Subject) -> Decided<Option<i64>> {
     let Some((key, message)) = first_on(ctx, row, Shelf::Messages)? else {
         return Ok(put_back(ctx, row, Shelf::Deadlines, &[])?.map(|_| 0));
@@ -118,7 +123,7 @@ fn advance(ctx: &mut Context<'_, '_>, row: &Quarantine, subject: &Subject) -> De
         false => gate::receive_parked(ctx, subject, message),
     };
     match handled {
-        // The message may wait for a timeout.
+        // The target may accept the message only after a timeout has fired, so put all deadlines back and retry later.
         Err(Stop::Reject(_)) => {
             ctx.roll_back_to(mark);
             put_back(ctx, row, Shelf::Deadlines, &[])?;
@@ -133,7 +138,7 @@ fn first_on(ctx: &Context<'_, '_>, row: &Quarantine, shelf: Shelf) -> Decided<Op
     Ok(tables::first_row(ctx.txn, &prefix, &prefix_end(&prefix))?)
 }
 
-/// Puts back the deadlines up to a time, while the budget lasts. Returns whether there were any.
+/// Puts back the parked deadlines due up to `time`, while the budget lasts. Returns whether there were any.
 fn put_back_deadlines_until(ctx: &mut Context<'_, '_>, row: &Quarantine, time: i64) -> Decided<bool> {
     let (skipped, mut has_any) = (tables::shelf_key(row.number, Shelf::Deadlines).len(), false);
     while let Some((parked, value)) = first_on(ctx, row, Shelf::Deadlines)? {
@@ -150,7 +155,7 @@ fn put_back_deadlines_until(ctx: &mut Context<'_, '_>, row: &Quarantine, time: i
     Ok(has_any)
 }
 
-/// Puts back all rows that make the leader act. A run has a limited number of them.
+/// Puts back all parked ready tasks, ready callbacks and running batch jobs. A run has a limited number of such rows.
 pub(super) fn put_back_work(ctx: &mut Context<'_, '_>, row: &Quarantine) -> Decided<()> {
     let mut from = Some(Vec::new());
     while let Some(next) = from {
@@ -174,7 +179,7 @@ fn put_back(ctx: &mut Context<'_, '_>, row: &Quarantine, shelf: Shelf, from: &[u
     })
 }
 
-/// Tells the leader that a row of the shelf `Work` is back with this value, or that it is gone.
+/// Emits the effect that tells the leader about a row of the `Work` shelf: put back with `value`, or parked if `None`.
 pub(super) fn announce_work(ctx: &mut Context<'_, '_>, key: &[u8], value: Option<&[u8]>) -> Decided<()> {
     let is_in = |table: Table| key.get(2) == Some(&(table as u8));
     match value {

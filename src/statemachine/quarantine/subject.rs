@@ -1,4 +1,4 @@
-//! Finds the subject of an op, a message or a row.
+//! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
 use prost::Message;
 use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
@@ -9,7 +9,7 @@ use crate::op::{op::Kind, ChildRef, Deliver, NamespaceMetadata, Op, Proposal, Se
 use crate::tables::{self, List, RunKey, VisibleKey};
 use crate::{Fault, Kv};
 
-/// A subject, by its name or by the key of one of its runs. Finding the name costs a read, which most entries do not need.
+/// A subject, given by name or by a run's key. Resolving a key to the name costs a read, which most entries avoid.
 #[derive(Debug, Clone, PartialEq)]
 pub enum About {
     Named(Subject),
@@ -27,7 +27,7 @@ impl About {
         Self::Row(kind, key.run)
     }
 
-    /// Returns the subject. One whose row is missing or corrupt has no namespace, and its run id as its id.
+    /// Resolves the subject. If its row is missing or corrupt, the subject has no namespace, and the run id as its id.
     pub fn subject(&self, kv: &dyn Kv) -> Result<Subject, Fault> {
         let (kind, key) = match self {
             Self::Named(subject) => return Ok(subject.clone()),
@@ -41,7 +41,7 @@ impl About {
     }
 }
 
-/// Returns the namespace id and the id in the row of a run.
+/// Reads the namespace id and the workflow, schedule, activity or job id from a subject's row.
 fn ids(kv: &dyn Kv, kind: SubjectKind, key: RunKey) -> Result<Option<(String, String)>, Fault> {
     Ok(match kind {
         SubjectKind::Workflow => match tables::run(kv, key)? {
@@ -58,7 +58,7 @@ fn ids(kv: &dyn Kv, kind: SubjectKind, key: RunKey) -> Result<Option<(String, St
     })
 }
 
-/// Returns whether the shard has rows of the subject. One whose rows are corrupt exists.
+/// Returns whether the shard stores the subject. A subject with corrupt rows counts as stored.
 pub(super) fn exists(kv: &dyn Kv, subject: &Subject) -> Result<bool, Fault> {
     let (namespace_id, id) = (&subject.namespace_id, &subject.id);
     let found = match subject.kind() {
@@ -84,14 +84,14 @@ pub fn describe(subject: &Subject) -> String {
     format!("{kind} {:?}", subject.id)
 }
 
-/// Who proposes an op, which decides whether it comes again after a refusal.
+/// The proposer of an op, which determines whether the op is proposed again after a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// A client, a worker or an operator, who gets the refusal.
     Call,
-    /// The leader, for as long as a row asks for it.
+    /// The leader, which proposes the op again as long as the row that causes it exists, such as a due deadline.
     Work,
-    /// The leader, for a page of a list.
+    /// The leader, while it sweeps over visibility rows page by page.
     Sweep,
 }
 
@@ -153,7 +153,8 @@ fn of_delivery(deliver: &Deliver) -> Option<Subject> {
     of_message(&Op::decode(deliver.op.clone()).ok()?)
 }
 
-/// Returns the subjects that a proposal names: that of its op or its messages, and those whose waiting tasks it starts.
+/// Returns the subjects that a proposal names: the subject of its op or messages, and the owners of the waiting tasks
+/// that it starts.
 pub fn named_by(proposal: &Proposal) -> Vec<Subject> {
     let own = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
         Some(Kind::Deliver(deliver)) => of_delivery(deliver),
@@ -204,7 +205,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::Schedule(op) => of_schedule(op.kind.as_ref()?),
         Kind::Batch(op) => of_batch(op.kind.as_ref()?),
         Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
-        // These find their subjects themselves.
+        // These ops determine their subjects while they are applied.
         Kind::Deliver(_)
         | Kind::Tick(_)
         | Kind::ChangeRetention(_)

@@ -1,8 +1,8 @@
-//! Remembers what an entry is working on, so that the replica knows what to blame if the entry fails.
+//! Tracks the subject that a log entry is working on, so that the replica knows what to quarantine if the entry fails.
 
 use super::{About, Subject};
 
-/// Called when an entry has finished its work on a subject. Tests panic in it, as a bug in that work would.
+/// Called when an entry has finished its work on a subject. Tests panic here to simulate a bug.
 pub type Observer<'a> = dyn Fn(&Subject) + 'a;
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl Suspect<'_> {
         self.about = Some(about);
     }
 
-    /// Returns what the latest entry worked on last.
+    /// Returns the last subject that the latest entry worked on.
     pub fn about(&self) -> Option<&About> {
         self.about.as_ref()
     }

@@ -1,4 +1,4 @@
-//! The actions of a schedule: asks the shards of workflows to start and end them, and records their reports.
+//! A schedule's actions: sends the messages that start and stop its workflows, and records the workflows' reports.
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use proto::everstep::schedule::v1::{
@@ -18,7 +18,7 @@ use crate::time::SECOND;
 use crate::{op, outbox, retry_policy, Context, ScheduleEvent};
 use proto::everstep::schedule::v1::Ask;
 
-/// Asks the workflow's shard to start it.
+/// Records a new action, and sends the message that starts its workflow.
 pub fn start(
     ctx: &mut Context<'_, '_>,
     schedule: &mut Schedule,
@@ -54,7 +54,7 @@ fn reference(schedule: &Schedule, number: u64, overlapping: bool) -> ActionRef {
     ActionRef { schedule_id, id, number, overlapping }
 }
 
-/// Asks the shards of all open workflows for their state.
+/// Asks for a new report about each workflow that the schedule considers open.
 pub fn ask_again(ctx: &mut Context<'_, '_>, schedule: &Schedule) -> Decided<()> {
     for action in schedule.row.actions.iter().filter(|action| is_open(action)) {
         let ask = Ask {
@@ -86,7 +86,7 @@ fn request(
     let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
     let keeps_id = schedule.policies().keep_original_workflow_id;
     let workflow_id = if keeps_id { workflow.workflow_id } else { format!("{}-{time}", workflow.workflow_id) };
-    // Without the time in its id, every workflow has the id of the one before it.
+    // If the id lacks the nominal time, all the schedule's workflows share one id, so reuse must be allowed.
     let reuse = if start.manual || keeps_id { Reuse::AllowDuplicate } else { Reuse::RejectDuplicate };
     let mut retry_policy = workflow.retry_policy;
     if let Some(policy) = &mut retry_policy {
@@ -127,8 +127,8 @@ fn identity(schedule: &Schedule) -> String {
     format!("temporal-scheduler-{}-{}", schedule.namespace(), schedule.row.schedule_id)
 }
 
-/// Ends the running workflows that a later action does not want to overlap. A request is repeated while the action waits,
-/// because the workflow may have been starting before, or may have continued as new.
+/// Cancels or terminates the running workflows that a later action must not overlap. The request is sent again while
+/// the action waits, because the workflow may still have been starting, or may have continued as new.
 pub fn end_running(ctx: &mut Context<'_, '_>, schedule: &Schedule, ending: Ending) -> Decided<()> {
     let is_running = |action: &&Action| is_open(action) && !is_starting(action) && !action.overlapping;
     for action in schedule.row.actions.iter().filter(is_running) {
@@ -148,7 +148,7 @@ pub fn end_running(ctx: &mut Context<'_, '_>, schedule: &Schedule, ending: Endin
 pub fn started(ctx: &mut Context<'_, '_>, report: &ReportStart) -> Decided<()> {
     let reference = report.action.clone().unwrap_or_default();
     let Some(mut schedule) = Schedule::of_action(ctx.txn, &report.namespace_id, &reference)? else { return Ok(()) };
-    // The report of the end may have come first.
+    // The workflow's close report may have arrived before this start report.
     let starting = |action: &Action| action.number == reference.number && is_starting(action);
     let Some(at) = schedule.row.actions.iter().position(starting) else { return Ok(()) };
     if report.run_id.is_empty() {
@@ -166,7 +166,7 @@ fn record_start(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, at: usize, r
     action.start_time = time;
     action.status = Status::Running as i32;
     action.outbox_id = 0;
-    // Backfills are due in the past, and nobody waits for a trigger's time.
+    // Manual actions never count as late: backfills are due in the past, and triggers have no planned time.
     let late = if action.manual { 0 } else { time.saturating_sub(action.due).max(0) };
     schedule.row.action_count += 1;
     schedule.row.last_event_time = ctx.now;
@@ -188,7 +188,7 @@ pub fn closed(ctx: &mut Context<'_, '_>, report: &ReportClose) -> Decided<()> {
                 action.status = report.status;
             }
         }
-        // Overlapping workflows are forgotten once enough others have started.
+        // The schedule forgets overlapping workflows once enough newer workflows have started.
         None if reference.overlapping => {}
         None => return Ok(()),
     }
@@ -201,7 +201,7 @@ pub fn closed(ctx: &mut Context<'_, '_>, report: &ReportClose) -> Decided<()> {
     advance::advance(ctx, schedule)
 }
 
-/// Keeps the result or the failure for the next workflow. A failure leaves the last result in place.
+/// Stores a workflow's result or failure, to pass to the schedule's next workflow. A failure keeps the last result.
 fn record_outcome(schedule: &mut Schedule, report: &ReportClose) {
     match report.status() {
         Status::Completed => {

@@ -1,4 +1,4 @@
-//! Does everything that a schedule can do now, and sets the deadline for the rest.
+//! Advances a schedule: starts the actions that are due, and sets the deadline for its next work.
 
 use proto::everstep::schedule::v1::WaitingStart;
 
@@ -8,13 +8,13 @@ use crate::time::DAY;
 use crate::Context;
 use prost::Message;
 
-/// Time for which a schedule is kept after it could act for the last time.
+/// How long a schedule without further actions is kept after its last event.
 const RETENTION: i64 = 7 * DAY;
-/// Size that a message has besides the definition of its workflow, about.
+/// Approximate size of a start message without the workflow's definition.
 const MESSAGE_BYTES_MIN: u64 = 512;
 
-/// Handles what is due, starts the workflows whose turn has come, and stores the schedule. Deletes it if it could not act
-/// any more for some time.
+/// Queues the due actions, starts the workflows that the overlap policy allows, and stores the schedule. Deletes a
+/// schedule that has no further actions once `RETENTION` has passed.
 pub fn advance(ctx: &mut Context<'_, '_>, mut schedule: Schedule) -> Decided<()> {
     if schedule.is_deleted() {
         return schedule.remove(ctx);
@@ -36,7 +36,8 @@ fn start_waiting(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Decided<
     loop {
         let mut waiting = std::mem::take(&mut schedule.row.waiting);
         let is_busy = schedule.is_busy();
-        // A paused schedule drops its own actions when their turn comes.
+        // A paused or exhausted schedule drops its waiting actions when they could start, except triggers and
+        // backfills.
         if !is_busy && !schedule.may_act() {
             waiting.retain(|start| start.manual);
         }
@@ -57,17 +58,18 @@ fn start_waiting(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Decided<
         if let Some(ending) = turn.ending {
             action::end_running(ctx, schedule, ending)?;
         }
-        // The last of the remaining actions was used up. Triggered ones may still start.
+        // A refused start means that the schedule has used up its actions. Loop again: triggered actions may still
+        // start.
         if !is_refused {
             return Ok(());
         }
     }
 }
 
-/// Returns how many workflows one entry starts at most; each message has the workflow's input. The report of a start wakes the
-/// schedule for further ones.
+/// Returns how many workflows fit into one entry's budget, as each start message holds the workflow's input. The start
+/// reports wake the schedule to start the rest.
 fn affordable_starts(ctx: &Context<'_, '_>, schedule: &Schedule) -> usize {
-    // A message is in memory three times, and may have a part to copy for every few bytes.
+    // A message is held in memory three times, and copying it may cost a step for every few bytes.
     let bytes = schedule.workflow().map_or(0, Message::encoded_len) as u64 + MESSAGE_BYTES_MIN;
     let part = ctx.txn.budget.size().part(8);
     usize::try_from((part.bytes / (3 * bytes)).min(part.steps / (bytes / 4))).unwrap_or(usize::MAX).max(1)

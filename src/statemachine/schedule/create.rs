@@ -72,7 +72,7 @@ fn already_registered(schedule_id: &str) -> Reject {
     )
 }
 
-/// Returns a definition with all its parts. Temporal shows the defaults of policies in descriptions.
+/// Returns a schedule's definition with defaults filled in, because Temporal's DescribeSchedule shows default policies.
 pub fn with_defaults(definition: Option<Definition>) -> Definition {
     let mut definition = definition.unwrap_or_default();
     definition.spec.get_or_insert_default();

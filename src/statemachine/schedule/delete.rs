@@ -1,4 +1,4 @@
-//! Deletes schedules. The workflows that they have started go on.
+//! Deletes schedules. Workflows that a deleted schedule has started keep running.
 
 use proto::everstep::schedule::v1::{Delete, Schedule as Row};
 
@@ -8,10 +8,10 @@ use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::{Context, Fault};
 
-/// Time for which a deleted schedule is remembered. No call is repeated for as long.
+/// How long a deleted schedule's row is kept to recognise retries. No request is retried for this long.
 const REMEMBERED: i64 = 120 * SECOND;
 
-/// Deletes the schedule with this UUID, unless that was done before.
+/// Deletes the schedule with the op's UUID. Does nothing if that schedule is already deleted.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Delete) -> Decided<answer::Kind> {
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no namespace"))?;
     let found = Schedule::stored_by_id(ctx.txn, &namespace.id, &op.schedule_id)?;

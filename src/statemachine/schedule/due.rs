@@ -1,5 +1,9 @@
-//! Turns times that have come, and the times of backfills, into actions that wait for their turn. One operation handles a
-//! limited number of times, so that a schedule with a long past does not block its shard.
+//! Turns a schedule's due times and backfills into waiting actions.
+//!
+//! A schedule may be far behind, or backfill years, and finding even one matching time can be expensive. So that it
+//! does not block its shard, one op handles at most `TIMES_MAX` times within a share of the entry's budget. The
+//! schedule's row records how far the search got (`handled`, or a backfill's `after`), and its deadline continues from
+//! there.
 
 use proto::everstep::schedule::v1::{Backfill, WaitingStart};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
@@ -12,29 +16,29 @@ use crate::budget::{Budget, Cost};
 use crate::time::{nanos_or_zero, MILLISECOND, SECOND};
 use crate::{Context, Rule, ScheduleEvent};
 
-/// Maximum number of times that one operation handles.
+/// Maximum number of schedule times that one op turns into actions.
 const TIMES_MAX: usize = 1000;
-/// Maximum number of workflows of a schedule that start at the same time.
+/// Maximum number of a schedule's workflows whose start has been sent but not reported yet.
 const STARTING_MAX: usize = 64;
-/// Number of waiting actions that are looked at in one step of the budget.
+/// Number of waiting actions that can be scanned for one step of the entry's budget.
 const WAITING_COUNTED_PER_STEP: usize = 16;
-/// Time between two workflows of backfills that may overlap (Temporal starts 10 a second in a namespace), and the number of them that
-/// start without waiting.
+/// Rate limit for backfills whose workflows may overlap: the interval between two starts, and the burst that starts
+/// without waiting. Temporal starts 10 per second in a namespace.
 const BACKFILL_INTERVAL: i64 = 100 * MILLISECOND;
 const BACKFILL_BURST: i64 = 100;
 /// Due time of a schedule without further times.
 const NEVER: i64 = i64::MAX;
-/// Pause before a search continues that has run out of budget, so that one schedule never occupies its shard.
+/// Delay before continuing a search that ran out of budget, so that one schedule never monopolises its shard.
 const SEARCH_PAUSE: i64 = 10 * MILLISECOND;
 
-/// Whether an operation has found all times that it was looking for.
+/// Whether a search for schedule times finished or ran out of budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Searched {
     Enough,
     OutOfBudget,
 }
 
-/// Adds the actions whose time has come. Those that are due longer than the catch-up window are only counted.
+/// Queues the actions that are due. Actions overdue by more than the catch-up window are only counted as missed.
 pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
     if schedule.row.next_due > ctx.now || !schedule.may_act() {
         return Searched::Enough;
@@ -65,8 +69,8 @@ pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
     Searched::Enough
 }
 
-/// Notes when the schedule must look for its times again. A search that ran out of budget continues once the time that it has
-/// reached has come, so a schedule that excludes nearly everything costs little once it has caught up.
+/// Records when the schedule must next search for its times. A search that ran out of budget in the future resumes only
+/// when the clock reaches that point, so a schedule that excludes nearly all times costs little once it has caught up.
 fn note_next(schedule: &mut Schedule, next: Next, now: i64) -> Searched {
     schedule.row.next_due = match next {
         Next::Time(time) => time.due,
@@ -82,7 +86,7 @@ fn note_next(schedule: &mut Schedule, next: Next, now: i64) -> Searched {
     Searched::Enough
 }
 
-/// Adds actions of the oldest backfills, as long as half of the waiting places are free.
+/// Queues actions from the oldest backfills, as far as the waiting list's capacity and the backfill rate allow.
 pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
     if schedule.row.backfills.is_empty() {
         return Searched::Enough;
@@ -118,7 +122,7 @@ pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Sea
     Searched::Enough
 }
 
-/// Returns the number of actions with this policy that can be added now, or `None` if the policy sets no limit.
+/// Returns how many more actions with this overlap policy can be queued, or `None` if the policy sets no limit.
 fn room(schedule: &Schedule, policy: Policy) -> Option<usize> {
     let is_overlapping = |policy| schedule.resolved(policy) == Policy::AllowAll;
     let waiting = || schedule.row.waiting.iter().filter(|start| is_overlapping(start.overlap_policy())).count();
@@ -129,7 +133,8 @@ fn may_overlap(schedule: &Schedule, backfill: &Backfill) -> bool {
     schedule.resolved(backfill.overlap_policy()) == Policy::AllowAll
 }
 
-/// Returns the time from which the rate allows another action of the backfill. Other policies run one workflow at a time anyway.
+/// Returns when the rate limit allows a backfill's next action. Only overlapping backfills are limited: the other
+/// policies run one workflow at a time anyway.
 fn next_backfill_time(schedule: &Schedule, backfill: &Backfill) -> i64 {
     match may_overlap(schedule, backfill) && schedule.row.backfilled_until != 0 {
         true => schedule.row.backfilled_until.saturating_sub((BACKFILL_BURST - 1) * BACKFILL_INTERVAL),
@@ -157,8 +162,8 @@ pub fn starts_left(schedule: &Schedule) -> usize {
     STARTING_MAX.saturating_sub(schedule.starting())
 }
 
-/// Returns the time of the next work: now if something is left to do, or the next time of the specification. While too
-/// many workflows start, their reports wake the schedule.
+/// Returns when the schedule must wake next: at once if work is left, otherwise at its next due time. Returns `None` if
+/// it has nothing to do, or if `STARTING_MAX` workflows are starting; their reports then wake the schedule.
 pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: Searched) -> Option<i64> {
     if starts_left(schedule) == 0 {
         return None;
@@ -178,21 +183,23 @@ pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: S
     own.into_iter().chain(backfill).min()
 }
 
-/// Lets a schedule act from now on, after a pause or with other times.
+/// Skips a schedule's past times, so that it acts only from now on. Used after a pause or a change of its
+/// specification.
 pub fn resume(ctx: &Context<'_, '_>, schedule: &mut Schedule) {
     let handled = resumed(schedule, &Search::new(ctx, schedule), &ctx.txn.budget, ctx.now);
     schedule.set_handled(handled);
 }
 
-/// Returns the time until which all nominal times count as handled if the schedule acts again from now on.
+/// Returns the `handled` watermark for a schedule that resumes at `now`. A past nominal time stays unhandled if jitter
+/// has moved it into the future.
 fn resumed(schedule: &Schedule, search: &Search, budget: &Budget, now: i64) -> i64 {
     let jitter = nanos_or_zero(schedule.spec().jitter.as_ref());
     let pending = (jitter > 0).then(|| last_until(search, budget, now, jitter)).flatten().filter(|time| time.due > now);
     schedule.row.handled.max(pending.map_or(now, |time| time.nominal - 1))
 }
 
-/// Returns the last time whose nominal time is at most `jitter` before `now`. Only this one can still be due: jitter
-/// never goes beyond the next nominal time. Returns `None` too if the budget does not suffice to find it.
+/// Returns the last schedule time whose nominal time is at most `jitter` before `now`. No earlier time can still be
+/// due, because jitter never reaches the next nominal time. Also returns `None` if the budget runs out.
 fn last_until(search: &Search, budget: &Budget, now: i64, jitter: i64) -> Option<Time> {
     let first_after = |after| match search.next(budget, after, now) {
         Next::Time(time) if time.nominal <= now => Some(time),
@@ -200,7 +207,7 @@ fn last_until(search: &Search, budget: &Budget, now: i64, jitter: i64) -> Option
     };
     let (mut before, mut after) = (now.saturating_sub(jitter), now);
     let mut last = first_after(before)?;
-    // Nominal times are whole seconds, so a second contains one of them at most.
+    // Binary search. Nominal times are whole seconds, so it can stop at an interval of one second.
     while after - before > SECOND {
         let middle = before + (after - before) / 2;
         match first_after(middle) {
@@ -212,7 +219,7 @@ fn last_until(search: &Search, budget: &Budget, now: i64, jitter: i64) -> Option
     Some(last)
 }
 
-/// Returns the next times at which the schedule will act: `max` of them, or fewer if finding them takes more than about `steps`.
+/// Returns the schedule's next `max` action times, or fewer if the search takes more than about `steps` budget steps.
 pub fn upcoming(schedule: &Schedule, now: i64, max: usize, steps: u64) -> Vec<i64> {
     let budget = Budget::new(Cost { steps: steps.saturating_mul(search::BUDGET_PART), ..Cost::UNLIMITED });
     let search = Search::within(&budget, schedule);

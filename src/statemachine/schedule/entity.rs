@@ -17,7 +17,7 @@ use crate::time::timestamp;
 use crate::visibility::attributes::type_name;
 use crate::{outbox, visibility, Context, Effect, Fault, Kv, Reject, ScheduleEvent};
 
-/// Number of calls that a schedule remembers, to recognise repeated ones. A call is repeated for up to half a minute.
+/// Number of requests that a schedule remembers to recognise retries. A request is retried for up to half a minute.
 const CALLS_MAX: usize = 128;
 /// Workflow type that Temporal gives its schedules in lists.
 const TYPE: &str = "temporal-sys-scheduler-workflow";
@@ -44,7 +44,7 @@ impl Schedule {
         }
     }
 
-    /// Returns the schedule with this id, or the refusal of a call that needs it.
+    /// Returns the schedule with this id, or a NOT_FOUND Reject if it is missing or deleted.
     pub fn load(kv: &dyn Kv, namespace_id: &str, schedule_id: &str) -> Decided<Self> {
         let found = Self::stored_by_id(kv, namespace_id, schedule_id)?.filter(|found| !found.is_deleted());
         found.ok_or_else(|| Reject::not_found("schedule not found").into())
@@ -68,7 +68,7 @@ impl Schedule {
         self.row.namespace.as_ref().map(|namespace| namespace.name.as_str()).unwrap_or_default()
     }
 
-    /// Returns whether this call was applied before, and remembers it if not.
+    /// Returns whether a request with this op id or request id was applied before, and remembers the request if not.
     pub fn seen_before(&mut self, op_id: &[u8], request_id: &str) -> bool {
         let is_same = |call: &RecentCall| {
             call.op_id == op_id && !op_id.is_empty() || call.request_id == request_id && !request_id.is_empty()
@@ -89,7 +89,7 @@ impl Schedule {
         self.row.schedule.as_ref().and_then(|schedule| schedule.spec.clone()).unwrap_or_default()
     }
 
-    /// Returns the times of the specification, or `None` if this program does not know its time zone.
+    /// Returns the times of the specification, or `None` if this binary does not know its time zone.
     pub fn times(&self) -> Option<Times> {
         let seed = format!("{}-{}", self.namespace_id(), self.row.schedule_id);
         Times::new(&self.spec(), &seed).ok()
@@ -114,7 +114,7 @@ impl Schedule {
         }
     }
 
-    /// Marks all nominal times until this one as handled.
+    /// Marks all nominal times up to `nominal` as handled.
     pub fn set_handled(&mut self, nominal: i64) {
         self.row.handled = nominal;
         self.row.next_due = 0;
@@ -126,7 +126,8 @@ impl Schedule {
         state.is_none_or(|state| !state.paused && (!state.limited_actions || state.remaining_actions > 0))
     }
 
-    /// Takes one of the remaining actions. Returns false if the start must not happen any more.
+    /// Uses up one of the schedule's remaining actions; manual starts are free. Returns false if the schedule is paused
+    /// or has no actions left.
     pub fn use_action(&mut self, start: &WaitingStart) -> bool {
         if start.manual {
             return true;
@@ -141,7 +142,7 @@ impl Schedule {
         true
     }
 
-    /// Adds an action to those that wait for their turn.
+    /// Appends an action to the waiting list. If the list is full, the action is dropped and counted.
     pub fn wait(&mut self, ctx: &mut Context<'_, '_>, start: WaitingStart) {
         if self.row.waiting.len() < WAITING_MAX {
             return self.row.waiting.push(start);
@@ -154,7 +155,7 @@ impl Schedule {
         ctx.txn.effect(Effect::ScheduleCounted { namespace: self.namespace().into(), what });
     }
 
-    /// Returns the policy for a start that has this one.
+    /// Resolves an action's overlap policy: an unspecified policy means the schedule's policy.
     pub fn resolved(&self, policy: Policy) -> Policy {
         match policy {
             Policy::Unspecified => self.policies().overlap_policy(),
@@ -180,7 +181,7 @@ impl Schedule {
         row.actions.iter().any(is_open) || !row.waiting.is_empty() || !row.backfills.is_empty()
     }
 
-    /// Forgets old actions, except for those that others wait for.
+    /// Forgets all but the latest `RECENT_MAX` started actions. Open workflows that block other actions are kept.
     pub fn forget_actions(&mut self) {
         let started = self.row.actions.iter().filter(|action| !is_starting(action)).count();
         let mut old = started.saturating_sub(RECENT_MAX);
@@ -198,7 +199,8 @@ impl Schedule {
         VisibleKey { list, closed: false, time: self.row.create_time, run: self.key }
     }
 
-    /// Writes the row for lists, which has what queries can name. Lists read the rest from the schedule.
+    /// Writes the schedule's visibility row, with the fields that queries can filter on. Lists read the other fields
+    /// from the schedule's own row.
     pub fn write_visible(&self, ctx: &mut Context<'_, '_>) -> Result<(), Fault> {
         let row = &self.row;
         let mut attributes = row.search_attributes.clone().unwrap_or_default();
@@ -218,7 +220,7 @@ impl Schedule {
         visibility::set(ctx, Some(key), Some((key, info)))
     }
 
-    /// Stores the schedule, which next wakes at this time; 0 means never.
+    /// Stores the schedule and sets its deadline to `wake_time`; 0 means never.
     pub fn store(mut self, ctx: &mut Context<'_, '_>, wake_time: i64) {
         if self.row.wake_time != wake_time {
             self.disarm(ctx);
@@ -240,7 +242,7 @@ impl Schedule {
         }
     }
 
-    /// Takes the schedule out of lists, and withdraws the starts that were not delivered yet.
+    /// Removes the schedule's visibility row, and withdraws its undelivered start messages.
     pub fn retire(&self, ctx: &mut Context<'_, '_>) -> Result<(), Fault> {
         for action in self.row.actions.iter().filter(|action| is_starting(action)) {
             outbox::withdraw(ctx, action.outbox_id);
@@ -267,7 +269,7 @@ pub fn is_open(action: &Action) -> bool {
     matches!(action.status(), Status::Unspecified | Status::Running)
 }
 
-/// Returns a search attribute's value.
+/// Encodes a search attribute's value as a typed payload.
 pub fn payload(kind: IndexedValueType, value: &serde_json::Value) -> Payload {
     let text = |text: &'static str| bytes::Bytes::from_static(text.as_bytes());
     Payload {

@@ -1,5 +1,8 @@
-//! Schedules: start workflows at the times of a specification. A schedule is a row in the shard of its id, and a deadline
-//! wakes it. Every arrow is a message through the outbox.
+//! Schedules: start workflows at the times of a specification.
+//!
+//! A schedule is a row in the shard that its id hashes to, woken by a deadline. Each due time, trigger or backfill
+//! becomes an action, which waits until the overlap policy lets it start a workflow. That workflow may be on another
+//! shard, so the named arrows below are outbox messages.
 //!
 //! ```text
 //!   deadline, trigger ──► waiting ── overlap policy ──► start
@@ -36,14 +39,14 @@ use crate::{Context, Reject, Rule};
 pub use due::upcoming;
 pub use entity::{is_open, is_starting, Schedule, PAUSED};
 
-/// Maximum number of actions that wait for their turn. Further ones are dropped and counted.
+/// Maximum number of a schedule's waiting actions. Further actions are dropped and counted.
 pub const WAITING_MAX: usize = 1000;
 /// Number of started actions that a schedule shows.
 pub const RECENT_MAX: usize = 10;
 /// Maximum number of backfills in progress. A patch with more is refused.
 pub const BACKFILLS_MAX: usize = 100;
 
-/// Applies a client's call.
+/// Applies a client's request to create, update, patch or delete a schedule.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
         Some(Kind::Create(op)) => create::decide(ctx, op),
@@ -60,7 +63,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
 /// Applies a message that an outbox delivered.
 pub fn deliver(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {
-        // This shard has not switched yet. The message is sent again.
+        // This shard is still on a format without schedules. The source sends the message again.
         _ if !ctx.has(Rule::Schedules) => Err(unknown().into()),
         Some(Kind::Start(message)) => workflow::start(ctx, message),
         Some(Kind::Stop(message)) => workflow::stop(ctx, message),
@@ -82,12 +85,12 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     advance::advance(ctx, schedule)
 }
 
-/// Asks again about the workflows that a schedule waits for, because shards have lost entries.
+/// Asks for new reports about a schedule's open workflows, because shards have lost log entries.
 pub fn ask_again(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     Schedule::stored(ctx.txn, key)?.map_or(Ok(()), |schedule| action::ask_again(ctx, &schedule))
 }
 
-/// Deletes all rows, because the namespace is deleted.
+/// Deletes a schedule's rows, because its namespace is deleted.
 pub fn remove(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     match Schedule::stored(ctx.txn, key)? {
         Some(schedule) => schedule.remove(ctx),
@@ -95,7 +98,7 @@ pub fn remove(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     }
 }
 
-/// Returns the purpose of a client's call.
+/// Classifies a schedule op as new work, running work or upkeep. On a nearly full disk, new work stops first.
 pub fn purpose(op: &Op) -> Purpose {
     match &op.kind {
         Some(Kind::Create(_)) => Purpose::New,

@@ -4,19 +4,19 @@
 use proto::everstep::schedule::v1::WaitingStart;
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 
-/// Way to end a running workflow. If several are asked for, the last of this list is chosen.
+/// How to end a running workflow. If actions ask for both, termination wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
     Cancel,
     Terminate,
 }
 
-/// The result for all waiting actions.
+/// The outcome of applying the overlap policies to a schedule's waiting actions.
 #[derive(Debug, Default, PartialEq)]
 pub struct Turn {
-    /// Actions that start whatever runs.
+    /// Actions that start even if other workflows are running.
     pub overlapping: Vec<WaitingStart>,
-    /// The action that starts because no other one runs.
+    /// The action that starts because no other workflow is running.
     pub alone: Option<WaitingStart>,
     pub waiting: Vec<WaitingStart>,
     pub skipped: i64,
@@ -47,7 +47,7 @@ pub fn turn(waiting: Vec<WaitingStart>, is_busy: bool, starts_max: usize, resolv
                 turn.ending = turn.ending.max(Some(ending));
                 turn.waiting.push(start);
             }
-            // The other one has not started yet: this one takes its place.
+            // No workflow is running: this action replaces the action that was about to start.
             Policy::CancelOther | Policy::TerminateOther => {
                 turn.alone = Some(start);
                 turn.skipped += 1;

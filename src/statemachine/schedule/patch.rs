@@ -1,4 +1,4 @@
-//! Changes a schedule in one respect: triggers an action, backfills, pauses or continues.
+//! Patches a schedule: triggers an action, adds backfills, pauses or unpauses.
 
 use proto::everstep::schedule::v1::{Backfill, Patch, WaitingStart};
 use proto::temporal::api::schedule::v1::SchedulePatch;

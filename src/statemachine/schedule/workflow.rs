@@ -1,4 +1,5 @@
-//! Runs at the workflow that a schedule starts: creates it, ends it if the schedule asks for that, and reports its end.
+//! The workflow's side of a schedule: creates a scheduled workflow, stops it at the schedule's request, and reports its
+//! start and end to the schedule.
 
 use proto::everstep::schedule::v1::{op::Kind, Ask, Op, ReportClose, ReportStart, Start, Stop};
 use proto::temporal::api::enums::v1::WorkflowIdConflictPolicy as Conflict;
@@ -32,7 +33,7 @@ pub fn start(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<()> {
     report_start(ctx, message, run_id)
 }
 
-/// Reports a start that is dropped as refused.
+/// Handles a discarded schedule message: a discarded start is reported to the schedule as refused.
 pub fn discard(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {
         Some(Kind::Start(message)) => report_start(ctx, message, String::new()),
@@ -52,7 +53,7 @@ fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, schedule_id: &str, kind: 
     Ok(())
 }
 
-/// Returns the id of the new run.
+/// Creates the scheduled workflow unless a retry finds it, and returns its first run's id.
 fn create(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<String> {
     let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("scheduled start", "no namespace"))?;
     let request = message.request.as_ref().ok_or_else(|| Fault::corrupt("scheduled start", "no request"))?;
@@ -101,8 +102,8 @@ pub fn report_close(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     report_end(ctx, run, run.new_events())
 }
 
-/// Reports the state of a workflow again. One that this shard does not have counts as refused or, if its start was reported, as
-/// terminated.
+/// Reports a scheduled workflow's state again. A workflow that this shard does not have is reported as refused or, if
+/// its start was reported before, as terminated.
 pub fn report_again(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
     let Ask { namespace_id, action, workflow_id, first_run_id } = message.clone();
     let schedule_id = action.as_ref().map(|action| action.schedule_id.clone()).unwrap_or_default();
@@ -136,7 +137,7 @@ pub fn report_again(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
     send(ctx, &message.namespace_id, &schedule_id, report)
 }
 
-/// Reports the end of a chain. `events` are the last ones of its last run.
+/// Reports the end of a chain of runs to its schedule, if any. `events` are the final events of the last run.
 fn report_end<'e>(ctx: &mut Context<'_, '_>, run: &Run, events: impl Iterator<Item = &'e HistoryEvent>) -> Decided<()> {
     use Attributes as A;
     let Some(action) = run.row.schedule_action.clone() else { return Ok(()) };

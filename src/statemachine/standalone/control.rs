@@ -1,5 +1,5 @@
-//! Operators' commands for standalone activities: pause, unpause, reset and changed options. The rules are those of a
-//! workflow's activities.
+//! Pauses, unpauses and resets standalone activities, and changes their options, by the same rules as for a workflow's
+//! activities.
 
 use proto::everstep::standalone::v1::{answer, Answer, Pause, Reset, Unpause, UpdateOptions};
 use proto::temporal::api::activity::v1::ActivityOptions;
@@ -58,7 +58,7 @@ pub fn reset(ctx: &mut Context<'_, '_>, op: &Reset) -> Decided<op::answer::Kind>
     })
 }
 
-/// Applies a change to an open activity, unless this call was applied before.
+/// Applies a change to an open activity, unless this request was applied before.
 fn change(
     ctx: &mut Context<'_, '_>,
     namespace: Option<&NamespaceMetadata>,
@@ -109,7 +109,7 @@ pub fn update_options(ctx: &mut Context<'_, '_>, op: &UpdateOptions) -> Decided<
     Ok(op::answer::Kind::Standalone(Answer { kind: Some(answer::Kind::Options(options)) }))
 }
 
-/// Returns the new start delay, if the request changes it. It has no meaning once a worker has started the first attempt.
+/// Returns the new start delay, if the request changes it. The delay cannot change once the first attempt has started.
 fn start_delay_asked(
     ctx: &Context<'_, '_>,
     execution: &Execution,

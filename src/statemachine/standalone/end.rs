@@ -18,11 +18,11 @@ use crate::time::SECOND;
 use crate::{Context, Fault, Reject, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
-/// Time for which the id of a deleted execution remembers its calls. No node repeats a call for as long.
+/// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.
 const CALLS_KEPT: i64 = 120 * SECOND;
 
-/// Requests the cancellation. An activity that no worker has started closes at once. A started one learns of the request
-/// from its next heartbeat.
+/// Requests an activity's cancellation. An activity that no worker has started closes at once; otherwise the worker
+/// learns of the request from its next heartbeat.
 pub fn request_cancel(ctx: &mut Context<'_, '_>, op: &RequestCancel) -> Decided<answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
@@ -55,7 +55,7 @@ pub fn request_cancel(ctx: &mut Context<'_, '_>, op: &RequestCancel) -> Decided<
     DONE
 }
 
-/// Returns a text as payloads with the encoding of the SDKs.
+/// Encodes a text as JSON payloads, as the SDKs do.
 fn text_payloads(text: &str) -> Payloads {
     let payload = Payload {
         metadata: [("encoding".to_owned(), Bytes::from_static(b"json/plain"))].into(),
@@ -97,7 +97,8 @@ pub fn terminate(ctx: &mut Context<'_, '_>, op: &Terminate) -> Decided<answer::K
     DONE
 }
 
-/// Deletes an execution, open or closed. Its ids stay for a while, so that a repeated call does not delete a newer run.
+/// Deletes an execution, open or closed. Its ids stay for a while, so that a retried request does not delete a newer
+/// run.
 pub fn delete(ctx: &mut Context<'_, '_>, op: &Delete) -> Decided<answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
@@ -123,7 +124,7 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &Delete) -> Decided<answer::Kind> {
     DONE
 }
 
-/// Deletes the tasks, deadlines, the entry in the list and all rows, except those with the ids.
+/// Deletes an execution's tasks, deadlines, visibility row, attempt state and definition. The rows with its ids stay.
 fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
     if execution.row.removal_due != 0 {
         removal(execution).delete(ctx.txn);
@@ -138,7 +139,7 @@ fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
     list_entry::remove(ctx, execution)
 }
 
-/// Deletes all rows.
+/// Deletes all rows of an execution.
 pub fn remove(ctx: &mut Context<'_, '_>, mut execution: Execution) -> Decided<()> {
     clear(ctx, &mut execution)?;
     tables::delete_standalone(ctx.txn, execution.key);
@@ -154,15 +155,15 @@ fn removal(execution: &Execution) -> DeadlineKey {
     DeadlineKey { due, kind: DeadlineKind::Standalone, run: execution.key, entity: REMOVAL, stamp: 0 }
 }
 
-/// Returns the end of the retention of a closed execution, if there is one. The shard may know a newer retention than
-/// the execution.
+/// Returns when a closed execution's retention ends, or `None` without a retention. A newer namespace retention that
+/// the shard knows overrides the execution's own.
 fn end_of_retention(ctx: &Context<'_, '_>, row: &Row) -> Decided<Option<i64>> {
     let newest = tables::namespace_here(ctx.txn, &row.namespace_id)?.retention;
     let retention = if newest > 0 { newest } else { row.retention };
     Ok((retention > 0).then(|| row.close_time.saturating_add(retention)))
 }
 
-/// Arms the removal of an execution that closes.
+/// Sets the deadline that removes a closing execution when its retention ends.
 pub fn arm_removal(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
     if let Some(due) = end_of_retention(ctx, &execution.row)? {
         execution.touch().removal_due = due;
@@ -171,7 +172,7 @@ pub fn arm_removal(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Deci
     Ok(())
 }
 
-/// Removes an execution whose retention has ended, or arms the removal again if the retention has become longer.
+/// Removes an execution whose retention has ended, or sets a later deadline if the retention has become longer.
 pub fn expire(ctx: &mut Context<'_, '_>, mut execution: Execution, key: &DeadlineKey) -> Decided<()> {
     if execution.row.removal_due != key.due {
         return Ok(());

@@ -19,7 +19,7 @@ use crate::tables::{self, RunKey};
 use crate::text::pascal_case;
 use crate::{Context, Effect, Fault, Kv, Reject, Txn};
 
-/// Number of recent calls that an activity id remembers, to give repeated calls the same answer.
+/// Number of recent requests that an activity id remembers, to give retries the same answer.
 const CALLS_MAX: usize = 32;
 
 #[derive(Debug, Clone)]
@@ -29,35 +29,35 @@ pub struct Execution {
     latest: Latest,
     row_changed: bool,
     latest_changed: bool,
-    /// Set if the task queue may have changed, to update the list.
+    /// The activity's task queue, if it may have changed and the visibility row needs an update.
     pub(super) queue: Option<String>,
     listed_status: Status,
 }
 
 impl Execution {
-    /// Creates an execution whose start the id remembers.
+    /// Creates an execution and makes it the latest run of its activity id.
     pub(super) fn new(key: RunKey, row: Row, latest: Latest) -> Self {
         let listed_status = row.status();
         let latest = Latest { run_id: row.run_id.clone(), ..latest };
         Self { key, row, latest, row_changed: true, latest_changed: true, queue: None, listed_status }
     }
 
-    /// Completes a stored row to an execution.
+    /// Builds an execution from its stored row and its activity id's `Latest` row.
     pub fn stored(ctx: &Context<'_, '_>, key: RunKey, row: Row) -> Result<Self, Fault> {
         let latest = tables::latest_standalone(ctx.txn, &row.namespace_id, &row.activity_id)?.unwrap_or_default();
         let listed_status = row.status();
         Ok(Self { key, row, latest, row_changed: false, latest_changed: false, queue: None, listed_status })
     }
 
-    /// Loads the execution with this run id. If it is empty, loads the latest one.
+    /// Loads the execution with this run id, or the activity id's latest run if `run_id` is empty.
     pub fn load(ctx: &Context<'_, '_>, namespace_id: &str, activity_id: &str, run_id: &str) -> Decided<Self> {
         let found = find(ctx.txn, namespace_id, activity_id, run_id)?;
         let (key, row) = found.ok_or_else(|| missing(activity_id))?;
         Ok(Self::stored(ctx, key, row)?)
     }
 
-    /// Loads the execution that a client's call names and remembers the call. Returns `None` if the call was applied
-    /// before, maybe to an earlier run.
+    /// Loads the execution that a client's request names, and remembers the request. Returns `None` if the request was
+    /// applied before, possibly to an earlier run.
     pub(super) fn of_call(
         ctx: &Context<'_, '_>,
         namespace: Option<&NamespaceMetadata>,
@@ -78,7 +78,7 @@ impl Execution {
         is_open(self.row.status())
     }
 
-    /// Returns the state of the attempts of an open execution.
+    /// Returns the execution's attempt state, or a Reject if the execution is closed.
     pub(super) fn open_activity(&self, ctx: &Context<'_, '_>) -> Decided<Activity> {
         if !self.is_open() {
             return Err(self.invalid_transition().into());
@@ -86,19 +86,19 @@ impl Execution {
         self.activity(ctx)
     }
 
-    /// Returns the state of the attempts.
+    /// Returns the execution's attempt state.
     pub(super) fn activity(&self, ctx: &Context<'_, '_>) -> Decided<Activity> {
         let activity = tables::activity(ctx.txn, self.key, 0)?;
         Ok(activity.ok_or_else(|| Fault::corrupt("standalone activity", "it has no activity row"))?)
     }
 
-    /// Returns the refusal of a call that a closed execution does not accept.
+    /// Returns the refusal of a request that a closed execution does not accept.
     pub(super) fn invalid_transition(&self) -> Reject {
         let name = pascal_case(self.row.status().as_str_name(), "ACTIVITY_EXECUTION_STATUS_");
         Reject::failed_precondition(format!("invalid transition from {name}"))
     }
 
-    /// Remembers that this call has started the execution or found it running.
+    /// Remembers that this request has started the execution or found it running.
     pub(super) fn remember_start(&mut self, op_id: &[u8], started: bool) {
         let run_id = self.row.run_id.clone();
         self.remember(Call { id: op_id.to_vec().into(), run_id, started });
@@ -117,7 +117,8 @@ impl Execution {
         self.latest.run_id == self.row.run_id
     }
 
-    /// Makes this the latest run of its id if that one is gone, so that the id's row is removed with it.
+    /// Makes this run the latest of its activity id if the latest run is gone, so that removing this run also removes
+    /// the id's row.
     pub(super) fn claim_unused_id(&mut self) {
         if self.latest.run_id.is_empty() {
             self.latest.run_id.clone_from(&self.row.run_id);
@@ -131,7 +132,7 @@ impl Execution {
         &mut self.row
     }
 
-    /// Stores the rows that have changed, except the entry in the list.
+    /// Stores the rows that have changed, except the visibility row.
     pub(super) fn store(&mut self, txn: &mut Txn<'_>) {
         if std::mem::take(&mut self.row_changed) {
             self.row.writes += 1;
@@ -241,7 +242,8 @@ impl Owner for Execution {
 }
 
 impl Execution {
-    /// Closes the execution, whose activity must be released. The caller stores it.
+    /// Closes the execution with an outcome. The caller must release the activity's task and deadline, and store the
+    /// execution.
     pub(super) fn set_outcome(&mut self, ctx: &mut Context<'_, '_>, status: Status, value: Value) -> Decided<()> {
         let row = self.touch();
         row.set_status(status);
@@ -261,7 +263,8 @@ impl Execution {
     }
 }
 
-/// Returns the failure of an activity whose worker sent none. Without one, callers could not tell that it has closed.
+/// Returns a default failure for a worker that sent none. Without a failure, callers could not tell that the activity
+/// has closed.
 fn unexplained() -> Failure {
     Failure { message: "activity task failed without failure details".into(), ..Default::default() }
 }
@@ -270,12 +273,12 @@ pub fn is_open(status: Status) -> bool {
     matches!(status, Status::Running | Status::Paused)
 }
 
-/// Returns the record of a call that was applied before.
+/// Returns the record of a request that was applied before.
 pub(super) fn applied<'l>(latest: &'l Latest, call_id: &[u8]) -> Option<&'l Call> {
     latest.calls.iter().find(|call| !call_id.is_empty() && call.id == call_id)
 }
 
-/// Finds an execution; an empty run id means the latest one.
+/// Finds an execution; an empty run id means the latest run.
 pub fn find(kv: &dyn Kv, namespace_id: &str, activity_id: &str, run_id: &str) -> Result<Option<(RunKey, Row)>, Fault> {
     let latest;
     let run_id = if run_id.is_empty() {

@@ -1,5 +1,5 @@
-//! The entries of executions in the list of activities. They have the form of a workflow's entry, with the activity id
-//! as the workflow id and the activity type as the workflow type.
+//! Visibility rows of standalone activities. They have the same form as a workflow's row, with the activity id as the
+//! workflow id and the activity type as the workflow type.
 
 use proto::everstep::standalone::v1::Definition;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
@@ -23,7 +23,7 @@ const STATUSES: [(ActivityExecutionStatus, WorkflowExecutionStatus); 7] = [
     (ActivityExecutionStatus::Paused, WorkflowExecutionStatus::Paused),
 ];
 
-/// Returns the status of an activity whose entry has this status.
+/// Converts the workflow status in a visibility row back to an activity status.
 pub fn activity_status(listed: WorkflowExecutionStatus) -> ActivityExecutionStatus {
     STATUSES.iter().find(|(_, status)| *status == listed).map(|(status, _)| *status).unwrap_or_default()
 }
@@ -60,7 +60,7 @@ pub fn add(ctx: &mut Context<'_, '_>, execution: &Execution, definition: &Defini
     Ok(visibility::set(ctx, None, Some((key(execution, false), info)))?)
 }
 
-/// Updates the entry of an execution that was open until now.
+/// Updates the visibility row of an execution that is still listed as open.
 pub fn update(ctx: &mut Context<'_, '_>, execution: &Execution) -> Decided<()> {
     let row = &execution.row;
     let old = key(execution, false);

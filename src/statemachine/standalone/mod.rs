@@ -6,9 +6,9 @@
 //!                 └── retried ─┘
 //! ```
 //!
-//! An execution has no history. Its attempts have the rules, the row and the ready tasks of a workflow's activities, see
-//! [`crate::activity`]: [`Execution`] implements their `Owner`. A second row has the status and the outcome, a third one
-//! what the client asked for. Calls without a run id apply to the latest run of the activity id.
+//! An execution has no history. Its attempts use the same rules, row and ready tasks as a workflow's activities (see
+//! [`crate::activity`]), with [`Execution`] as their `Owner`. A second row holds the status and outcome, and a third
+//! the start request's parameters. Requests without a run id apply to the activity id's latest run.
 
 mod control;
 mod end;
@@ -30,7 +30,7 @@ pub use execution::{find, is_open, missing, Execution};
 pub use list_entry::activity_status;
 pub use task::{decide as decide_task, has_task};
 
-/// Entity of the deadline at which a closed execution is removed. Entity 0 is that of the attempts.
+/// Entity number in the key of the deadline that removes a closed execution. Attempt deadlines use entity 0.
 pub(crate) const REMOVAL: i64 = 1;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
@@ -60,7 +60,7 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     }
 }
 
-/// Deletes all rows, because the namespace is deleted.
+/// Deletes a standalone activity's rows, because its namespace is deleted.
 pub fn remove(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     let Some(row) = tables::standalone(ctx.txn, key)? else { return Ok(()) };
     let execution = Execution::stored(ctx, key, row)?;

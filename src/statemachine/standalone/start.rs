@@ -45,7 +45,8 @@ fn started(run_id: &str, started: bool) -> op::answer::Kind {
     op::answer::Kind::Standalone(Answer { kind: Some(kind) })
 }
 
-/// Returns whether the start finds the latest run instead of creating a new one, or refuses it.
+/// Applies the id conflict and reuse policies. Returns `true` to reuse the latest run, `false` to create a new run, or
+/// a Reject.
 fn is_existing_wanted(latest: &Row, request: &StartActivityExecutionRequest) -> Result<bool, Reject> {
     if latest.start_request_id == request.request_id {
         return Ok(true);
@@ -113,8 +114,8 @@ fn start_new(
     Ok(started(&run_id, true))
 }
 
-/// Returns the activity that a request describes, with defaults filled in, or an error if the request is invalid. The
-/// rules are those of a workflow's command.
+/// Returns the activity that a start request describes, with defaults filled in. The request is validated like a
+/// workflow's ScheduleActivityTask command.
 pub fn scheduled(request: &StartActivityExecutionRequest) -> Result<ActivityTaskScheduledEventAttributes, String> {
     let command = ScheduleActivityTaskCommandAttributes {
         activity_id: request.activity_id.clone(),

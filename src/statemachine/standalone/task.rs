@@ -1,4 +1,4 @@
-//! Calls of workers on the tasks of standalone activities.
+//! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
 use crate::activity::{finish, heartbeat, start};
 use crate::op::{answer, op::Kind, Done, ReturnTask, StartTask, TaskRef};
@@ -10,7 +10,7 @@ use crate::{Context, Fault, Rule};
 use super::Execution;
 use crate::activity::owner::Owner;
 
-/// Returns the task of an op that works on one.
+/// Returns the task that an op names, if the op can apply to an activity.
 fn task_of(op: &Kind) -> Option<&TaskRef> {
     match op {
         Kind::StartTask(op) => op.task.as_ref(),
@@ -47,7 +47,7 @@ fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &StartTask) ->
     let activity = tables::activity(ctx.txn, execution.key, 0)?;
     let activity = start::hand_out(ctx, &mut execution, activity, op)?;
     let mut scheduled = tables::definition(ctx.txn, execution.key)?.scheduled.unwrap_or_default();
-    // A worker needs the timeouts that count: it sends heartbeats as often as they require.
+    // Send the current timeouts, which may differ from the original options: the worker paces its heartbeats by them.
     scheduled.schedule_to_close_timeout = Some(duration(activity.schedule_to_close));
     scheduled.start_to_close_timeout = Some(duration(activity.start_to_close));
     scheduled.heartbeat_timeout = Some(duration(activity.heartbeat));

@@ -1,4 +1,4 @@
-//! Tests of what workers get, and of tokens.
+//! Tests the tasks and task tokens that workers get for standalone activities.
 
 use proto::everstep::standalone::v1::{op, Op, Start};
 use proto::temporal::api::common::v1::{ActivityType, Payload, Payloads, Priority, WorkflowExecution};
@@ -75,7 +75,7 @@ fn a_waiting_poll_gets_the_task_with_the_start() {
 }
 
 #[test]
-fn the_token_of_an_earlier_attempt_is_void() {
+fn an_earlier_attempts_token_is_refused() {
     let mut harness = Harness::default();
     let kind = start(&harness);
     harness.propose(kind);

@@ -1,4 +1,4 @@
-//! Applies calls on the system shard only once, even if they are retried, by remembering the latest answers.
+//! Makes requests to the system shard idempotent, by storing the latest answers under their op ids.
 
 use prost::Message;
 
@@ -6,7 +6,7 @@ use crate::op::{answer, Answer};
 use crate::reject::Decided;
 use crate::{state, tables, Context, Fault};
 
-/// Decides a call, or returns the first answer again if the call was applied before. A refused call is decided again.
+/// Decides an op, or returns the stored answer if the op was applied before. A refused op is decided again.
 pub fn once<'a, 'b>(
     ctx: &mut Context<'a, 'b>,
     decide: impl FnOnce(&mut Context<'a, 'b>) -> Decided<answer::Kind>,

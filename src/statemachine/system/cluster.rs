@@ -1,4 +1,4 @@
-//! The first entry of a cluster, its nodes and its format.
+//! Initialises a cluster, stores its nodes' addresses and switches its format.
 
 use super::{members, namespace};
 use crate::op::{answer, Done, InitCluster, PutNode, SwitchFormat};

@@ -34,7 +34,7 @@ pub fn join(ctx: &mut Context<'_, '_>, op: &JoinNode) -> Decided<answer::Kind> {
 }
 
 /// Starts the removal of a node. Only one node can leave at a time, so that the next removal is checked against the
-/// result of the previous one.
+/// result of the previous removal.
 pub fn remove(ctx: &mut Context<'_, '_>, op: &RemoveNode) -> Decided<answer::Kind> {
     let id = op.node_id;
     let nodes = tables::nodes(ctx.txn)?;
@@ -57,7 +57,7 @@ pub fn remove(ctx: &mut Context<'_, '_>, op: &RemoveNode) -> Decided<answer::Kin
     changed(ctx)
 }
 
-/// Completes a joining or a leaving node. Refuses if a leaving node may still vote in a shard.
+/// Completes a node's join or removal. Refuses if a leaving node may still vote in a shard.
 pub fn finish(ctx: &mut Context<'_, '_>, op: &FinishNode) -> Decided<answer::Kind> {
     let Some(mut row) = tables::member(ctx.txn, op.node_id)? else { return Ok(answer::Kind::Done(Done {})) };
     match row.state() {
@@ -90,7 +90,7 @@ pub fn drain(ctx: &mut Context<'_, '_>, op: &DrainNode) -> Decided<answer::Kind>
     Ok(answer::Kind::Done(Done {}))
 }
 
-/// Refuses a removed node, and a member with another data directory than before.
+/// Refuses a removed node, and a member whose data directory has changed.
 pub(super) fn check_incarnation(ctx: &mut Context<'_, '_>, id: u64, incarnation: &[u8]) -> Result<(), Stop> {
     let Some(row) = tables::member(ctx.txn, id)? else { return Ok(()) };
     if row.state() == MemberState::Removed {
@@ -115,7 +115,7 @@ pub(super) fn remember_incarnation(ctx: &mut Context<'_, '_>, id: u64, incarnati
     Ok(())
 }
 
-/// Returns the row of a member. A node without a row is active.
+/// Returns a member's row, or a Reject for an unknown node. A node without a Member row counts as active.
 fn known(ctx: &mut Context<'_, '_>, id: u64) -> Result<state::Member, Stop> {
     if tables::node(ctx.txn, id)?.is_none() {
         return Err(Reject::new(code::FAILED_PRECONDITION, format!("node {id} is not a member")).into());

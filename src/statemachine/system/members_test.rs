@@ -139,7 +139,7 @@ fn a_data_directory_is_remembered() {
 }
 
 #[test]
-fn a_late_change_cannot_undo_a_newer_one() {
+fn an_outdated_placement_cannot_undo_a_newer_placement() {
     let mut shard = Shard::of(3);
     shard.place(1, &[1, 2]);
     shard.place(1, &[1, 3]);
@@ -183,7 +183,7 @@ fn a_restored_cluster_has_only_its_new_members() {
     let cluster = tables::cluster(&shard.0).expect("readable").expect("there is one");
     assert_eq!((cluster.cluster_id.as_str(), cluster.uuid.as_str()), ("copy", "new"));
     assert_eq!(tables::placement(&shard.0, 1).expect("readable").expect("placed").voters, [3]);
-    // Nodes with the ids of earlier ones have new data directories.
+    // A node that reuses an id from before the restore has a new data directory.
     shard.done(Kind::PutNode(PutNode { node: Some(node(2)), incarnation: "another".into() }));
 }
 

@@ -177,7 +177,7 @@ fn update_config(ctx: &Context<'_, '_>, row: &mut state::Namespace, request: &Up
     Ok(())
 }
 
-/// Updates the aliases of fields. An empty alias removes one; an alias that another field has is ignored.
+/// Updates search attribute aliases. An empty alias removes the field's alias; an alias already in use is ignored.
 fn update_aliases(stored: &mut BTreeMap<String, String>, sent: &BTreeMap<String, String>) -> Decided<()> {
     let before = stored.clone();
     for (field, alias) in sent {
@@ -228,7 +228,8 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(row) }))
 }
 
-/// Adds and removes custom search attributes. Adding an existing one or removing a missing one is ignored.
+/// Adds and removes custom search attributes. Adding an existing attribute or removing a missing attribute does
+/// nothing.
 pub fn change_search_attributes(ctx: &mut Context<'_, '_>, op: &ChangeSearchAttributes) -> Decided<answer::Kind> {
     let mut row = find(ctx, &op.namespace)?;
     for (name, kind) in &op.add {

@@ -1,5 +1,5 @@
-//! Recovers a cluster with a single surviving node. When this is applied, the Raft groups have no other voters any
-//! more; here the lost nodes are removed from the rows as well.
+//! Recovers a cluster from its only surviving node. By the time this op is applied, that node is the only voter of each
+//! Raft group; the op removes the lost nodes from the system shard's rows too.
 
 use super::members::refuse;
 use crate::op::{answer, Done, RecoverCluster};
@@ -7,7 +7,7 @@ use crate::reject::Decided;
 use crate::state::MemberState;
 use crate::{state, tables, Context, Effect};
 
-/// Removes all nodes but one. Their ids can't be used again, and the cluster gets a new UUID, so that they can't
+/// Removes the lost nodes. Their ids can't be used again, and the cluster gets a new UUID, so that they can't
 /// connect if they come back.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer::Kind> {
     let Some(mut cluster) = tables::cluster(ctx.txn)? else { return refuse("there is no cluster yet") };
@@ -15,7 +15,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
         return Ok(answer::Kind::Done(Done {}));
     }
     cluster.uuid.clone_from(&op.uuid);
-    // The surviving node knows this format, and no other node is left to ask.
+    // Switch to the entry's format: the surviving node knows it, and no other node is left to ask.
     cluster.feature_level = ctx.format.number();
     tables::put_cluster(ctx.txn, &cluster);
     for node in tables::nodes(ctx.txn)? {

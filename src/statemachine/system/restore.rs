@@ -1,11 +1,13 @@
-//! Turns the rows of a backup into a new cluster. Its nodes have no votes yet, so they may have the ids of earlier nodes.
+//! Turns a backup's rows into a new cluster. The new nodes have cast no Raft votes yet, so they may reuse earlier node
+//! ids.
 
 use super::recover::place_on_one;
 use crate::op::{answer, Done, RestoreCluster};
 use crate::reject::Decided;
 use crate::{tables, Context, Effect, Reject, Rule};
 
-/// Replaces all members by the given nodes. One of them has all shards; the others get their replicas once they are up.
+/// Replaces all members by the given nodes. Node `op.node_id` holds all shards; the others get replicas once they are
+/// up.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer::Kind> {
     let cluster = tables::cluster(ctx.txn)?;
     let mut cluster = cluster.ok_or_else(|| Reject::failed_precondition("the backup contains no cluster"))?;

@@ -7,7 +7,7 @@ use crate::reject::Decided;
 use crate::state::{Namespace, Sweep};
 use crate::{tables, Context, Effect, Fault};
 
-/// Starts a sweep. It replaces one that is in progress.
+/// Starts a sweep, replacing any sweep in progress for the namespace.
 pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decided<()> {
     if tables::cluster(ctx.txn)?.is_none_or(|cluster| cluster.data_shards == 0) {
         return Ok(());

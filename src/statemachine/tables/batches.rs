@@ -8,7 +8,7 @@
 //! | BatchId    | [slot][table] namespace id 16, job id                  | run 16                      |
 //! | BatchReady | [0xFFFF][table] start time u64, slot u16, run 16       | empty                       |
 //!
-//! The slot is that of the job id. A job has a UUID of its own, like a run.
+//! The slot is computed from the job id. A job has a UUID of its own, like a run.
 
 use prost::Message;
 use proto::everstep::batch::v1::{Job, Start, Target};
@@ -18,7 +18,7 @@ use super::{id_bytes, prefix_end, KeyReader, KeyWriter, RunKey, Table};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 
-/// Rows of a job in the table `Batch`.
+/// Key suffixes that distinguish a job's rows in the `Batch` table.
 const JOB: u8 = 0;
 const START: u8 = 1;
 const TARGET: u8 = 2;
@@ -91,7 +91,7 @@ pub fn delete_batch(txn: &mut Txn<'_>, key: RunKey, job: &Job) -> Result<(), Fau
     delete_all(txn, &key.in_table(Table::Batch).done())
 }
 
-/// Key of a running job.
+/// Key of a `BatchReady` row, which tells the leader that a job is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunningBatch {
     pub start_time: i64,

@@ -5,8 +5,8 @@
 //! | Callback      | [slot][table] run 16, number u64                                                 | state::Callback |
 //! | CallbackReady | [0xFFFF][table] length u16, destination; ready time u64, slot u16, run 16, number u64 | empty      |
 //!
-//! A destination is a scheme with host and port. It comes first in the key, so that one that doesn't answer delays no
-//! other.
+//! A destination is a URL's scheme, host and port. It comes first in the key, so that the leader can read each
+//! destination's callbacks separately, and an unresponsive server delays no other.
 
 use super::rows::{read, read_all};
 use super::{prefix_end, KeyReader, KeyWriter, RunKey, Table};
@@ -75,7 +75,8 @@ impl CallbackKey {
         txn.delete(self.encode());
     }
 
-    /// Returns the oldest `each` callbacks of every destination after `after`, until there are `max`.
+    /// Returns the oldest `each` callbacks of every destination after `after`, stopping once the page has `max` or
+    /// more.
     pub fn page(kv: &dyn Kv, after: Option<&str>, each: usize, max: usize) -> Result<ReadyPage, Fault> {
         let all = KeyWriter::new(SHARD_WIDE, Table::CallbackReady).done();
         let end = prefix_end(&all);

@@ -1,6 +1,8 @@
 //! Deadlines: all internal due times of a shard, in order.
-//! Key [0xFFFF][table][due ns u64][kind u8][slot u16][run 16][entity u64][stamp u64]. The value is the name of the
-//! entity if it has no number (a timer's id).
+//!
+//! The key is [0xFFFF][table][due ns u64][kind u8][slot u16][run 16][entity u64][stamp u64]. The entity is a number
+//! that identifies the deadline's owner within the run; [`DeadlineKind`] gives its meaning. The value is a name, such
+//! as a timer's id, or empty.
 
 use super::{prefix_end, KeyReader, KeyWriter, RunKey, Table};
 use crate::slot::SHARD_WIDE;
@@ -36,17 +38,17 @@ pub enum DeadlineKind {
     Standalone = 12,
     /// The cleanup of a closed or deleted run continues. Entity: 0.
     Cleanup = 13,
-    /// The draft of a reset is given up. The key's run is the base run. Entity: 0.
+    /// An unfinished reset is abandoned. The key's run is the reset's base run. Entity: 0.
     ResetDraft = 14,
-    /// The release from a quarantine continues. Entity: its number; value: its subject.
+    /// A release from quarantine continues. Entity: the quarantine's number; value: the subject.
     Release = 15,
-    /// A subject that the deletion of its namespace has failed on is deleted, once it is released. Entity: its kind.
+    /// A subject that its namespace's deletion failed on is deleted after its release. Entity: the subject's kind.
     Dropped = 16,
-    /// A run asks again for what it waits for. Entity: the first initiated event to ask about.
+    /// A run asks other shards again for the results that it waits for. Entity: the first initiated event to ask about.
     ResyncRun = 17,
-    /// A schedule asks again about its workflows. Entity: 0.
+    /// A schedule asks for new reports about its open workflows. Entity: 0.
     ResyncSchedule = 18,
-    /// The search for open runs and schedules that must ask again continues. Entity: 0.
+    /// A resync continues its scan for open runs and schedules. Entity: 0.
     Resync = 19,
 }
 

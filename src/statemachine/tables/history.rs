@@ -10,10 +10,10 @@ use crate::{Fault, Kv, Txn};
 
 /// First byte of each event in an encoded `History`: field 1, length-delimited.
 const EVENTS_TAG: u8 = 0x0a;
-/// Maximum number of keys that are looked up instead of a scan. A lookup skips most of the store's files by their
-/// filters, while a scan reads a block of each.
+/// Maximum number of point lookups before falling back to a scan. A lookup skips most of the store's files by their
+/// filters, while a scan reads a block of each file.
 const LOOKUPS_MAX: usize = 4;
-/// Longer ranges of events are scanned at once: they rarely have so few batches.
+/// Longest event range that is tried with point lookups. Longer ranges rarely fit into `LOOKUPS_MAX` batches.
 const LOOKED_UP_EVENTS_MAX: i64 = 16;
 
 /// A stored batch of events.
@@ -30,7 +30,7 @@ impl HistoryBatch {
             .map_err(|error| Fault::corrupt("history batch", error))
     }
 
-    /// Returns the id after that of the last event. Ids have no gaps, so it counts the events without decoding them.
+    /// Returns the event id that follows the batch. Ids have no gaps, so the events are counted without decoding them.
     pub fn end_event_id(&self) -> Result<i64, Fault> {
         let mut rest = self.bytes.as_slice();
         let mut end = self.first_event_id;
@@ -88,12 +88,12 @@ fn batch(kv: &dyn Kv, key: RunKey, first_event_id: i64) -> Result<Option<History
 }
 
 /// Returns the batches whose first event is in [first, end), at most `max`. A batch is never split: use
-/// [`batch_at_or_before`] if `first` may be inside of one.
+/// [`batch_at_or_before`] if `first` may be inside a batch.
 pub fn read_batches(kv: &dyn Kv, key: RunKey, first: i64, end: i64, max: usize) -> Result<Vec<HistoryBatch>, Fault> {
     read_batches_up_to(kv, key, first, end, max, usize::MAX)
 }
 
-/// Like [`read_batches`], but also ends with the batch that reaches `bytes_max`.
+/// Like [`read_batches`], but also stops after the batch that brings the total size to `bytes_max`.
 pub fn read_batches_up_to(
     kv: &dyn Kv,
     key: RunKey,

@@ -12,10 +12,10 @@ pub struct RunKey {
 }
 
 impl RunKey {
-    /// Stands in the keys of deadlines that belong to the whole shard.
+    /// Placeholder run key for deadlines that belong to the whole shard.
     pub const NONE: Self = Self { slot: SHARD_WIDE, run: [0; 16] };
 
-    /// Returns the key in the end of a position in a list.
+    /// Extracts the run key from a run's position in a visibility list.
     pub fn of_place(place: &super::Place) -> Self {
         let mut run = [0; 16];
         run.copy_from_slice(&place[11..]);
@@ -150,14 +150,14 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     vec![u8::MAX; prefix.len() + 1]
 }
 
-/// Returns the table of a key if it is a queue: its first rows are read and deleted again and again.
+/// Returns a key's table if that table is used as a queue, whose first rows are constantly read and deleted.
 pub fn queue_of_key(key: &[u8]) -> Option<Table> {
     const QUEUES: [Table; 5] = [Table::Deadline, Table::Ready, Table::Lane, Table::Outbox, Table::CallbackReady];
     let table = *key.strip_prefix(&SHARD_WIDE.to_be_bytes())?.first()?;
     QUEUES.into_iter().find(|queue| *queue as u8 == table)
 }
 
-/// Returns the queue that contains all keys of `[from, to)`.
+/// Returns the queue table that contains the whole key range `[from, to)`, if any.
 pub fn queue_of_range(from: &[u8], to: &[u8]) -> Option<Table> {
     let [high, low] = SHARD_WIDE.to_be_bytes();
     queue_of_key(from).filter(|queue| to <= [high, low, *queue as u8 + 1].as_slice())
@@ -179,7 +179,8 @@ pub fn id_bytes(text: &str) -> Option<[u8; 16]> {
     digits.next().is_none().then_some(id)
 }
 
-/// Returns the time at which `Context::new_id` has made an id, rounded down to milliseconds; 0 for a text that is no UUID.
+/// Returns the time at which `Context::new_id` created an id, rounded down to milliseconds; 0 if the text is not a
+/// UUID.
 pub fn id_time(text: &str) -> i64 {
     let id = id_bytes(text).unwrap_or_default();
     id.iter().take(6).fold(0, |time, byte| (time << 8) | i64::from(*byte)).saturating_mul(crate::time::MILLISECOND)

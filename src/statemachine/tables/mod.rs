@@ -101,7 +101,7 @@ pub enum Table {
     RefusedEntry = 82,
 }
 
-/// Returns the type of a row's value if users decide how many parts it has.
+/// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.
 pub fn shape_of(key: &[u8]) -> Option<Shape> {
     const SHAPES: [(Table, Shape); 10] = [
         (Table::Run, Shape::RUN),

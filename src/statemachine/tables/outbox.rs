@@ -85,8 +85,8 @@ pub fn put_delivered(txn: &mut Txn<'_>, from_shard: u32, id: u64) {
     txn.put(inbox_key(from_shard).u64(id).done(), Vec::new());
 }
 
-/// Replaces the records of all messages below `floor`, which are known to be applied, by that one number. The floor rises
-/// less if that would replace more than `max` records.
+/// Raises a source shard's inbox floor, the watermark below which all messages count as applied, and deletes the inbox
+/// rows below it. The floor rises less if that would delete more than `max` rows.
 pub fn raise_floor(txn: &mut Txn<'_>, from_shard: u32, mut floor: u64, max: usize) -> Result<(), Fault> {
     let key = inbox_key(from_shard).done();
     let before = number(txn, &key)?;

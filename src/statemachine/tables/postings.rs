@@ -1,13 +1,15 @@
-//! The index for lists: the runs that have a value of an attribute, in list order. Key [0xFFFF][table][list 16]
-//! [length u16 and name of the attribute][value][place 27]; the row is empty. Values:
+//! The inverted index for list queries. A posting is an empty row whose key says that a run has a certain value of an
+//! attribute. The key ends with the run's place (its position in the list), so a value's postings are in list order.
+//!
+//! The key is [0xFFFF][table][list 16][length u16 and name of the attribute][value][place 27]. Values:
 //!
 //! | value   | bytes                                                             |
 //! |---------|-------------------------------------------------------------------|
 //! | text    | 1, the text, 0                                                    |
 //! | its beginning, if it is longer than 96 bytes | 1, 96 bytes of it, 1         |
-//! | number  | 2, the bits of its f64, turned so that their order is the numbers' |
-//! | truth   | 3, 0 or 1                                                         |
-//! | time    | 4, ns i64, turned likewise                                        |
+//! | number  | 2, the bits of its f64, transformed to sort numerically           |
+//! | boolean | 3, 0 or 1                                                         |
+//! | time    | 4, ns i64, transformed likewise                                   |
 //!
 //! The table `PostingsMade` stores how far the index covers rows that are older than the index.
 
@@ -18,7 +20,7 @@ use super::{prefix_end, KeyWriter, ListId, Place, Table};
 use crate::slot::SHARD_WIDE;
 use crate::{state, Fault, Kv, Txn};
 
-/// Maximum bytes of a text in the index. Longer texts are cut, so a value can belong to runs whose text only begins
+/// Maximum bytes of a text in the index. Longer texts are truncated, so a value also finds runs whose text only begins
 /// with it.
 pub const POSTED_TEXT_MAX: usize = 96;
 
@@ -43,20 +45,20 @@ impl Posted<'_> {
     }
 }
 
-/// Number of runs from which a value counts as common.
+/// A value counts as common once this many runs have it.
 const COMMON_RUNS: usize = 64;
-/// Maximum common values to collect, and postings to look at.
+/// Limits of a text search: the common values that it collects, and the postings that it scans.
 const COMMON_VALUES_MAX: usize = 100;
 const LOOKED_AT_MAX: usize = 4_000_000;
 
-/// Runs found by a condition on texts.
+/// The runs that a condition on an attribute's text values has found.
 #[derive(Debug, Default)]
 pub struct Texts {
     /// Places of the runs with rare values, in the order of values.
     pub places: Vec<Place>,
     /// Values that many runs have.
     pub common: Vec<Term>,
-    /// True if some texts are cut, so that they may not meet the condition.
+    /// True if some texts are truncated in the index, so their runs may not meet the condition.
     pub are_cut: bool,
 }
 
@@ -68,7 +70,7 @@ pub enum Range<'v> {
     Between(Posted<'v>, Posted<'v>),
 }
 
-/// A value of an attribute in a list: the prefix of the keys of all runs that have it.
+/// An attribute value in a list, encoded as the key prefix that all its postings share.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Term(Vec<u8>);
 
@@ -81,7 +83,7 @@ impl Term {
         Self(key)
     }
 
-    /// Returns the prefix for a value, and for a text that of all texts that begin with it.
+    /// Returns a value's key prefix. For a text, the prefix also covers all texts that begin with it.
     pub fn beginning(list: &ListId, attribute: &str, value: Posted<'_>) -> Self {
         let key = Self::attribute(list, attribute).u8(value.tag());
         let key = match value {
@@ -100,16 +102,16 @@ impl Term {
     }
 
     fn attribute(list: &ListId, name: &str) -> KeyWriter {
-        // With room for a value and a place.
+        // Reserve capacity for the value and the place that follow.
         KeyWriter::with_capacity(SHARD_WIDE, Table::Posting, 128).raw(list).text(name)
     }
 
-    /// Returns the key for a run that has the value.
+    /// Returns the key of this value's posting for the run at `place`.
     pub fn at(&self, place: &Place) -> Vec<u8> {
         self.clone().into_key(place)
     }
 
-    /// The same without a copy.
+    /// Like [`Self::at`], without copying the term.
     pub fn into_key(mut self, place: &Place) -> Vec<u8> {
         self.0.extend_from_slice(place);
         self.0
@@ -119,15 +121,15 @@ impl Term {
     pub fn places(&self, kv: &dyn Kv, from: &Place, max: usize) -> Result<Vec<Place>, Fault> {
         let mut places = Vec::new();
         kv.scan(&self.at(from), &prefix_end(&self.0), &mut |key, _| {
-            // A longer key belongs to a text that contains a zero byte.
+            // Skip longer keys: they belong to another text, which continues after a zero byte.
             places.extend(key.strip_prefix(self.0.as_slice()).and_then(|place| Place::try_from(place).ok()));
             places.len() < max
         })?;
         Ok(places)
     }
 
-    /// Returns the places of all runs whose value begins with this one, in the order of values, or `None` if there are
-    /// more than `max`.
+    /// Returns the places of all runs whose value has this prefix, ordered by value, or `None` if there are more than
+    /// `max`.
     pub fn places_of_all(&self, kv: &dyn Kv, max: usize) -> Result<Option<Vec<Place>>, Fault> {
         places_between(kv, &self.0, &prefix_end(&self.0), max)
     }
@@ -150,8 +152,8 @@ impl Term {
         places_between(kv, &from, &to, max)
     }
 
-    /// Returns the runs with a text that `is_wanted`, or `None` if there are more than `max` with rare values. Looks at each value once, and
-    /// at few postings of common ones.
+    /// Finds the runs whose text value satisfies `is_wanted`, or returns `None` if more than `max` runs have rare
+    /// values. Tests each distinct value once, and skips most postings of common values.
     pub fn texts(
         kv: &dyn Kv,
         (list, attribute): (&ListId, &str),
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_looked_for_once_however_many_runs_have_it() {
+    fn a_text_search_tests_each_distinct_value_once() {
         let empty = crate::MemoryKv::default();
         let mut txn = Txn::new(&empty);
         let long = "order-".repeat(20);

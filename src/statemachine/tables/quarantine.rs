@@ -7,7 +7,7 @@
 //! | Parked       | number u64 of the quarantine, shelf u8, the row's key | the row's value        |
 //! | RefusedEntry | index u64                                             | quarantine::Refusal    |
 //!
-//! A parked message has its time, i64, and its number, u64, instead of a key.
+//! A parked message has no original key; its arrival time (i64) and its number (u64) take that place.
 
 use prost::Message;
 use proto::everstep::quarantine::v1::{Quarantine, Refusal, Subject, Totals};
@@ -47,7 +47,7 @@ fn quarantine_key(subject: &Subject) -> Vec<u8> {
         .done()
 }
 
-/// Returns the prefix of the quarantines of a namespace's workflows.
+/// Returns the key prefix of a namespace's quarantined workflows.
 pub fn quarantined_workflows(namespace_id: &str) -> Vec<u8> {
     quarantine_key(&Subject { namespace_id: namespace_id.into(), ..Default::default() })
 }
@@ -56,7 +56,7 @@ pub fn quarantine(kv: &dyn Kv, subject: &Subject) -> Result<Option<Quarantine>, 
     read(kv, "quarantine row", &quarantine_key(subject))
 }
 
-/// Returns the quarantines of a shard that come after that of `after`, at most `max`.
+/// Returns up to `max` of the shard's quarantines, starting after the subject `after`.
 pub fn quarantines(kv: &dyn Kv, after: Option<&Subject>, max: usize) -> Result<Vec<Quarantine>, Fault> {
     let from = KeyWriter::resume(after.map_or_else(totals_key, quarantine_key)).u8(0).done();
     let mut rows = Vec::new();
@@ -75,7 +75,7 @@ pub fn delete_quarantine(txn: &mut Txn<'_>, subject: &Subject) {
     txn.delete(quarantine_key(subject));
 }
 
-/// Returns the prefix of the rows on a shelf.
+/// Returns the key prefix of one kind of parked rows in the quarantine with this number.
 pub fn shelf_key(number: u64, shelf: Shelf) -> Vec<u8> {
     KeyWriter::new(SHARD_WIDE, Table::Parked).u64(number).u8(shelf as u8).done()
 }

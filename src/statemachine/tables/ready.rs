@@ -5,9 +5,9 @@
 //! | Ready | queue, priority u8, ready time ns u64, slot u16, run 16, scheduled event id u64 | without a fairness key |
 //! | Lane  | queue, priority u8, fairness key, ready time …                                 | with one |
 //!
-//! The queue is [namespace id 16][task type u8][length u16, name]; the value is `state::ReadyTask`. The run and the
-//! workflow id of a standalone activity are its own, and its scheduled event id is 0. Tasks with a
-//! fairness key have their own table, so that a page can contain tasks of each key, however many tasks one of them has.
+//! The queue is [namespace id 16][task type u8][length u16, name]; the value is `state::ReadyTask`. A standalone
+//! activity uses its own run id, its activity id as the workflow id, and scheduled event id 0. Tasks with a fairness
+//! key have their own table, so that a page can include tasks of every fairness key, however long one key's backlog is.
 
 use prost::Message;
 
@@ -18,7 +18,7 @@ use crate::{op, state, Fault, Kv, Txn};
 
 /// Maximum number of fairness keys per queue that a page considers.
 const LANES_MAX: usize = 1024;
-/// Number of rows of a lane that are stepped over before the next lane is looked up.
+/// Maximum number of a lane's rows to step over before seeking to the next lane instead.
 const PASSED_ROWS_MAX: usize = 32;
 
 type Row = (ReadyKey, state::ReadyTask);
@@ -120,8 +120,8 @@ impl ReadyKey {
         txn.delete(self.encode());
     }
 
-    /// Returns the first rows of a queue: by priority, then in turns from each fairness key, then by time. If there are
-    /// fewer than `max`, these are all.
+    /// Returns a queue's first `max` ready tasks: by priority, then round-robin over fairness keys, then by time. A
+    /// shorter page means that the queue has no more.
     pub fn page(kv: &dyn Kv, queue: &QueueKey, max: usize) -> Result<Vec<Row>, Fault> {
         let prefix = Self::queue_prefix(Table::Ready, queue).done();
         let plain = read(kv, &prefix, &prefix_end(&prefix), max)?;
@@ -144,13 +144,14 @@ impl ReadyKey {
         }
     }
 
-    /// Returns at most `max` rows of this key's priority and fairness key, from the key on.
+    /// Returns at most `max` rows of this key's lane (priority and fairness key), starting at this key.
     pub fn rest_of_lane(&self, kv: &dyn Kv, max: usize) -> Result<Vec<Row>, Fault> {
         read(kv, &self.encode(), &self.after_lane(), max)
     }
 
-    /// Returns the first row of at most `max` lanes from the key `from` on, and the key at which further lanes may follow. A lane has
-    /// the tasks of a queue with one priority and fairness key. Without a queue, all queues of the shard are listed.
+    /// Returns the first row of each lane, for at most `max` lanes from the key `from` on, and the key to continue
+    /// from. A lane is a queue's tasks with one priority and fairness key. Without `queue`, lists all the shard's
+    /// queues.
     pub fn first_of_lanes(
         kv: &dyn Kv,
         queue: Option<&QueueKey>,

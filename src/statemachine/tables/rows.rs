@@ -112,7 +112,7 @@ pub fn activities(kv: &dyn Kv, key: RunKey) -> Result<Vec<state::Activity>, Faul
     read_all(kv, "activity row", &key.in_table(Table::Activity).done(), usize::MAX)
 }
 
-/// Returns the first activities of a run, for as long as `goes_on` allows, and whether it has ended the scan.
+/// Reads a run's activities for as long as `goes_on` returns true. Also returns whether `goes_on` stopped the scan.
 pub fn activities_while(
     kv: &dyn Kv,
     key: RunKey,
@@ -131,8 +131,8 @@ pub fn put_activity(txn: &mut Txn<'_>, key: RunKey, row: &state::Activity) {
     txn.put(key.in_table(Table::Activity).i64(row.scheduled_event_id).done(), row.encode_to_vec());
 }
 
-/// Deletes an activity's row. Its activity id stays if it already belongs to a newer activity: a worker can schedule
-/// one while the end of this one is still buffered.
+/// Deletes an activity's row and its id mapping. The mapping stays if it already points to a newer activity: a worker
+/// can reuse the id while the old activity's closing event is still buffered.
 pub fn delete_activity(txn: &mut Txn<'_>, key: RunKey, row: &state::Activity) -> Result<(), Fault> {
     txn.delete(key.in_table(Table::Activity).i64(row.scheduled_event_id).done());
     if activity_by_id(txn, key, &row.activity_id)? == Some(row.scheduled_event_id) {

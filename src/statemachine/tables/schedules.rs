@@ -5,7 +5,7 @@
 //! | Schedule   | schedule's UUID 16                | schedule::v1::Schedule  |
 //! | ScheduleId | namespace id 16, schedule id      | UUID 16                 |
 //!
-//! The slot is that of the schedule id, as if it were a workflow id.
+//! The slot is computed from the schedule id, as if it were a workflow id.
 
 use prost::Message;
 use proto::everstep::schedule::v1::Schedule;
@@ -36,7 +36,7 @@ pub fn schedule_by_id(kv: &dyn Kv, namespace_id: &str, schedule_id: &str) -> Res
     Ok(Some(RunKey { slot: slot_of(namespace_id, schedule_id), run }))
 }
 
-/// Writes a schedule. Its id refers to it from now on.
+/// Writes a schedule's row, and maps its schedule id to that row.
 pub fn put_schedule(txn: &mut Txn<'_>, namespace_id: &str, key: RunKey, row: &Schedule) {
     txn.put(schedule_id_key(namespace_id, &row.schedule_id), key.run.to_vec());
     txn.put(schedule_key(key), row.encode_to_vec());

@@ -6,7 +6,7 @@
 //! | Standalone   | run 16, part u8 = 1           | `Definition` |
 //! | StandaloneId | namespace id 16, activity id  | `Latest`     |
 //!
-//! The state of the attempts is in the table of activities, under the same run and the scheduled event id 0.
+//! The attempt state is in the `Activity` table, under the same run and scheduled event id 0.
 
 use prost::Message;
 use proto::everstep::standalone::v1::{Definition, Execution, Latest};

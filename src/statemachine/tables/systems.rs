@@ -20,7 +20,7 @@ use super::{id_bytes, id_text, prefix_end, KeyWriter, Table};
 use crate::slot::SHARD_WIDE;
 use crate::{state, Fault, Format, Kv, QueueKey, Rule, Txn};
 
-/// Number of calls that are remembered. A call is retried for up to half a minute, so this suffices for dozens per
+/// Number of answers kept for retries. A request is retried for up to half a minute, so this suffices for dozens per
 /// second.
 const CALLS_MAX: u64 = 1024;
 
@@ -117,7 +117,7 @@ fn here_key(namespace_id: &str) -> Vec<u8> {
     key(Table::NamespaceHere).raw(&id_bytes(namespace_id).unwrap_or_default()).done()
 }
 
-/// Returns the facts about a namespace that this data shard stores.
+/// Returns the metadata about a namespace that this data shard stores.
 pub fn namespace_here(kv: &dyn Kv, namespace_id: &str) -> Result<state::NamespaceHere, Fault> {
     Ok(read(kv, "namespace-here row", &here_key(namespace_id))?.unwrap_or_default())
 }
@@ -155,12 +155,12 @@ pub fn queue_configs(kv: &dyn Kv, namespace_id: Option<&str>, max: usize) -> Res
     read_all(kv, "queue config row", &prefix, max)
 }
 
-/// Returns the answer to a call that was applied before, unless it is too old to be remembered.
+/// Returns the stored answer of the system shard op with this id, unless it is too old to be remembered.
 pub fn system_call(kv: &dyn Kv, op_id: &[u8]) -> Result<Option<state::SystemCall>, Fault> {
     read(kv, "system call row", &key(Table::SystemCall).u8(0).raw(op_id).done())
 }
 
-/// Remembers a call and forgets the oldest one beyond the limit.
+/// Stores an op's answer for retries, and forgets the oldest answer once there are `CALLS_MAX`.
 pub fn put_system_call(txn: &mut Txn<'_>, row: &state::SystemCall) -> Result<(), Fault> {
     let numbers = key(Table::SystemCall).u8(1).done();
     let mut last = None;
@@ -192,7 +192,7 @@ pub struct ShardRow {
 }
 
 /// Returns the time and format of the last op. The time takes eight bytes. From format 2 on, four bytes with the format
-/// follow, so that a program that knows only format 1 does not open the shard.
+/// follow, so that a binary that knows only format 1 does not open the shard.
 pub fn shard_row(kv: &dyn Kv) -> Result<ShardRow, Fault> {
     let Some(bytes) = kv.get(&key(Table::ShardTime).done())? else { return Ok(ShardRow::default()) };
     let damaged = || Fault::corrupt("shard time row", "wrong length");

@@ -1,6 +1,8 @@
-//! Visibility: one row per execution for lists and counts, in list order: first open ones by start time, then closed ones
-//! by close time, newest first. Key [0xFFFF][table][list 16][closed u8][!time ns u64][slot u16][run 16]; value
-//! `state::Visible`. The id of a list is the namespace's id, see [`List::id`].
+//! Visibility rows: one per execution, for list and count queries. They are stored in list order: open executions by
+//! start time, then closed executions by close time, each newest first.
+//!
+//! The key is [0xFFFF][table][list 16][closed u8][!time ns u64][slot u16][run 16]; the value is `state::Visible`. The
+//! list id derives from the namespace id, see [`List::id`].
 
 use prost::Message;
 
@@ -22,8 +24,8 @@ pub enum List {
 pub type ListId = [u8; 16];
 
 impl List {
-    /// Returns the id of a list: that of the namespace for workflows. The others differ from it in the UUID's version,
-    /// which is 4 or 7 in all ids of namespaces.
+    /// Returns a list's id. The workflow list uses the namespace's UUID. The other lists replace the UUID's version
+    /// with 9, 10 or 11, which cannot collide because namespace ids have version 4 or 7.
     pub fn id(self, namespace_id: &str) -> ListId {
         let mut id = id_bytes(namespace_id).unwrap_or_default();
         let version = match self {
@@ -47,7 +49,7 @@ impl List {
     }
 }
 
-/// Position of a run in its list: the end of its key, starting with `closed`.
+/// A run's position in its list: the suffix of its visibility key, starting with `closed`.
 pub type Place = [u8; 27];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

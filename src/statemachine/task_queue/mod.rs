@@ -1,5 +1,8 @@
-//! Puts ready tasks into task queues: a row in the shard of their workflow, and a hint to the leader. Only the row is
-//! durable.
+//! Puts ready tasks into task queues.
+//!
+//! A ready task is a row in its workflow's shard, plus an effect that tells the leader to offer the task to matching.
+//! Only the row is durable: if the effect is lost, a leader finds the task in the table. If the proposal has reserved a
+//! poller for the queue, a workflow task starts at once and needs no row.
 
 use proto::temporal::api::common::v1::Priority;
 
@@ -12,7 +15,7 @@ use crate::tables::ReadyKey;
 use crate::workflow::{task, Run};
 use crate::{Context, Effect, QueueKey, TaskType};
 
-/// Priority of a task that has none of its own. 1 is first, 5 is last.
+/// Default task priority, on a scale from 1 (dispatched first) to 5 (dispatched last).
 const PRIORITY_DEFAULT: u8 = 3;
 const PRIORITY_LAST: i32 = 5;
 
@@ -50,8 +53,8 @@ pub fn ready_key_of_workflow_task(run: &Run, task: &WorkflowTask) -> ReadyKey {
     }
 }
 
-/// Makes a scheduled workflow task available if it isn't yet: to a parked poller that came with the proposal, or else
-/// to all pollers.
+/// Dispatches the run's scheduled workflow task, unless it is already queued or started, or the run is paused. The task
+/// goes to a poller that the proposal has reserved, or else into the ready table.
 pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     let waits = |task: &&WorkflowTask| task.started_event_id == 0 && !task.queued;
     if run.row.pause.is_some() {
@@ -126,7 +129,7 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
 }
 
 fn put(ctx: &mut Context<'_, '_>, key: ReadyKey, row: &ReadyTask) {
-    // Planted bug: a ready activity has no row, only the hint to the leader.
+    // A deliberate bug for testing the tests: the activity gets only the effect, and no ready row.
     let only_told = cfg!(feature = "bug-dropped-effect") && key.queue.task_type == TaskType::Activity;
     if !only_told {
         key.put(ctx.txn, row);

@@ -17,7 +17,7 @@ use super::script::{Script, Words};
 use crate::op::op;
 use crate::tables::{self, RunKey, RunningBatch};
 
-/// Runs one line. Returns false if its verb is not one of these.
+/// Runs a script line. Returns false if its verb is not a batch command.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let job_id = words.pairs.first().map(|pair| pair.0).unwrap_or("b");
     let kind = match verb {

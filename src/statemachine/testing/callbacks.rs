@@ -26,7 +26,7 @@ fn run(script: &Script, words: &Words<'_>, workflow_id: &str) -> Option<Run> {
     }
 }
 
-/// `callbacks w run=1`: prints the state of each callback, and those that are ready to be delivered.
+/// `callbacks w run=1`: prints each callback's state, then the callbacks that are ready for delivery.
 pub(super) fn show(script: &mut Script, words: &Words<'_>) {
     let workflow_id = words.pairs.first().map_or("w", |pair| pair.0);
     let rows = run(script, words, workflow_id)
@@ -48,7 +48,8 @@ pub(super) fn show(script: &mut Script, words: &Words<'_>) {
     script.say(&format!("ready: {}", if ready.is_empty() { "nothing".to_owned() } else { ready.join(", ") }));
 }
 
-/// `settle 1 ok`, `settle 1 retry`, `settle 1 final`: records the result of an attempt. `attempt=0` names an old one.
+/// `settle 1 ok`, `settle 1 retry`, `settle 1 final`: records the result of an attempt. `attempt=0` names an old
+/// attempt.
 pub(super) fn settle(script: &mut Script, words: &Words<'_>) {
     let number = words.pairs[0].0.parse().expect("a number");
     let run = run(script, words, words.get("wf", "w")).expect("a run");

@@ -17,7 +17,7 @@ use crate::op::{op::Kind, AckOutbox, Proposal, Resync};
 use crate::quarantine::{describe, Refusal, Subject};
 use crate::{apply, op_metadata, tables, MemoryKv, Txn};
 
-/// Runs one line. Returns false if its verb is not one of these.
+/// Runs a script line. Returns false if its verb does not belong to this module.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let first = words.pairs.first().map(|pair| pair.0);
     let quarantines = tables::quarantines(&script.harness.kv, None, usize::MAX).expect("no fault");

@@ -10,7 +10,7 @@ use crate::tables::{self, Table};
 use crate::workflow::{evolve, pause_info, problems, Run};
 use crate::{MemoryKv, Txn};
 
-/// State that must be equal: the run row and its pending entities, without state that has no event.
+/// The part of a run's state that its history determines: the run row and pending entities, without eventless state.
 #[derive(Debug, PartialEq)]
 pub struct Folded {
     row: Row,
@@ -34,7 +34,7 @@ pub fn check(kv: &MemoryKv) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks one run, whose row is given.
+/// Returns an error if the run with this row differs from the fold of its history.
 pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     if row.buffered_events > 0 {
         return Ok(()); // Buffered events have changed the state, but are not in the history yet.
@@ -51,7 +51,7 @@ pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     let (folded, again) = of_events(key, blank, &events)?;
     let stored = project(kv, key, row.clone());
     let again = project(&folded, key, again);
-    // A float that is NaN equals nothing, not even itself.
+    // Also compare as text, because a NaN float does not equal itself.
     if again == stored || format!("{again:?}") == format!("{stored:?}") {
         return Ok(());
     }
@@ -79,8 +79,8 @@ fn project(kv: &MemoryKv, key: tables::RunKey, row: Row) -> Folded {
     let children = tables::children(kv, key).expect("no fault");
     let externals = tables::externals(kv, key).expect("no fault");
     let mut activities = tables::activities(kv, key).expect("no fault");
-    // Activities without a start that the closing task canceled have ended, but no event can say so after the run's
-    // last event.
+    // Ignore unstarted activities that the closing workflow task canceled: they have ended, but no event can record
+    // that after the run's last event.
     let (all, last_task) = (activities.len(), row.previous_started_event_id);
     activities.retain(|activity| row.close_time == 0 || activity.cancel_event_id <= last_task);
     row.pending_activities -= (all - activities.len()) as i32;

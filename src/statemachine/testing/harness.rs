@@ -15,10 +15,10 @@ use super::leader_state::LeaderState;
 /// 2026-01-01T00:00:00Z.
 pub const START: i64 = 1_767_225_600 * crate::time::SECOND;
 
-/// Disturbances. The results must be the same in every mode.
+/// A disturbance that a script runs under. The script's output must be the same in every mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// None: the leader learns of its work from effects alone.
+    /// No disturbance: the leader learns of its work from effects alone.
     #[default]
     Plain,
     /// Every op is in the log twice.
@@ -48,7 +48,7 @@ pub struct Harness {
     /// Limits of new proposals; `None` means the defaults.
     pub limits: Option<Limits>,
     pub namespace: NamespaceMetadata,
-    /// Entries that work on this id fail.
+    /// Id of a workflow or other subject on which every log entry fails, to test quarantine.
     pub poison: Option<String>,
     proposals: u64,
 }
@@ -90,7 +90,7 @@ impl Harness {
         Self { mode, ..Self::default() }
     }
 
-    /// Creates a proposal for an operation, with the current time, a new seed and a new call id.
+    /// Creates a proposal for an operation, with the current time, a new seed and a new op id.
     pub fn proposal(&mut self, kind: Kind) -> Proposal {
         self.proposals += 1;
         let mut seed = [0u8; 16];
@@ -157,7 +157,7 @@ impl Harness {
         self.known = LeaderState::recovered(&self.kv).expect("no fault");
     }
 
-    /// Returns the state that the leader acts on.
+    /// Returns the leader's in-memory state, rereading it from the tables if effects may have been lost.
     fn known(&mut self) -> &mut LeaderState {
         if self.mode == Mode::Forgetful {
             self.recover();
@@ -186,7 +186,7 @@ impl Harness {
         Some(self.propose(kind).answer)
     }
 
-    /// Handles all due deadlines. Checks that the leader knows the time of the first one.
+    /// Handles all due deadlines. Checks that the leader knows when the first deadline is due.
     pub fn tick(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         loop {
@@ -204,8 +204,8 @@ impl Harness {
         }
     }
 
-    /// Delivers the first or the last message of the outbox to its workflow in the same store. Then delivers it again,
-    /// as if the answer had been lost, which must change nothing, and acknowledges it.
+    /// Delivers the outbox's first or last message within the same store. Then delivers it again, as if the answer had
+    /// been lost, checks that nothing changes, and acknowledges the message.
     pub fn deliver(&mut self, last: bool) -> Option<(Op, Outcome)> {
         let mut waiting = tables::outbox_after(&self.kv, 0, usize::MAX).expect("no fault");
         let ids: Vec<u64> = waiting.iter().map(|row| row.id).collect();
@@ -260,8 +260,8 @@ fn continues_work(proposal: &Proposal) -> bool {
     matches!(kind, Some(Kind::Tick(_) | Kind::DropNamespace(_) | Kind::MakePostings(_)))
 }
 
-/// Returns whether no caller reads the answer: for the leader's own ops, and for the deletion of a run, which can't be
-/// found again.
+/// Returns whether a retry of the op may get a different answer: nobody reads the answers to these leader ops, and a
+/// deleted run can't be found again.
 fn has_no_reader(proposal: &Proposal) -> bool {
     let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
     matches!(
@@ -270,7 +270,7 @@ fn has_no_reader(proposal: &Proposal) -> bool {
     )
 }
 
-/// Returns all rows without the remembered calls and the count of writes.
+/// Returns a copy of the store without the runs' recent ops and state transition counts.
 fn without_bookkeeping(kv: &MemoryKv) -> MemoryKv {
     use prost::Message;
     let mut kv = kv.clone();

@@ -1,5 +1,5 @@
-//! The state that a shard's leader keeps in memory: ready tasks, the next due time, and messages to deliver. It is
-//! built from effects. If any of it is lost, it can be read from the tables again.
+//! A model of a shard leader's in-memory state: ready tasks, the next due time, and messages to deliver. The state is
+//! built from effects, and can be read from the tables again if effects are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 

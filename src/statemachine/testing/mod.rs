@@ -1,10 +1,10 @@
-//! A state machine on a store in memory, driven by text scripts: they contain operations, answers, effects and history.
-//! Tests, simulation and benchmarks use it, but not the server.
+//! Runs the state machine on an in-memory store, driven by text scripts of operations with their expected answers,
+//! effects and history. Tests, the simulation and benchmarks use this module; the server does not.
 //!
 //! Every script also checks that folding the history gives the stored state, that a second replica holds the same
-//! bytes, and that an operation applied twice returns the same answer and changes nothing the second time. It runs in
-//! every [`harness::Mode`] with equal results: with each op twice in the log, with random loss of effects, and with the
-//! state closed and reopened after every line. src/raft/scripts_test.rs does the last on a real store.
+//! bytes, and that an operation applied twice returns the same answer and changes nothing the second time. A script
+//! must give the same output in every [`harness::Mode`]: with each op twice in the log, with lost effects, and with the
+//! store reopened after every line. src/raft/scripts_test.rs runs the reopening mode on a real store.
 
 mod batches;
 mod callbacks;

@@ -27,7 +27,7 @@ pub(super) struct Last {
     cursor: bytes::Bytes,
 }
 
-/// Returns whether the verb was one of these.
+/// Runs a script line. Returns false if its verb does not belong to this module.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let name = words.pairs.first().map(|pair| pair.0).unwrap_or_default();
     match verb {
@@ -171,7 +171,7 @@ fn queue_config(script: &mut Script, queue: &str, words: &Words<'_>) {
     call(script, Kind::UpdateQueueConfig(op::UpdateQueueConfig { namespace_id, request: Some(request) }));
 }
 
-/// Prints every run of the namespace, and the time at which a closed one is deleted.
+/// Prints every run of the namespace, with the retention of each closed run.
 fn runs(script: &mut Script) {
     let harness = &script.harness;
     let mut lines = Vec::new();

@@ -7,8 +7,8 @@ use crate::tables::{postings_made, Table, VisibleKey};
 use crate::visibility::postings::keys;
 use crate::{MemoryKv, Rule};
 
-/// Checks that every posting belongs to a row, and that every row has its postings. `may_lack_some` allows rows without
-/// them, as there are before the index is complete.
+/// Checks that every posting belongs to a visibility row, and that every row has its postings. `may_lack_some` allows
+/// missing postings, as is normal until the index is complete.
 pub fn check(kv: &MemoryKv, may_lack_some: bool) -> Result<(), String> {
     let rows = VisibleKey::page(kv, &[], usize::MAX).map_err(|fault| fault.to_string())?;
     let expected: BTreeSet<_> = rows.iter().flat_map(|(key, row)| keys(key, row)).collect();

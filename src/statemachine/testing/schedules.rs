@@ -30,7 +30,7 @@ use crate::time::{duration, timestamp};
 /// Number of actions that `schedule show` prints.
 const SHOWN_MAX: usize = 4;
 
-/// Runs one line. Returns false if its verb is not one of these.
+/// Runs a script line. Returns false if its verb is not `schedule`.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     if verb != "schedule" {
         return false;
@@ -137,7 +137,7 @@ fn patch(change: &str, words: &Words<'_>, now: i64) -> SchedulePatch {
     patch
 }
 
-/// Returns the UUID that a caller has read before a deletion.
+/// Returns a schedule's UUID, which the caller of a Delete op has to read first.
 fn uuid(script: &Script, schedule_id: &str) -> String {
     let (kv, namespace_id) = (&script.harness.kv, &script.harness.namespace.id);
     let key = tables::schedule_by_id(kv, namespace_id, schedule_id).expect("no fault");

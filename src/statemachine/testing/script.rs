@@ -48,7 +48,7 @@ pub struct Script {
     activity_task: Option<TaskRef>,
     output: String,
     pub(super) last: namespaces::Last,
-    /// Operations that can be repeated, by the name that their line gives them.
+    /// Proposals that `again` can repeat, by the name given with `call=`.
     calls: BTreeMap<String, op::Proposal>,
 }
 
@@ -89,7 +89,7 @@ pub fn run(text: &str, mode: Mode) -> String {
     run_in(Harness::new(mode), text, |_| {})
 }
 
-/// Runs a script on an existing harness, which `after_line` gets after every line.
+/// Runs a script on an existing harness, and calls `after_line` after every line.
 pub fn run_in(harness: Harness, text: &str, mut after_line: impl FnMut(&Harness)) -> String {
     let mut script = Script {
         harness,
@@ -193,7 +193,7 @@ impl Script {
         outcome.answer
     }
 
-    /// Repeats a call that was applied, as a node does when it sends the call to the next leader.
+    /// Proposes an applied op again under the same op id, as a node does when it retries at the next leader.
     fn again(&mut self, words: &Words<'_>) {
         let call = match words.pairs.first() {
             Some((name, _)) => self.calls[*name].clone(),

@@ -25,7 +25,7 @@ use crate::tables::{self, List, RunKey, Table, VisibleKey};
 use crate::time::{duration, nanos_or_zero, SECOND};
 use crate::TaskType;
 
-/// Runs one line. Returns false if its verb is not one of these.
+/// Runs a script line. Returns false if its verb is not a standalone activity command.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let activity_id = words.pairs.first().map(|pair| pair.0.to_owned()).unwrap_or_default();
     match verb {

@@ -1,5 +1,5 @@
-//! Search attributes: their names and types, and the validation of values. The API validates those of a start request,
-//! the core those of commands, with the same error texts.
+//! Search attributes: their names and types, and the validation of their values. The API validates attributes in start
+//! requests and the state machine validates attributes in commands, with the same error messages.
 
 use bytes::Bytes;
 use prost::Message;

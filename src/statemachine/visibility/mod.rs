@@ -1,5 +1,5 @@
-//! The visibility row of an execution, which lists and counts read. It is written in the same batch as the execution's
-//! state.
+//! Visibility rows, which list and count queries read. An execution's row is written in the same batch as its state, so
+//! every acknowledged change shows in the next list.
 
 pub mod attributes;
 pub mod postings;
@@ -13,7 +13,7 @@ use crate::time::{duration, timestamp, timestamp_if_set};
 use crate::workflow::Run;
 use crate::{Context, Fault, Rule};
 
-/// Writes the run's row. When the run closes, the row moves from the open runs to the closed ones.
+/// Writes a run's visibility row. When the run closes, the row moves from the open to the closed part of the list.
 pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let closed = !run.is_open();
     let time = if closed { run.row.close_time } else { run.row.start_time };
@@ -25,7 +25,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Removes the run's row.
+/// Removes a run's visibility row.
 pub fn remove(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let old = stored(ctx, run)?;
     run.row.visible = false;
@@ -33,8 +33,8 @@ pub fn remove(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Replaces the row of a schedule, batch operation or activity. `old` is its key, if it has one; `None` for `new` removes
-/// the row.
+/// Replaces the visibility row of a schedule, batch operation or standalone activity. `old` is the current row's key,
+/// if any. If `new` is `None`, the row is removed.
 pub fn set(
     ctx: &mut Context<'_, '_>,
     old: Option<VisibleKey>,
@@ -46,12 +46,12 @@ pub fn set(
     Ok(())
 }
 
-/// Returns the run's row as last written.
+/// Returns a run's visibility row as last written.
 fn stored(ctx: &Context<'_, '_>, run: &Run) -> Result<Option<(VisibleKey, Visible)>, Fault> {
     if !run.row.visible {
         return Ok(None);
     }
-    // If a run closed in the instant it started, its row may be in either part.
+    // If the key's time is the start time, the row may be listed as open or closed: a run can close as it starts.
     let parts: &[bool] = match run.row.visible_sort_time == run.row.start_time {
         true => &[false, true],
         // In older formats a worker could move the start time of an open run.
@@ -72,7 +72,7 @@ fn key(run: &Run, closed: bool) -> VisibleKey {
     VisibleKey { list, closed, time: run.row.visible_sort_time, run: run.key }
 }
 
-/// Replaces a row together with its postings.
+/// Replaces a visibility row, and updates its postings in the list index.
 fn change(
     ctx: &mut Context<'_, '_>,
     old: Option<&(VisibleKey, Visible)>,

@@ -1,8 +1,8 @@
 //! Maintains the index for lists: one posting per run and value that a query can name. Postings depend only on the
 //! visibility row, so they are updated together with it.
 //!
-//! Rows from before format 2 have no postings. The shard's leader has them created page by page; until that is done,
-//! lists read all rows.
+//! Rows from before format 2 have no postings. The shard's leader proposes ops that index them page by page; until that
+//! is done, lists read all rows.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use crate::{rfc3339, Context, Fault, Txn};
 /// Maximum number of rows that one op indexes, and the number of postings after which it stops.
 const PAGE_MAX: u32 = 1024;
 const PAGE_POSTINGS_MAX: usize = 16_384;
-/// Steps of computing and comparing the key of a posting.
+/// Budget steps charged for computing and comparing one posting's key.
 const KEY_STEPS: usize = 5;
 
 /// Updates the postings of a run after its row has changed.
@@ -34,7 +34,7 @@ pub(super) fn change(
     let keys = |row: Option<&(VisibleKey, Visible)>| row.map(|(key, row)| keys(key, row)).unwrap_or_default();
     let (old, new) = (keys(old), keys(new));
     txn.budget.spend_steps((old.len() + new.len()) * KEY_STEPS)?;
-    // All keys contain the place, so a row that has moved shares none with the old one.
+    // Every posting's key contains the run's list position, so if the row has moved, all its postings change.
     let (deleted, added): (Vec<_>, Vec<_>) = match moved {
         true => (old, new),
         false => (without(&old, &new), without(&new, &old)),
@@ -84,8 +84,8 @@ fn terms(list: &ListId, info: &WorkflowExecutionInfo) -> Vec<Term> {
     terms
 }
 
-/// Emits the values in an attribute's payload, regardless of the attribute's type. The type may change, and queries
-/// check each run that they find.
+/// Emits the values in a search attribute's payload, regardless of the attribute's declared type. The type may change,
+/// and extra postings are harmless because queries check each run that they find.
 fn of_attribute(payload: &Payload, post: &mut dyn FnMut(Posted<'_>)) {
     if is_null(payload) {
         return;

@@ -1,4 +1,4 @@
-//! Calendars: sets of local times. A time is in a calendar if each of its fields is, day of month and day of week too.
+//! Calendars: sets of local times. A time matches if all fields match, including both day of month and day of week.
 //!
 //! Local times are seconds since 1970-01-01T00:00:00 on the local clock, so every day has 86,400 of them.
 
@@ -10,17 +10,17 @@ use proto::temporal::api::schedule::v1::StructuredCalendarSpec;
 use super::field::{YEAR_MAX, YEAR_MIN};
 use super::time_of_day::{bits, has, TimeOfDay, DAY};
 
-/// The values of each field, as one bit a value.
+/// A calendar, with each field's matching values as a bit set.
 #[derive(Debug)]
 pub struct Calendar {
     pub time: TimeOfDay,
     days: u64,
     months: u64,
-    /// The months that can have one of the days; none if no day or weekday matches.
+    /// The months that contain a matching day of month; empty if no day or no weekday matches.
     possible_months: u64,
-    /// From Sunday on.
+    /// Bit 0 is Sunday.
     weekdays: u64,
-    /// From [`YEAR_MIN`] on; `None` if the calendar has all years.
+    /// Bit 0 is [`YEAR_MIN`]; `None` if all years match.
     years: Option<u128>,
 }
 
@@ -31,7 +31,7 @@ impl Calendar {
         let years = years.filter(|year| (YEAR_MIN..=YEAR_MAX).contains(year));
         let (days, months, weekdays) = (bits(&spec.day_of_month), bits(&spec.month), bits(&spec.day_of_week));
         let earliest_day = values(days & !1).next().filter(|_| weekdays & 0x7f != 0);
-        // 2000 is a leap year.
+        // Test in a leap year, so that 29 February counts as possible.
         let has_day = |month: u32| earliest_day.is_some_and(|day| NaiveDate::from_ymd_opt(2000, month, day).is_some());
         let is_possible = |month: &u32| has(months, (*month).into()) && has_day(*month);
         Self {
@@ -61,8 +61,8 @@ impl Calendar {
         Some(found.and_time(NaiveTime::MIN).and_utc().timestamp() + earliest)
     }
 
-    /// Returns the first date at or after `from`. This looks at few months, except for a day that is rare, such as Monday,
-    /// 29 February: then at one a year.
+    /// Returns the first matching date at or after `from`. The search usually checks few months; for a rare date such
+    /// as Monday, 29 February, it checks one month per year.
     fn first_date(&self, from: NaiveDate) -> Option<NaiveDate> {
         let first_year = if self.years.is_some() { from.year().max(YEAR_MIN) } else { from.year() };
         let years = (first_year..=YEAR_MAX).filter(|year| self.has_year(*year));
@@ -79,7 +79,8 @@ impl Calendar {
         })
     }
 
-    /// Returns the days of the month that begins with `first` whose number and weekday match, whether the month is that long or not.
+    /// Returns a bit set of the days whose number and weekday match in the month that starts on `first`. It may include
+    /// days beyond the month's end.
     fn days_in_month(&self, first: NaiveDate) -> u64 {
         let week = self.weekdays & 0x7f;
         let weeks = (0..6).fold(0, |bits, number| bits | week << (7 * number));

@@ -9,7 +9,7 @@ use super::field::{self, ranges_mut, FIELDS};
 use super::zone::Zone;
 use super::{cron, interval};
 
-/// Maximum size of a specification: as many as 5000 calendars.
+/// Maximum size of a specification: enough for about 5000 calendars.
 const BYTES_MAX: usize = 256 * 1024;
 const COMMENT_BYTES_MAX: usize = 200;
 
@@ -39,7 +39,8 @@ fn structured(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, String>
     Ok(StructuredCalendarSpec { comment: comment.clone(), ..structured })
 }
 
-/// Replaces cron strings by calendars and intervals. They must agree on the time zone, if only some name one too.
+/// Replaces cron strings by calendars and intervals. Either all cron strings name the same time zone, or none names
+/// any.
 fn add_cron_strings(spec: &mut ScheduleSpec) -> Result<(), String> {
     let mut zone = None;
     for text in take(&mut spec.cron_string) {

@@ -7,10 +7,10 @@ use super::field;
 use crate::text::truncate;
 use crate::{duration, time};
 
-/// What a cron string says.
+/// A parsed cron string.
 #[derive(Debug, PartialEq)]
 pub struct Cron {
-    /// Empty if the text names none.
+    /// The time zone's name; empty if the cron string has none.
     pub zone: String,
     pub times: Times,
 }
@@ -21,14 +21,14 @@ pub enum Times {
     Interval(IntervalSpec),
 }
 
-/// Parses a cron string. Errors have Temporal's words, then the place of the mistake and examples.
+/// Parses a cron string. An error has Temporal's message, followed by the mistake's position and examples.
 pub fn parse(text: &str) -> Result<Cron, String> {
     parse_parts(text).map_err(|(error, place)| {
         format!(r#"{error} ({place} "{}"; examples: "30 9 * * MON-FRI", "@every 90m")"#, truncate(text, 100))
     })
 }
 
-/// An error and its place.
+/// An error message, and the position in the cron string that it refers to.
 type Problem = (String, String);
 
 fn parse_parts(text: &str) -> Result<Cron, Problem> {

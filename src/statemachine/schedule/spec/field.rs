@@ -2,7 +2,7 @@
 
 use proto::temporal::api::schedule::v1::{Range, StructuredCalendarSpec};
 
-/// Years of a calendar. No calendar has times after the last one.
+/// The range of years that a calendar can name. No calendar matches after `YEAR_MAX`.
 pub const YEAR_MIN: i32 = 2000;
 pub const YEAR_MAX: i32 = 2100;
 
@@ -22,13 +22,13 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
-/// A field's name in errors, its values and its meaning when the text is empty.
+/// A calendar field: its name in errors, its range of values, and its default for an empty text.
 pub struct Field {
     name: &'static str,
     least: i32,
     most: i32,
     default: &'static str,
-    /// Names of the values, from `least` on. Text may have just their first letters, at least `letters_min`.
+    /// Names of the values, from `least` on. A name may be abbreviated to `letters_min` letters or more.
     names: &'static [&'static str],
     letters_min: usize,
 }
@@ -44,7 +44,7 @@ pub const FIELDS: [Field; 7] = [
     number("Year", YEAR_MIN, YEAR_MAX, "*"),
 ];
 
-/// Sunday's second number in texts. Structured calendars have only 0.
+/// In text, Sunday may be 7 as well as 0. Structured calendars allow only 0.
 const SUNDAY: i32 = 7;
 
 const fn number(name: &'static str, least: i32, most: i32, default: &'static str) -> Field {
@@ -74,7 +74,7 @@ pub fn calendar(texts: [&str; 7]) -> Result<StructuredCalendarSpec, (usize, Stri
 }
 
 impl Field {
-    /// Parses a list of values and ranges, each with an optional step. Errors have Temporal's words.
+    /// Parses a list of values and ranges, each with an optional step. Error messages are Temporal's.
     fn parse(&self, text: &str) -> Result<Vec<Range>, String> {
         let text = match text.trim() {
             "" => self.default,
@@ -138,8 +138,8 @@ impl Field {
         }
     }
 
-    /// Validates the ranges of a structured calendar and sets their defaults: one value, step 1. Errors have Temporal's
-    /// words.
+    /// Validates a structured calendar's ranges and fills in their defaults: a single value, step 1. Error messages are
+    /// Temporal's.
     pub fn complete(&self, ranges: &mut [Range]) -> Result<(), String> {
         let most = if self.most == SUNDAY { SUNDAY - 1 } else { self.most };
         let limits = format!("in range [{}-{most}]", self.least);

@@ -5,7 +5,7 @@ use proto::temporal::api::schedule::v1::IntervalSpec;
 use super::time_of_day::{TimeOfDay, MINUTE};
 use crate::time::{nanos_or_zero, SECOND};
 
-/// Validates an interval. Errors have Temporal's words.
+/// Validates an interval. Error messages are Temporal's.
 pub fn check(spec: &IntervalSpec) -> Result<(), String> {
     let (interval, phase) = (nanos_or_zero(spec.interval.as_ref()), nanos_or_zero(spec.phase.as_ref()));
     if interval < SECOND {
@@ -38,7 +38,7 @@ impl Interval {
         from + (self.phase - from).rem_euclid(self.seconds)
     }
 
-    /// Returns the times of day that the interval may have, in a time zone whose offset has no seconds.
+    /// Returns the times of day at which the interval can match, assuming a time zone offset of whole minutes.
     pub fn times_of_day(&self) -> TimeOfDay {
         let seconds = if self.seconds % MINUTE == 0 { 1 << (self.phase % MINUTE) } else { TimeOfDay::ALL.seconds };
         TimeOfDay { seconds, ..TimeOfDay::ALL }

@@ -23,8 +23,9 @@ impl Jitter {
         self.most == 0
     }
 
-    /// Returns the delay of a nominal time in nanoseconds: less than the jitter and than `gap`, the nanoseconds to the
-    /// next nominal time. It is always the same for the same seed and time.
+    /// Returns the jitter for a nominal time, in nanoseconds. The delay is less than the maximum jitter and less than
+    /// `gap`, the distance to the next nominal time. It depends only on the seed and the arguments, so all replicas
+    /// agree.
     pub fn delay(&self, nominal: i64, gap: i64) -> i64 {
         let most = self.most.min(gap / MILLISECOND);
         let scaled = (u128::from(mix(self.seed ^ nominal as u64)) * most as u128) >> 64;

@@ -6,7 +6,7 @@ pub const MINUTE: i64 = 60;
 pub const HOUR: i64 = 60 * MINUTE;
 pub const DAY: i64 = 24 * HOUR;
 
-/// The values of each field, as one bit a value. Times are in seconds since midnight.
+/// The matching hours, minutes and seconds as bit sets. Times are in seconds since midnight.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TimeOfDay {
     pub hours: u64,
@@ -41,7 +41,7 @@ impl TimeOfDay {
         Some(next(self.hours, hour + 1)? * HOUR + first_minute * MINUTE + first_second)
     }
 
-    /// Adds the values of another one to each field.
+    /// Returns the union of two sets of times, field by field.
     pub fn widen(self, other: Self) -> Self {
         Self {
             hours: self.hours | other.hours,
@@ -50,8 +50,8 @@ impl TimeOfDay {
         }
     }
 
-    /// Returns the longest unit (second, minute, hour or day) of which these times contain everything that `others`
-    /// has, if they contain one of its times.
+    /// Returns the longest unit (second, minute, hour or day) that an exclusion with these times can skip at once: if
+    /// it excludes one time of `others`, it excludes all times of `others` in the same unit.
     pub fn unit_of(&self, others: Self) -> i64 {
         match others {
             _ if others.seconds & !self.seconds != 0 => 1,
@@ -62,7 +62,7 @@ impl TimeOfDay {
     }
 }
 
-/// Returns the values of valid ranges as one bit each.
+/// Converts valid ranges to a bit set of their values.
 pub fn bits(ranges: &[Range]) -> u64 {
     let values =
         ranges.iter().flat_map(|range| (range.start.max(0)..=range.end.min(59)).step_by(range.step.max(1) as usize));
@@ -73,7 +73,7 @@ pub fn has(bits: u64, value: i64) -> bool {
     bits >> value & 1 == 1
 }
 
-/// Returns the first value at or after `from`, at most 60.
+/// Returns the lowest set bit at or after `from`, which must be at most 60.
 fn next(bits: u64, from: i64) -> Option<i64> {
     let rest = bits >> from;
     (rest != 0).then(|| from + i64::from(rest.trailing_zeros()))

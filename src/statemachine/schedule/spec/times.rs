@@ -1,4 +1,9 @@
-//! The search for the next time of a specification.
+//! Searches for the next time that matches a schedule's specification.
+//!
+//! Calendars match local times, so the search proceeds in spans during which the zone's UTC offset is constant. In each
+//! span, the earliest match of any calendar or interval is a candidate. If an exclusion covers the candidate, the
+//! search skips ahead and tries again. Exclusions can reject any number of candidates, so the caller may stop the
+//! search after each candidate and resume it later.
 
 use std::cell::Cell;
 
@@ -12,20 +17,20 @@ use super::zone::{Span, Zone, REACH};
 use super::Time;
 use crate::time::{nanos_of_timestamp, SECOND};
 
-/// Steps of an entry's budget: for finding the next time of one calendar, for finding the offset of the time zone, and for
-/// preparing one range of a calendar. A candidate takes one step for every few calendars and intervals.
+/// Costs in steps of an entry's budget: of finding one calendar's next time, of finding the time zone's offset, and of
+/// preparing one calendar range. A candidate time costs one step per `PARTS_PER_STEP` calendars and intervals.
 const CALENDAR_STEPS: u64 = 12;
 const SPAN_STEPS: u64 = 20;
 const RANGE_STEPS: u64 = 1;
 const PARTS_PER_STEP: usize = 3;
-/// Maximum number of candidates in the search for the time that limits a jitter.
+/// Maximum number of candidates to try when searching for the following nominal time, which caps the jitter.
 const GAP_CANDIDATES_MAX: usize = 8;
 
 /// Result of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     Time(Time),
-    /// No nominal time comes until this one, in nanoseconds since the epoch. The search can continue from there.
+    /// There is no nominal time up to this time (nanoseconds since the epoch). The search can resume from there.
     NoneUntil(i64),
     Never,
 }
@@ -37,11 +42,11 @@ enum Found {
     Never,
 }
 
-/// A calendar with the answer to the latest search in it, which most later ones get again.
+/// A calendar with its latest search result cached, because most later searches have the same result.
 #[derive(Debug)]
 struct Searched {
     calendar: Calendar,
-    /// Local times: where the search began, and what it found.
+    /// The latest search's start and result, as local times.
     latest: Cell<Option<(i64, Option<i64>)>>,
 }
 
@@ -58,7 +63,7 @@ pub struct Times {
     /// First and last second since the epoch in which the schedule may act.
     start: i64,
     end: i64,
-    /// Steps that were taken since [`Times::take_steps`].
+    /// Budget steps spent since the last [`Times::take_steps`].
     steps: Cell<u64>,
 }
 
@@ -89,18 +94,19 @@ impl Times {
         })
     }
 
-    /// Returns the steps of an entry's budget that were taken since the last call.
+    /// Returns the budget steps spent since the last call, and resets the count.
     pub fn take_steps(&self) -> u64 {
         self.steps.take()
     }
 
-    /// Searches for the first time whose nominal time is after `after` (nanoseconds since the epoch). After each candidate that
-    /// is no match, `may_continue` gets the nominal time until which there is none.
+    /// Searches for the first schedule time whose nominal time is after `after` (nanoseconds since the epoch). After
+    /// each rejected candidate, `may_continue` gets the time up to which nothing matches, and can stop the search.
     pub fn search(&self, after: i64, may_continue: &mut dyn FnMut(i64) -> bool) -> Next {
         self.search_with_gap(after, may_continue, GAP_CANDIDATES_MAX)
     }
 
-    /// Like [`Times::search`]. Jitter ends before the following time, which is looked for among so many candidates.
+    /// Like [`Times::search`], but tries at most `gap_candidates_max` candidates to find the following nominal time,
+    /// which caps the jitter.
     pub(crate) fn search_with_gap(
         &self,
         after: i64,
@@ -141,7 +147,7 @@ impl Times {
     }
 
     /// Returns the first second at or after `from` that matches and is not excluded. A local time that the clock skips
-    /// never matches, and one that it repeats matches twice.
+    /// never matches, and a repeated local time matches twice.
     fn first(&self, mut from: i64, exclusions: &[Calendar], may_continue: &mut dyn FnMut(i64) -> bool) -> Found {
         let mut span = self.span(from);
         loop {
@@ -159,7 +165,8 @@ impl Times {
                     None => return Found::Never,
                 },
                 _ if span.changes => span.end,
-                // The clock may change until then, but not enough for an earlier match.
+                // Skip ahead. The UTC offset may change before `later`, but by less than `REACH`, so no match is
+                // missed.
                 Some(later) => span.end.max(later - REACH),
                 None => return Found::Never,
             };
@@ -169,7 +176,7 @@ impl Times {
         }
     }
 
-    /// Returns the first second that is worth trying after an excluded one, or `None` if this one is not excluded.
+    /// If `second` is excluded, returns the next second worth trying; otherwise `None`.
     fn end_of_exclusion(&self, second: i64, span: Span, exclusions: &[Calendar]) -> Option<i64> {
         let local = second + span.offset;
         let exclusion = exclusions.iter().find(|exclusion| exclusion.contains(local))?;
@@ -178,7 +185,7 @@ impl Times {
         Some(span.end.min((local.div_euclid(unit) + 1) * unit - span.offset))
     }
 
-    /// Returns the first second at or after `from` that matches if the clock keeps an offset.
+    /// Returns the first matching second at or after `from`, assuming that the UTC offset stays `offset`.
     fn first_at(&self, from: i64, offset: i64) -> Option<i64> {
         let calendars = self.calendars.iter().filter_map(|searched| self.first_in(searched, from + offset));
         let intervals = self.intervals.iter().map(|interval| interval.first(from));

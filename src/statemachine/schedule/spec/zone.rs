@@ -24,7 +24,7 @@ pub enum Zone {
     Data(Box<TimeZone>),
 }
 
-/// A time in which a clock keeps its offset.
+/// A period during which a time zone's UTC offset is constant.
 #[derive(Debug, Clone, Copy)]
 pub struct Span {
     /// Seconds that the local clock is ahead of UTC.
@@ -36,7 +36,8 @@ pub struct Span {
 }
 
 impl Zone {
-    /// Returns the zone of a definition, or else of a name. Errors begin with Go's words.
+    /// Returns the zone that the TZif `data` defines or, without data, the zone called `name`. Errors begin with Go's
+    /// message.
     pub fn new(name: &str, data: &[u8]) -> Result<Self, String> {
         if !data.is_empty() {
             let zone = (data.len() <= DATA_BYTES_MAX).then(|| TimeZone::from_tz_data(data).ok()).flatten();
@@ -48,7 +49,7 @@ impl Zone {
         }
     }
 
-    /// Returns the time from `from` on in which the clock keeps its offset. It is at most [`REACH`] long.
+    /// Returns the period from `from` on during which the UTC offset is constant. It is at most [`REACH`] long.
     pub fn span(&self, from: i64) -> Span {
         let offset = self.offset(from);
         let (mut same, mut other) = (from, from + REACH);
@@ -95,7 +96,7 @@ fn unknown(name: &str) -> String {
     }
 }
 
-/// Returns the names of the zones with the fewest differences from a name or a city. One in five letters may differ.
+/// Returns the zone names closest to a misspelled zone or city name. One in five letters may differ.
 fn nearest(name: &str) -> Vec<&'static str> {
     let name = name.to_lowercase();
     let distance = |zone: &Tz| {

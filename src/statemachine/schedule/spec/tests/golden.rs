@@ -1,4 +1,5 @@
-//! Times and forms that a Temporal server gave, from the golden scenarios of the same names.
+//! Compares matching times and canonical forms with a Temporal server's responses in the golden scenarios of the same
+//! names.
 
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 

@@ -48,7 +48,7 @@ fn at(text: &str) -> i64 {
     time.and_utc().timestamp() * SECOND
 }
 
-/// Writes a time as briefly as [`at`] reads it.
+/// Formats a time in the shortest form that [`at`] parses.
 fn brief(nanos: i64) -> String {
     let text = DateTime::from_timestamp(nanos / SECOND, 0).expect("a time").format("%Y-%m-%dT%H:%M:%S").to_string();
     let text = text.strip_suffix(":00").unwrap_or(&text);

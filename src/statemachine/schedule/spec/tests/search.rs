@@ -1,4 +1,4 @@
-//! Properties of the search, on random specifications and texts, and its bounds.
+//! Tests the search for schedule times with random specifications and texts, and at its limits.
 
 use chrono::{Datelike, Timelike};
 use chrono_tz::Tz;
@@ -63,7 +63,8 @@ fn random_spec(random: &mut Random, seconds: &str) -> ScheduleSpec {
     }
 }
 
-/// Tests a second by the definition of a specification: the fields of its local time are in the ranges.
+/// Reference implementation: returns whether a second matches a specification, by checking its local time field by
+/// field.
 fn matches(spec: &ScheduleSpec, zone: Tz, second: i64) -> bool {
     let local = DateTime::from_timestamp(second, 0).expect("a time").with_timezone(&zone);
     let (date, weekday) = (local.date_naive(), local.weekday().num_days_from_sunday());
@@ -90,7 +91,7 @@ fn matches(spec: &ScheduleSpec, zone: Tz, second: i64) -> bool {
 }
 
 #[test]
-fn next_finds_what_a_scan_finds() {
+fn the_search_finds_the_same_times_as_a_linear_scan() {
     let mut random = Random(7);
     let mut found = 0;
     for round in 0..150 {
@@ -144,7 +145,7 @@ fn calendars_end_with_the_year_2100() {
 }
 
 #[test]
-fn an_excluded_part_of_a_second_or_a_boundary_does_not_count() {
+fn start_and_end_times_are_rounded_inwards_to_whole_seconds() {
     let spec =
         ScheduleSpec { start_time: Some(timestamp(1)), end_time: Some(timestamp(3 * SECOND - 1)), ..every(SECOND, 0) };
     assert_eq!(matching(&spec, "1960-01-01", "2000-01-01"), ["1970-01-01T00:00:01", "1970-01-01T00:00:02"]);
@@ -204,7 +205,7 @@ fn a_zone_may_be_defined_by_its_data() {
 }
 
 #[test]
-fn random_texts_do_no_harm() {
+fn random_cron_and_calendar_texts_do_not_panic() {
     const PARTS: [&str; 32] = [
         "*",
         "*",
@@ -255,7 +256,7 @@ fn random_texts_do_no_harm() {
 }
 
 #[test]
-fn random_zone_data_does_no_harm() {
+fn random_zone_data_does_not_panic() {
     let mut random = Random(13);
     let data = tzif("CET-1CEST,M3.5.0,M10.5.0/3");
     for _ in 0..5_000 {
