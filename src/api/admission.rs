@@ -1,12 +1,13 @@
-//! Limits new workflows on an overloaded node. Accepted work has priority: responses of workers are never refused, but starts
-//! are, before the node spends anything on them.
+//! Admission control: limits new workflows on an overloaded node. Work that was already accepted has priority, so this
+//! module refuses only start requests, before the node spends anything on them, and never a worker's task completion.
 //!
-//! There are two limits. The number of concurrent starts is bounded. And when starts pile up while workers are active, the node
-//! counts as overloaded: it then accepts only as many new workflows as end, so that running ones still make progress. Without
-//! active workers this second limit does not apply, because no running workflow would gain from it.
+//! There are two limits. First, the number of concurrent start requests is bounded. Second, when start requests pile up
+//! while workers are active, the node counts as overloaded and admits one start for each workflow that closes, so that
+//! running workflows still make progress. Without active workers the second limit does not apply, because no running
+//! workflow would gain from it.
 //!
-//! Both limits apply to the namespaces that cause the load: a namespace with less than an even share of the concurrent starts is
-//! admitted from a reserve.
+//! Both limits target the namespaces that cause the load: a namespace with less than an even share of the concurrent
+//! starts is admitted from a reserve.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,17 +19,17 @@ use tokio::time::Instant;
 use super::errors::ApiError;
 use crate::rate_limit::{Limit, TokenBucket};
 
-/// Maximum number of concurrent starts.
+/// Maximum number of concurrent start requests on this node, not counting the reserve.
 const STARTS_MAX: usize = 1024;
-/// Number of concurrent starts that signals overload.
+/// With this many concurrent start requests and active workers, the node counts as overloaded.
 const STARTS_OVERLOAD: usize = 256;
-/// Concurrent starts above the maximum, for namespaces with less than their share.
+/// Extra start requests beyond `STARTS_MAX`, reserved for namespaces that use less than an even share.
 const STARTS_RESERVE: usize = 256;
-/// Time for which the node counts as overloaded after the last sign of it.
+/// How long the node still counts as overloaded after start requests last piled up or were throttled.
 const OVERLOAD_TIME: Duration = Duration::from_secs(2);
 /// Period over which closed workflows are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Workflows per second that may start in any case.
+/// Starts per second that an overloaded node admits even if no workflow closes.
 const RATE_MIN: f64 = 50.0;
 
 #[derive(Default)]
@@ -45,7 +46,7 @@ struct Starts {
 }
 
 impl Starts {
-    /// Returns true if a namespace has less than an even share of the starts.
+    /// Returns true if the namespace, with one more start request, has at most an even share of the concurrent starts.
     fn is_below_share(&self, namespace_id: &str) -> bool {
         let own = self.by_namespace.get(namespace_id).copied().unwrap_or_default();
         let others = self.by_namespace.len() - usize::from(own > 0);
@@ -53,7 +54,7 @@ impl Starts {
     }
 }
 
-/// An admitted start. It counts as running until this is dropped.
+/// An admitted start request. It counts against the concurrency limit until this guard is dropped.
 #[derive(Debug)]
 pub struct Admitted {
     namespace_id: String,
@@ -97,11 +98,12 @@ impl Admission {
 struct Overload {
     window: Option<Window>,
     overloaded_until: Option<Instant>,
-    /// Workflows that may start, while the node is overloaded.
+    /// Rate limiter for starts while the node is overloaded. It refills at the rate at which workflows close.
     credit: Option<TokenBucket<Instant>>,
 }
 
-/// Responses of workers and closed workflows since `since`, and in the period before.
+/// Counts of completed workflow tasks (`answers`) and closed workflows (`ended`) in the current one-second window.
+/// `before` holds the same two counts for the previous window.
 #[derive(Debug)]
 struct Window {
     since: Instant,
@@ -156,7 +158,8 @@ impl Overload {
 mod tests {
     use super::*;
 
-    /// Returns the starts admitted in the third second, out of `asked` per second, while `ended` workflows close per second.
+    /// Simulates three seconds in which `asked` starts arrive and `ended` workflows close per second. Returns the
+    /// number of starts admitted in the last second.
     fn let_through(asked: u32, ended: u32, starts: usize) -> u32 {
         let (mut overload, begun) = (Overload::default(), Instant::now());
         let mut let_through = 0;
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn overload_is_forgotten() {
+    fn throttling_ends_after_the_overload() {
         let (mut overload, begun) = (Overload::default(), Instant::now());
         overload.task_completed(begun, 0);
         let later = begun + WINDOW;
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_one_namespace_leaves_room_for_others() {
+    fn a_flood_in_one_namespace_does_not_block_others() {
         let (admission, now) = (Admission::default(), Instant::now());
         let flood: Vec<_> = std::iter::from_fn(|| admission.admit("flood", now).ok()).collect();
         assert_eq!(flood.len(), STARTS_MAX);

@@ -1,4 +1,6 @@
-//! Admits calls by the identity of the client. Handlers ask the [`Grant`] for the namespace (`frontend`).
+//! The first step of authorization: authenticates the client and checks that it has the RPC's role in some namespace.
+//! The request is not decoded yet, so its namespace is unknown. This step attaches a [`Grant`] to the request, and the
+//! handler later checks the namespace against that grant (see `frontend`).
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use crate::audit::AuditLog;
 use crate::auth::{Access, Authenticator, Caller, Credentials, Grant, Refusal, Scope};
 use crate::listener::Client;
 
-/// Decides which clients may make a call. Without an authenticator, all may.
+/// Decides which clients may call an RPC. Without an authenticator, every client may call every RPC.
 #[derive(Clone)]
 pub struct Authorization {
     authenticator: Option<Arc<Authenticator>>,
@@ -24,20 +26,20 @@ pub struct Authorization {
     message_bytes_max: usize,
 }
 
-/// Reason for not admitting a call.
+/// Why a request failed the first authorization check.
 pub enum NotAdmitted {
     /// The client has no valid identity, as far as this node knows.
     Unidentified(Refusal),
-    /// The caller has no role for this call in any namespace.
+    /// The caller lacks the RPC's role in every namespace.
     NoRole(Arc<Caller>),
 }
 
-/// Returns the error for every call that is not permitted, in Temporal's words.
+/// Returns Temporal's PermissionDenied error, which is the same whatever the reason for the denial.
 pub fn unauthorized() -> Reject {
     Reject::with_detail(code::PERMISSION_DENIED, "Request unauthorized.", &PermissionDeniedFailure::default())
 }
 
-/// Returns the error for a call whose credentials cannot be checked. Clients repeat it.
+/// Returns the error for a request whose credentials cannot be checked at the moment. Clients retry it.
 pub fn unchecked() -> ApiError {
     ApiError::Unavailable("the credentials cannot be checked now, please retry".into())
 }
@@ -48,7 +50,7 @@ impl Authorization {
         Self { authenticator, audit, message_bytes_max: parts.config.frontend.message_bytes_max }
     }
 
-    /// Admits a call from what this node knows, and adds the [`Grant`] to it.
+    /// Authorizes a request using only the keys that this node already has, and attaches the [`Grant`] to the request.
     pub fn admit<B>(&self, request: &mut Request<B>) -> Result<(), NotAdmitted> {
         let Some(authenticator) = &self.authenticator else { return Ok(()) };
         let access = Access::of(request.uri().path());
@@ -59,7 +61,9 @@ impl Authorization {
         grant(request, access, caller)
     }
 
-    /// Decides about a call that [`Self::admit`] has not admitted. A key that this node does not know is searched for.
+    /// Makes the final decision on a request that [`Self::admit`] refused. An unknown API key or signing key may just
+    /// be new, so it is looked up at its source first. Refusals are logged, and a known caller's refused changes are
+    /// audited.
     pub async fn decide(&self, mut request: Request<Body>, first: NotAdmitted) -> Result<Request<Body>, ApiError> {
         let decided = match (first, &self.authenticator) {
             (NotAdmitted::Unidentified(Refusal::Unknown(_)), Some(authenticator)) => {

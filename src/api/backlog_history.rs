@@ -1,5 +1,5 @@
-//! Remembers how many tasks have waited in each namespace over the last hours. Each node counts in its own replicas and keeps the
-//! numbers in memory, so they begin with its start.
+//! Records each namespace's task backlog over the last hours, for the trend chart in the web UI. Each node counts the
+//! ready tasks in its own replicas and keeps the counts in memory, so the history starts anew when the node restarts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,18 +15,19 @@ use crate::reads::trend::{Trend, PERIOD, PERIODS};
 use crate::storage::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(30);
-/// After counting a large backlog, the pause is this many times as long as that took.
+/// The pause after a backlog count is at least this many times the count's duration, which keeps large backlogs from
+/// costing much CPU time.
 const PAUSE_FACTOR: u32 = 200;
 
 /// Waiting tasks by namespace id.
 type Backlogs = HashMap<[u8; 16], u64>;
 
-/// The largest backlogs of each period, by its beginning.
+/// Each namespace's peak backlog in each period, keyed by the period's start time.
 #[derive(Default)]
 pub struct BacklogHistory(Mutex<BTreeMap<i64, Backlogs>>);
 
 impl BacklogHistory {
-    /// Counts until the future is dropped.
+    /// Samples the backlogs periodically until the future is dropped.
     pub async fn record(self: Arc<Self>, router: Arc<Router>) {
         let mut pause = INTERVAL;
         loop {
@@ -50,7 +51,7 @@ impl BacklogHistory {
         }
     }
 
-    /// Puts the numbers of a namespace into its trend.
+    /// Copies a namespace's recorded backlogs into `trend`.
     pub(super) fn fill(&self, namespace_id: &str, trend: &mut Trend) {
         let id = id_bytes(namespace_id).unwrap_or_default();
         for (time, backlogs) in self.0.lock().iter() {
@@ -61,7 +62,7 @@ impl BacklogHistory {
     }
 }
 
-/// Returns `None` while this node lacks a replica.
+/// Counts the ready tasks of each namespace. Returns `None` unless this node has a replica of every data shard.
 fn count(router: &Router) -> Result<Option<Backlogs>, Fault> {
     let mut backlogs = Backlogs::new();
     for shard in router.directory.data_shards() {
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_period_has_its_largest_backlog_and_one_without_a_count_has_none() {
+    fn each_period_keeps_its_peak_backlog_and_unsampled_periods_are_empty() {
         let (history, now) = (BacklogHistory::default(), 1000 * PERIOD);
         history.add(now - 2 * PERIOD, Backlogs::new());
         for tasks in [3, 9, 4] {

@@ -1,4 +1,4 @@
-//! One request with its deadline and the client's headers.
+//! A decoded gRPC request, together with its deadline and the client headers that handlers need.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct Call<T> {
     /// Deadline set by the client, if any.
     pub deadline: Option<Instant>,
     pub client_name: String,
-    /// True if the client follows a closed run to the next one by itself.
+    /// True if the client's SDK follows a closed run to its successor by itself (the feature `follows-next-run-id`).
     pub follows_next_run: bool,
     pub extensions: Extensions,
 }

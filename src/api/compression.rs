@@ -1,6 +1,7 @@
 //! Compresses responses with gzip for clients that compress their requests, as the SDKs do by default.
 //!
-//! tonic's own compression has a fixed level of 6, also runs on data that does not shrink, and blocks a thread that sends heartbeats.
+//! tonic's built-in compression is not used: it has a fixed level of 6, also runs on data that does not shrink, and
+//! blocks a runtime thread that may have heartbeats to send.
 
 use std::io::{self, Write};
 
@@ -14,26 +15,30 @@ use tonic::body::Body;
 
 use crate::storage::blocking;
 
-/// For JSON, it takes a third of the time of level 6, and the result is a seventh larger.
+/// gzip level. On JSON, level 2 takes a third of the time of level 6, and its output is a seventh larger.
 const LEVEL: Compression = Compression::new(2);
 /// Smaller messages are never compressed: they fit into one packet.
 const MESSAGE_BYTES_MIN: usize = 1400;
-/// Larger messages are compressed only if a sample shrinks. Encrypted payloads do not, and take the longest.
+/// Messages above this size are compressed only if a sample of them shrinks. Encrypted payloads do not shrink, and take
+/// the longest to compress.
 const UNSAMPLED_BYTES_MAX: usize = 16 << 10;
 const SAMPLE_BYTES: usize = 2 << 10;
-/// Larger messages take a millisecond or more, so other tasks move to another thread meanwhile.
+/// Compressing a message above this size takes a millisecond or more, so the thread first hands its other async tasks
+/// to another thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
-/// gRPC's prefix of a message: 1 if it is compressed, and its length as a big-endian u32.
+/// Size of gRPC's message prefix: one byte that is 1 for a compressed message, then the length as a big-endian u32.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Returns true if the request is compressed and its client accepts gzip. Accepting is not enough, as in gRPC for Go: some clients
-/// do so even on a network that does not need it.
+/// Returns true if the response should be compressed: the client accepts gzip and has compressed its own request. As in
+/// gRPC for Go, accepting gzip is not enough, because some clients advertise it even on a network that is fast enough
+/// without compression.
 pub(super) fn is_wanted(request: &HeaderMap) -> bool {
     let header = |name| request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     header("grpc-encoding") == "gzip" && header("grpc-accept-encoding").split(',').any(|name| name.trim() == "gzip")
 }
 
-/// Compresses the first message of a response, if that makes it smaller. Temporal's calls have no second one.
+/// Compresses the first message of a response, if that makes it smaller. Temporal's RPCs are unary, so their responses
+/// have only one message.
 pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
     let mut is_first = true;
@@ -44,7 +49,8 @@ pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
     response.map(|body| Body::new(body.map_frame(compress_first)))
 }
 
-/// Returns the compressed form of a message with its prefix. `None` if it is not worth it, or if `data` is not exactly one message.
+/// Compresses a length-prefixed gRPC message. Returns `None` if compression does not pay, or if `data` is not exactly
+/// one uncompressed message.
 fn compressed(data: &[u8]) -> Option<Bytes> {
     let (&[0, ref length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else { return None };
     if u32::from_be_bytes(*length) as usize != message.len() || !may_shrink(message) {
@@ -97,7 +103,7 @@ mod tests {
         (0..bytes).map(|_| rand::random()).collect()
     }
 
-    /// Returns what a client receives of a response with these parts.
+    /// Returns the bytes that a client receives for a response body made of these frames.
     async fn sent(parts: Vec<Bytes>) -> Bytes {
         let frames = parts.into_iter().map(|part| Ok::<_, Status>(Frame::data(part)));
         let response = compress(Response::new(Body::new(StreamBody::new(stream::iter(frames)))));
@@ -105,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn only_clients_that_compress_get_compressed_answers() {
+    fn only_clients_that_compress_get_compressed_responses() {
         for (encoding, accepted, wanted) in [
             (None, Some("identity,gzip"), false),
             (Some("identity"), Some("identity,gzip"), false),
@@ -144,13 +150,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn parts_of_a_message_stay_as_they_are_even_if_one_looks_like_a_message() {
+    async fn a_message_split_across_frames_is_not_compressed() {
         let payload = with_prefix(&text(10_000));
         let parts = [with_prefix(&[text(5000), payload.to_vec()].concat()).slice(..PREFIX_BYTES + 5000), payload];
         assert!(sent(parts.to_vec()).await == parts.concat());
     }
 
-    /// Clients expect the headers of an error to end the stream.
+    /// gRPC clients expect an error response to consist of headers only, so compression must not add a body.
     #[test]
     fn an_error_still_has_no_body() {
         assert!(compress(Status::not_found("no such workflow").into_http()).body().is_end_stream());

@@ -1,4 +1,4 @@
-//! Serves client connections, and closes each one gracefully at a certain age, after its running calls have finished.
+//! Serves client connections. Each connection is closed gracefully at a maximum age, once its requests have finished.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,12 +18,13 @@ use tower::Service;
 use super::gathered_writes::GatheredWrites;
 use crate::listener::Listener;
 
-/// Maximum age of a connection. Clients then reconnect, and so spread to nodes that joined later (Temporal:
-/// frontend.keepAliveMaxConnectionAge, with the spread of gRPC for Go).
+/// Maximum age of a client connection. Clients then reconnect, which spreads them to nodes that joined later. This is
+/// Temporal's frontend.keepAliveMaxConnectionAge, with the same jitter as in gRPC for Go.
 const AGE: Duration = Duration::from_secs(300);
 const AGE_SPREAD: std::ops::Range<f64> = 0.9..1.1;
 
-/// Serves all connections of the listener. After `stop` it accepts no more, and returns once all are closed.
+/// Serves the listener's connections. After `stop`, accepts no new connections and returns once the open ones have
+/// closed.
 pub async fn serve<S>(mut listener: Listener, server: Server, service: S, stop: CancellationToken)
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
@@ -75,7 +76,7 @@ where
     }
 }
 
-/// An open connection. Cancels the token when it is closed.
+/// An open client connection. Dropping it cancels the shutdown token of the tonic server that serves it.
 struct Connection<T: Connected> {
     /// Boxed, so that the connection is `Unpin`.
     info: Box<T::ConnectInfo>,
@@ -140,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers as late as a poll that gets no task.
+    /// A health service that takes 59 seconds to respond, like a long poll that gets no task.
     struct Late;
 
     #[tonic::async_trait]

@@ -1,6 +1,5 @@
-//! Converts all errors to gRPC statuses. Clients distinguish errors by code and by the type of the first detail, which is sent as
-//! a
-//! `google.rpc.Status` in `grpc-status-details-bin`.
+//! Converts all errors to gRPC statuses. Clients tell errors apart by the status code and by the type of the first
+//! detail, which is sent inside a `google.rpc.Status` in the header `grpc-status-details-bin`.
 
 use bytes::Bytes;
 use prost::{Message, Name};
@@ -17,10 +16,9 @@ use crate::matching::Exhausted;
 /// gRPC's header for the delay before a retry, and its value in milliseconds.
 const PUSHBACK_KEY: &str = "grpc-retry-pushback-ms";
 const PUSHBACK_MS: u32 = 1000;
-/// Temporal's system.maxServiceErrorMessageLength.
+/// Maximum length of an error message (Temporal: system.maxServiceErrorMessageLength).
 const MESSAGE_BYTES_MAX: usize = 4000;
 
-/// Error of a request.
 #[derive(Debug)]
 pub enum ApiError {
     /// Caused by the caller, or by a limit that the caller has reached.
@@ -79,12 +77,12 @@ impl From<Stop> for ApiError {
     }
 }
 
-/// Returns the code that the client gets.
+/// Returns the gRPC status code that the client receives for this result.
 pub fn code_of<T>(result: &Result<T, Status>) -> Code {
     result.as_ref().map_or_else(Status::code, |_| Code::Ok)
 }
 
-/// Returns the refusal of a request for which a limit is reached.
+/// Builds the ResourceExhausted error for a request that exceeds a limit.
 pub fn exhausted(cause: Cause, scope: Scope, message: &str) -> Reject {
     let detail = ResourceExhaustedFailure { cause: cause as i32, scope: scope as i32 };
     Reject::with_detail(code::RESOURCE_EXHAUSTED, message, &detail)
@@ -138,7 +136,8 @@ fn limit_of(detail: &prost_types::Any) -> Option<ResourceExhaustedFailure> {
     named.then(|| ResourceExhaustedFailure::decode(detail.value.as_slice()).ok()).flatten()
 }
 
-/// Adds the two headers that name the limit, as Temporal does (common/rpc/interceptor/frontend_service_error.go).
+/// Adds the response headers with the cause and scope of a ResourceExhausted error, as Temporal does
+/// (common/rpc/interceptor/frontend_service_error.go).
 fn add_limit_headers(status: &mut Status, limit: &ResourceExhaustedFailure) {
     let cause = pascal_case(limit.cause().as_str_name(), "RESOURCE_EXHAUSTED_CAUSE_");
     let scope = pascal_case(limit.scope().as_str_name(), "RESOURCE_EXHAUSTED_SCOPE_");
@@ -149,7 +148,7 @@ fn add_limit_headers(status: &mut Status, limit: &ResourceExhaustedFailure) {
     }
 }
 
-/// Cuts a message to Temporal's maximum length, between characters.
+/// Truncates an error message to Temporal's maximum length, at a character boundary.
 fn shortened(message: &str) -> &str {
     truncate(message, MESSAGE_BYTES_MAX)
 }

@@ -1,4 +1,5 @@
-//! Shared helpers of all handlers: finding a call's namespace, proposing ops, reading rows, tokens.
+//! State and helpers that all gRPC handlers share: resolving and authorizing a request's namespace, proposing ops,
+//! getting read views, and verifying tokens.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -34,9 +35,9 @@ use crate::matching::Matching;
 use crate::raft::ReadView;
 use crate::telemetry::requests::name_namespace;
 
-/// Maximum time spent on an op or a read for a client with a later deadline or none.
+/// Timeout for proposing an op or reading, unless the client's deadline is earlier.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A call that has lasted this long has its API key checked again before it gets data.
+/// Once a request has run this long, its API key is checked for revocation again before any data is returned.
 const RECHECK_AFTER: Duration = Duration::from_millis(10);
 
 /// Parts of the node that the API uses.
@@ -48,9 +49,9 @@ pub struct ApiParts {
     pub watchers: Arc<Watchers>,
     pub config: Arc<Config>,
     pub memory: Arc<Memory>,
-    /// Absent: every client may do everything.
+    /// `None` if authentication is off, so that every client may do everything.
     pub authenticator: Option<Arc<Authenticator>>,
-    /// Absent: changes are not recorded.
+    /// `None` if no audit log is configured.
     pub audit: Option<Arc<AuditLog>>,
 }
 
@@ -70,7 +71,7 @@ pub struct Frontend {
     tokens: OnceLock<Tokens>,
 }
 
-/// Namespace of a call.
+/// A shared copy of the namespace row that a request refers to.
 pub type Namespace = Arc<state::Namespace>;
 
 impl Frontend {
@@ -94,7 +95,8 @@ impl Frontend {
         }
     }
 
-    /// Records a call that changes something in the audit log, if there is one. `service`: its full name.
+    /// Begins the audit record of a request. Returns `None` if there is no audit log or the RPC is not audited, like
+    /// reads and workers' RPCs. `service` is the full name of the gRPC service.
     pub fn record<T: Message + Name>(&self, service: &str, call: &Call<T>) -> Option<audit::Record> {
         let log = self.audit.as_ref()?;
         if !Access::of(&format!("/{service}/{}", audit::method_of::<T>())).is_change() {
@@ -104,13 +106,14 @@ impl Frontend {
         Some(log.begin(&call.message, caller, call.extensions.get::<Client>()))
     }
 
-    /// Returns true if the API key of a call has been revoked while the call waited.
+    /// Returns true if the request's API key was revoked while the request was waiting.
     pub fn is_revoked(&self, grant: Option<&Grant>, received: Instant) -> bool {
         let (Some(authenticator), Some(grant)) = (&self.authenticator, grant) else { return false };
         received.elapsed() >= RECHECK_AFTER && authenticator.is_revoked(grant.caller())
     }
 
-    /// Withholds what a call has read if its API key has been revoked meanwhile. The client's next attempt is denied.
+    /// Replaces the result of a read request with a retryable error if its API key was revoked meanwhile. The client's
+    /// retry is then denied.
     pub fn unless_revoked<M>(
         &self,
         grant: Option<&Grant>,
@@ -125,7 +128,7 @@ impl Frontend {
 
     // ---- namespaces ----
 
-    /// Returns true if the caller may make this call in the namespace.
+    /// Returns true if the caller has the role that this request needs in the namespace.
     pub fn may_call<T>(&self, call: &Call<T>, namespace: &str) -> bool {
         self.is_granted(call, |grant| grant.allows(namespace))
     }
@@ -134,17 +137,18 @@ impl Frontend {
         call.extensions.get::<Grant>().map_or(!self.config.auth.required, allows)
     }
 
-    /// Refuses a caller that may not make this call in the namespace, whether it exists or not.
+    /// Refuses a caller who lacks the role for this request in the namespace. The error is the same whether or not the
+    /// namespace exists.
     pub fn authorize<T>(&self, call: &Call<T>, namespace: &str) -> Result<(), ApiError> {
         permitted(self.may_call(call, namespace), call, namespace)
     }
 
-    /// Refuses a caller that may not make the call `path` in the namespace.
+    /// Refuses a caller who lacks the role for another RPC, named by its gRPC `path`, in the namespace.
     pub fn authorize_other<T>(&self, call: &Call<T>, path: &str, namespace: &str) -> Result<(), ApiError> {
         permitted(self.is_granted(call, |grant| grant.allows_call(path, namespace)), call, namespace)
     }
 
-    /// Finds the namespace that the caller named, and counts the request against its quota.
+    /// Authorizes the caller for the named namespace, looks it up, and counts the request against its quota.
     pub async fn namespace<T: Message>(&self, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
         validate::namespace_name(name)?;
         self.authorize(call, name)?;
@@ -159,14 +163,14 @@ impl Frontend {
         self.quotas.admit(namespace, Instant::now())?;
         let max = namespace.limits.map_or(0, |limits| limits.request_bytes);
         if max > 0 && call.message.encoded_len() as u64 > max {
-            // SDKs recognise this text and fail the task, instead of sending it again.
+            // SDKs recognise this exact text, and fail the task instead of resending the oversized request.
             let text = format!("grpc: received message larger than max ({} vs. {max})", call.message.encoded_len());
             return Err(Reject::new(code::RESOURCE_EXHAUSTED, text).into());
         }
         Ok(())
     }
 
-    /// Finds a namespace by its id, for a caller that may make this call in it.
+    /// Looks up a namespace by its id, and checks that the caller is authorized for this request in it.
     pub async fn namespace_by_id<T>(&self, call: &Call<T>, id: &str) -> Result<Namespace, ApiError> {
         match self.namespaces.by_id(id).await {
             Ok(namespace) => {
@@ -181,7 +185,8 @@ impl Frontend {
         }
     }
 
-    /// Finds the namespace of a call that carries a task token: the named one, or else the token's.
+    /// Looks up the namespace of a request that carries a task token. If the request names no namespace, the token's
+    /// namespace is used.
     pub async fn namespace_of_task<T: Message>(
         &self,
         call: &Call<T>,
@@ -202,14 +207,14 @@ impl Frontend {
         Ok(namespace)
     }
 
-    /// Opens a task token of the namespace.
+    /// Verifies that a task token is authentic and belongs to the namespace, and returns the task that it names.
     pub fn task(&self, namespace: &state::Namespace, kind: TokenKind, token: &[u8]) -> Result<op::TaskRef, ApiError> {
         Ok(self.tokens()?.open_task(kind, &namespace.id, token)?)
     }
 
     // ---- ops ----
 
-    /// Refuses a call for a feature whose data needs a newer format than the cluster's.
+    /// Refuses a request for a feature that the cluster's current data format does not support yet.
     pub fn require(&self, feature: &str, rule: Rule) -> Result<(), ApiError> {
         Ok(self.router.directory.require(feature, rule).map_err(Reject::failed_precondition)?)
     }
@@ -227,7 +232,7 @@ impl Frontend {
         async move { accepted(committed.await?) }
     }
 
-    /// Commits the completion of a workflow task and passes on the results of its queries.
+    /// Commits a workflow task completion, and passes the worker's query results on to the waiting queries.
     pub fn propose_with_query_results<'f>(
         &'f self,
         task: &op::TaskRef,
@@ -250,12 +255,12 @@ impl Frontend {
 
     // ---- reads ----
 
-    /// Returns a linearizable snapshot of a workflow's shard.
+    /// Returns a linearizable read view of the workflow's shard.
     pub async fn read(&self, namespace_id: &str, workflow_id: &str, deadline: Instant) -> Result<ReadView, ApiError> {
         Ok(self.router.read(Target::Workflow { namespace_id, workflow_id }, deadline).await?)
     }
 
-    /// Returns a snapshot of this node's replica that includes the log entry `index`.
+    /// Waits until this node's replica of the shard has applied the log entry `index`, and returns a read view of it.
     pub async fn read_after(&self, shard: u32, index: u64, deadline: Instant) -> Result<ReadView, ApiError> {
         self.router.wait_applied(shard, index, deadline).await?;
         self.router
@@ -269,7 +274,7 @@ impl Frontend {
         self.watchers.watch(run_id, self.router.directory.add_reader(Target::Workflow { namespace_id, workflow_id }))
     }
 
-    /// Returns a linearizable snapshot of each data shard. The snapshots are not taken at the same moment.
+    /// Returns a linearizable read view of each data shard. The views are not taken at the same moment.
     pub async fn read_all(&self, deadline: Instant) -> Result<Vec<ReadView>, ApiError> {
         let shards = self.router.directory.data_shards();
         let reads = shards.into_iter().map(|shard| self.router.read(Target::Shard(shard), deadline));
@@ -285,7 +290,7 @@ impl Frontend {
     }
 }
 
-/// Returns the error for a call that is not permitted in a namespace, and logs the reason.
+/// Unless `is_permitted`, logs the caller and the namespace and returns PermissionDenied.
 fn permitted<T>(is_permitted: bool, call: &Call<T>, namespace: &str) -> Result<(), ApiError> {
     if is_permitted {
         return Ok(());
@@ -296,7 +301,7 @@ fn permitted<T>(is_permitted: bool, call: &Call<T>, namespace: &str) -> Result<(
     Err(unauthorized().into())
 }
 
-/// An accepted op: its answer, and its place in the log.
+/// An op that the state machine applied without rejecting it: its answer, and its position in the shard's log.
 pub struct Done {
     pub shard: u32,
     pub index: u64,

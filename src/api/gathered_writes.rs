@@ -1,7 +1,7 @@
-//! Sends everything that a connection has written in one go with one system call.
+//! Coalesces a connection's consecutive writes into one system call.
 //!
-//! The HTTP/2 library flushes after each larger frame. A task would take two writes to its socket, one of them for ten bytes of trailers,
-//! and one more for each 16 KB of payload.
+//! The HTTP/2 library flushes after each larger frame. Without coalescing, sending a task to a worker would take two
+//! socket writes, one of them for just ten bytes of trailers, plus another write for each 16 KB of payload.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -15,12 +15,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::PollSender;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Maximum number of writes that wait, and that are being sent. Further ones wait for room.
+/// Capacity of the write queue, and the most writes sent in one system call. A full queue makes the writer wait.
 const WRITES_MAX: usize = 16;
-/// Maximum size of one write: a frame of the usual size, and the small ones before it.
+/// Maximum size of one queued write: enough for an HTTP/2 frame of the usual size and the small frames before it.
 const WRITE_BYTES_MAX: usize = 32 << 10;
 
-/// Passes writes to a task, which sends them as soon as the writer yields. Only a shutdown waits until they are sent.
+/// A writer that queues its writes for a background task, which sends them to the socket as soon as the writing task
+/// yields. A flush returns immediately; only a shutdown waits until the data is sent.
 pub(super) struct GatheredWrites {
     queue: PollSender<BytesMut>,
     sending: Fuse<AbortOnDropHandle<io::Result<()>>>,

@@ -1,5 +1,5 @@
-//! grpc.health.v1: answers SERVING while this node is healthy. Like Temporal, it knows the server as a whole and its two
-//! services.
+//! The grpc.health.v1 service, which reports SERVING while this node is healthy. As in Temporal, clients can check the
+//! server itself (an empty name), the WorkflowService or the OperatorService.
 
 use futures::stream::{self, StreamExt};
 use proto::grpc::health::v1::health_check_response::ServingStatus;
@@ -36,7 +36,8 @@ impl Health for HealthService {
         Ok(Response::new(response(*self.serving.borrow())))
     }
 
-    /// Reports an unknown service once and keeps the stream open, because the service may become known (gRPC health protocol).
+    /// Streams changes of the health status. For an unknown service, the gRPC health protocol requires sending
+    /// SERVICE_UNKNOWN once and keeping the stream open.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn known_services_serve_until_the_end() {
+    async fn known_services_report_serving_until_shutdown() {
         let (serving, seen) = watch::channel(true);
         let health = HealthService::new(seen);
         for service in SERVICES {

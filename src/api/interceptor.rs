@@ -1,5 +1,6 @@
-//! Checks every call, unary or streaming, before it reaches a service. Rewrites errors produced by generated code, answers a panic
-//! with Internal, and has responses compressed.
+//! A tower layer around all gRPC services. Before a request reaches its service, the layer checks the caller's
+//! credentials and the client's version. Afterwards it rewrites errors from generated code to match Temporal's, turns a
+//! panic into an Internal error, and compresses the response.
 
 use std::task::{Context, Poll};
 
@@ -17,14 +18,15 @@ use super::errors::ApiError;
 use super::{compression, memory, versions};
 use crate::panics;
 
-/// Packages whose clients must have a supported version.
+/// The client's version is checked only for RPCs whose path has this prefix.
 const CHECKED_PREFIX: &str = "/temporal.api.";
 /// Error messages of the generated stubs and of tonic's decoder.
 const STUB_MESSAGE: &str = "Not yet implemented";
 const TOO_LARGE: &str = "Error, decoded message length too large";
 const TOO_LARGE_DECOMPRESSED: &str = "Error decompressing: size limit";
 
-/// Calls of Temporal's worker versioning 0.1 and 0.2, which are deprecated and disabled by default in a Temporal server.
+/// The RPCs of Temporal's worker versioning 0.1 and 0.2, which are deprecated and disabled by default in a Temporal
+/// server, each with its error message.
 const SWITCHED_OFF: [(&str, &str); 5] = [
     ("UpdateWorkerBuildIdCompatibility", VERSION_SETS),
     ("GetWorkerBuildIdCompatibility", VERSION_SETS),
@@ -73,7 +75,8 @@ where
             Err(refusal) => refusal,
         };
         let authorization = self.authorization.clone();
-        // The service that was polled makes the call; its copy serves the next one.
+        // Only the instance that `poll_ready` was called on is ready, so it takes this request and leaves a clone
+        // behind.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         Box::pin(async move {
@@ -85,7 +88,7 @@ where
     }
 }
 
-/// Makes the call, unless this client or method is not supported.
+/// Passes the request to the inner service, unless the client's version or the RPC is not supported.
 fn forward<S>(inner: &mut S, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, S::Error>>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
@@ -120,7 +123,7 @@ fn admit(path: &str, headers: &HeaderMap) -> Result<(), Reject> {
     }
 }
 
-/// Replaces an error from generated code by the one that a Temporal server returns.
+/// Replaces an error from tonic or the generated stubs with the error that a Temporal server returns in that case.
 fn rewritten(path: &str, response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key(Status::GRPC_STATUS) {
         return response;
@@ -135,7 +138,7 @@ fn rewritten(path: &str, response: Response<Body>) -> Response<Body> {
             let service = path.trim_start_matches('/').rsplit_once('/').map_or(path, |(service, _)| service);
             Status::unimplemented(format!("unknown method {method} for service {service}")).into_http()
         }
-        // Temporal's clients recognise a request that is too large by the text of gRPC for Go.
+        // Temporal's clients recognise an oversized request by the error text that gRPC for Go uses.
         Code::OutOfRange if status.message().starts_with(TOO_LARGE) => {
             let mut sizes = status.message().split(|letter: char| !letter.is_ascii_digit()).filter(|n| !n.is_empty());
             let (found, max) = (sizes.next().unwrap_or("?"), sizes.next().unwrap_or("?"));
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_in_a_handler_answers_internal() {
+    async fn a_panic_in_a_handler_returns_internal() {
         let mut handler =
             tower::service_fn(async |_: Request<Body>| -> Result<Response<Body>, ()> { panic!("a secret") });
         let response = forward(&mut handler, Request::new(Body::empty())).await.expect("an answer");

@@ -1,16 +1,19 @@
-//! Public API: Temporal's gRPC services. A handler decodes a call, finds its namespace, checks the fields, and then proposes an
-//! op or reads. Every decision that depends on stored state belongs to the core.
+//! The public API: Temporal's gRPC services. A handler looks up the request's namespace, validates the fields, and then
+//! proposes an op or reads from a replica. Every decision that depends on stored state belongs to the state machine.
 //!
 //! ```text
-//!   connection ─► metrics ─► interceptor ─► fast lane ─► WorkflowService ─► handler ─► validate ─┬─► Router::propose
-//!                                             └► routes ─► OperatorService                       ├─► Router::read ─► reads
-//!                                                     └─► health, reflection                     └─► Matching::poll, query
-//!   authorization: the interceptor asks for the caller, a handler for the role in its namespace
-//!   Reject, RouteError, Fault ─► errors ─► gRPC status with Temporal's detail
+//! connection ─► metrics ─► interceptor ─► memory ─► WorkflowService ─► handler ─► validate ─┬─► Router::propose
+//!                                           ├─► OperatorService                             ├─► Router::read ─► reads
+//!                                           └─► health, reflection                          └─► Matching::poll, query
+//! authorization: the interceptor authenticates the caller, the handler checks the caller's role in the namespace
+//! Reject, RouteError, Fault ─► errors ─► gRPC status with Temporal's detail
 //! ```
 //!
-//! This folder writes no rows, keeps no durable state, and finds shards only through the router. Its tokens are authenticated and
-//! valid in one namespace only.
+//! Four modules protect the node from overload: `quotas` limits request rates and long polls, `admission` limits
+//! workflow starts, `memory` makes large messages wait, and `searches` limits concurrent list and count queries.
+//!
+//! This folder writes no rows, keeps no durable state, and finds shards only through the router. The task and page
+//! tokens that it hands out are authenticated, and valid in one namespace only.
 
 mod admission;
 mod authorization;

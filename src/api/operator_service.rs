@@ -102,7 +102,7 @@ fn check_added(op: &ChangeSearchAttributes) -> Result<(), Reject> {
         if is_reserved(name) {
             return Err(Reject::invalid_argument(format!("Search attribute {name} is reserved by system.")));
         }
-        // Temporal allows a number of attributes of each type, which is 0 for an unknown type.
+        // Temporal limits the number of attributes per type. Its limit for an unknown type is 0, hence this message.
         if !IndexedValueType::try_from(*kind).is_ok_and(|kind| kind != IndexedValueType::Unspecified) {
             let kind = if *kind == 0 { "Unspecified".into() } else { kind.to_string() };
             let text = "Unable to create search attributes: cannot have more than 0 search attribute of type";

@@ -1,5 +1,6 @@
-//! Limits of one node: requests per second, in total and by namespace, and concurrent long polls. A limit of 0 means no limit.
-//! Those that an operator has set for a namespace replace the configured ones. Clients retry refused requests a little later.
+//! Per-node quotas: requests per second, in total and per namespace, and concurrent long polls. A quota of 0 means no
+//! limit. Quotas that an operator has set on a namespace override the configuration file. Clients retry refused
+//! requests a little later.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,7 +15,8 @@ use super::errors::exhausted;
 use crate::config::Frontend;
 use crate::rate_limit::{Limit, TokenBucket};
 
-/// Maximum number of counters kept. At the limit, all rate counters start again.
+/// Maximum number of per-namespace quota counters in each map. At the limit, all rate limiters are reset, and idle long
+/// poll counters are dropped.
 const NAMESPACES_MAX: usize = 10_000;
 
 /// Kinds of long polls, counted separately (Temporal: frontend/configs/quotas.go, ExecutionAPICountLimitOverride).
@@ -36,7 +38,7 @@ impl LongPoll {
     }
 }
 
-/// Rate limits of a namespace: all requests, or only lists and counts.
+/// Which of a namespace's two rate limits applies: the limit on all requests, or the limit on lists and counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Rate {
     Any,
@@ -68,7 +70,8 @@ impl Quotas {
         }
     }
 
-    /// Counts a request of a namespace, or refuses it.
+    /// Counts a request against the rate limits of its namespace and of this node, and refuses it if either is
+    /// exceeded.
     pub fn admit(&self, namespace: &state::Namespace, now: Instant) -> Result<(), Reject> {
         let own = namespace.limits.map(|limits| limits.requests_per_second).filter(|rate| *rate > 0);
         let rate = own.unwrap_or(self.namespace_rate);
@@ -128,7 +131,7 @@ impl Quotas {
     }
 }
 
-/// A waiting long poll.
+/// A guard that counts a long poll against its namespace's quota until it is dropped.
 pub struct WaitingPoll(Arc<AtomicU32>);
 
 impl Drop for WaitingPoll {

@@ -1,4 +1,4 @@
-//! Records changes in the audit log that are refused before a handler has decoded them.
+//! Writes audit records for mutating requests that authorization refuses before they reach a handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use crate::audit::AuditLog;
 use crate::auth::{Access, Caller};
 use crate::listener::Client;
 
-/// Maximum time for receiving the request. A later one is recorded without its subject.
+/// Time limit for receiving a refused request's body. After it, the audit record is written without the ids from the
+/// body.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Records a call for which the caller has no role, if it would have changed something.
+/// Audits a request for which the caller has no role, if the RPC would have changed something.
 pub(super) async fn record(log: &Arc<AuditLog>, caller: &Caller, request: Request<Body>, bytes_max: usize) {
     let (head, body) = request.into_parts();
     if !Access::of(head.uri.path()).is_change() {
@@ -34,7 +35,7 @@ pub(super) async fn record(log: &Arc<AuditLog>, caller: &Caller, request: Reques
     }
 }
 
-/// Returns the bytes of a message.
+/// A tonic decoder that returns a message's raw bytes.
 struct Undecoded;
 
 impl Decoder for Undecoded {

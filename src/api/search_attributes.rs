@@ -1,4 +1,5 @@
-//! Checks the search attributes of a start as the core checks those of commands, and drops attributes without a value.
+//! Validates the search attributes in a request by the same rules that the state machine applies to workflow commands,
+//! and drops attributes without a value.
 
 use proto::temporal::api::common::v1::{Payload, SearchAttributes};
 use statemachine::op::NamespaceMetadata;
@@ -42,14 +43,14 @@ mod tests {
     }
 
     #[test]
-    fn the_type_is_noted_and_null_is_dropped() {
+    fn the_type_is_added_and_null_values_are_dropped() {
         let kept = prepared("Number", "json/plain", "7").expect("valid").expect("kept");
         assert_eq!(kept.indexed_fields["Number"].metadata["type"], "Int");
         assert_eq!(prepared("Number", "binary/null", ""), Ok(None));
     }
 
     #[test]
-    fn unknown_and_wrongly_typed_ones_are_refused() {
+    fn unknown_and_wrongly_typed_attributes_are_refused() {
         let unknown = "Namespace ns has no mapping defined for search attribute Nonesuch";
         assert_eq!(prepared("Nonesuch", "json/plain", "7"), Err(unknown.into()));
         let wrong = "invalid value for search attribute Number of type Int: seven";

@@ -1,5 +1,5 @@
-//! Runs lists and counts on blocking threads, for as long as their callers wait. Only a few long searches run at a time, which
-//! leaves processors for workflows.
+//! Runs list and count queries on blocking threads, and stops each search when its client disconnects or its deadline
+//! nears. Only a few long searches run at a time, which leaves CPU cores for workflows.
 
 use std::cell::OnceCell;
 use std::sync::{Arc, Weak};
@@ -16,7 +16,7 @@ use super::errors::ApiError;
 const SEARCHES_MAX: usize = 64;
 /// A search that takes longer than this needs a permit for long searches.
 const SHORT_SEARCH: Duration = Duration::from_millis(100);
-/// One part in this many of the caller's time is kept for returning the answer.
+/// A search stops when 1/`ANSWER_SHARE` of the client's time is left, so that the response still arrives in time.
 const ANSWER_SHARE: u32 = 10;
 
 pub struct Searches {
@@ -33,7 +33,8 @@ impl Default for Searches {
 }
 
 impl Searches {
-    /// Runs a search, which regularly calls its argument and stops when that returns false.
+    /// Runs `search` on a blocking thread. The search must regularly call the function that it is given, and stop when
+    /// that function returns false.
     pub async fn run<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -44,7 +45,7 @@ impl Searches {
         let Ok(Ok(place)) = timeout_at(until, self.all.clone().acquire_owned()).await else {
             return Err(ApiError::DeadlineExceeded);
         };
-        // Dropped with this future if the caller disconnects.
+        // If the client disconnects, this future and `caller` are dropped, which the search notices through `waits`.
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
         let long = self.long.clone();
@@ -69,7 +70,7 @@ struct SearchBudget {
 }
 
 impl SearchBudget {
-    /// Returns false once the caller has left or its time is over. Blocks a long search until it has a permit.
+    /// Returns false once the client has disconnected or the time is up. Blocks a long search until it has a permit.
     fn may_continue(&self) -> bool {
         if self.waits.strong_count() > 0 && self.permit.get().is_none() && Instant::now() > self.long_from {
             let permit = timeout_at(self.until, self.long.clone().acquire_owned());

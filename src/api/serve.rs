@@ -1,11 +1,12 @@
-//! Implements the generated traits of the gRPC services: one line for each call, with its handler.
+//! The `serve!` macro, which implements a generated gRPC service trait from a table of RPCs and their handlers.
 
 use tonic::{Response, Status};
 
 use super::errors::{code_of, ApiError};
 use crate::audit::Record;
 
-/// Maps each RPC of a service to its handler.
+/// Maps each RPC of a service to its handler, and wraps every handler in the same steps: write the audit record, repeat
+/// a read whose response had to wait for memory, recheck the API key, and count the response's memory.
 macro_rules! serve {
     ($module:ident::$service:ident { $($rpc:ident($request:ident) -> $response:ident = $handler:path;)* }) => {
         #[tonic::async_trait]
@@ -36,7 +37,7 @@ macro_rules! serve {
 }
 pub(super) use serve;
 
-/// Returns the response to a call, and ends its record in the audit log.
+/// Converts a handler's result to a gRPC response, and completes the request's audit record.
 pub(super) fn answer<M>(record: Option<Record>, result: Result<M, ApiError>) -> Result<Response<M>, Status> {
     let result = result.map_err(Status::from);
     if let Some(record) = record {

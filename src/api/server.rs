@@ -25,22 +25,23 @@ use super::{connections, memory};
 use crate::listener::Listener;
 use crate::telemetry::requests::MetricsLayer;
 
-/// Maximum number of concurrent calls on one connection. Workers keep a few dozen polls open, but a client has one call for each
-/// result it waits for. The limits on long polls bound these.
+/// Maximum number of concurrent requests on one connection. A worker keeps only a few dozen polls open, but a client
+/// has one open request for each workflow result that it awaits. The long poll quotas bound those requests.
 const STREAMS_MAX: u32 = 10_000;
-/// Same limit as in gRPC for Go: tokens in `authorization` can be large.
+/// Maximum size of a request's headers, as in gRPC for Go. Tokens in the `authorization` header can be large.
 const HEADER_BYTES_MAX: u32 = 16 << 20;
 /// Largest HTTP/2 frame that a client may send. SDKs with the Rust core need a system call for each frame.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of a response. A page of history holds 256 batches, which only the size of their events limits.
+/// Maximum size of a response. It is generous because a history page holds up to 256 event batches, each limited only
+/// by the size of its events.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
-/// Interval between checks for the bootstrap namespaces.
+/// How often a starting node checks whether the cluster and its bootstrap namespaces exist.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves the API on `listener` until `stop`, then gives running calls the configured time to finish. The health service follows
-/// `serving` once the bootstrap namespaces are usable.
+/// Serves the API on `listener` until `stop`, then gives running requests `frontend.shutdown_drain` to finish. The
+/// health service reports `serving` once the bootstrap namespaces are usable.
 pub async fn serve(
     parts: ApiParts,
     listener: Listener,

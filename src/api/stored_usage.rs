@@ -1,5 +1,6 @@
-//! Limits on what a namespace stores: open workflows, and bytes. Each node measures both from time to time, and counts its own starts
-//! in between, so a namespace may exceed its limits a little.
+//! Enforces a namespace's storage quotas: open workflows and stored bytes. The quotas are approximate. Each node
+//! measures the usage periodically and, in between, counts only the starts that it handles itself, so a namespace may
+//! exceed its quotas a little.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,15 +16,15 @@ use super::errors::{exhausted, ApiError};
 use super::frontend::{Frontend, Namespace};
 use crate::reads::usage;
 
-/// Shortest time between two measurements.
+/// Minimum interval between two measurements of a namespace's usage.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// A measurement may take one part in this many of the time.
+/// The pause after a usage measurement is at least this many times the measurement's duration.
 const TIME_SHARE: u32 = 50;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of namespaces with a usage. At the limit all are measured again.
+/// Maximum number of namespaces whose usage is cached. At the limit, the cache is cleared.
 const NAMESPACES_MAX: usize = 10_000;
 
-/// Usage of the namespaces that have such limits, by id.
+/// Cached usage of the namespaces that have storage quotas, by namespace id.
 #[derive(Default)]
 pub struct StoredUsage {
     namespaces: Mutex<HashMap<String, Arc<Usage>>>,
@@ -38,7 +39,8 @@ struct Usage {
 
 #[derive(Debug, Clone, Copy)]
 struct Measured {
-    /// Changed limits need another measurement.
+    /// The quotas at the time of the measurement. Only usage with a quota is measured, so changed quotas need a new
+    /// measurement.
     limits: state::NamespaceLimits,
     open: i64,
     bytes: i64,
@@ -46,7 +48,7 @@ struct Measured {
 }
 
 impl Usage {
-    /// Returns true if the last measurement does not count for these limits.
+    /// Returns true if the usage has not been measured yet, or was measured under different quotas.
     fn is_missing(&self, limits: &state::NamespaceLimits) -> bool {
         self.measured.lock().is_none_or(|measured| measured.limits != *limits)
     }
@@ -55,7 +57,7 @@ impl Usage {
         self.measured.lock().is_none_or(|measured| measured.next <= Instant::now())
     }
 
-    /// Counts a start, or refuses it.
+    /// Counts one more open workflow, or refuses the start if the namespace has reached a storage quota.
     fn admit(&self, limits: &state::NamespaceLimits) -> Result<(), Reject> {
         let mut measured = self.measured.lock();
         let Some(measured) = measured.as_mut() else { return Ok(()) };
@@ -83,7 +85,7 @@ impl StoredUsage {
     }
 }
 
-/// Refuses a new workflow in a namespace that has reached its limits.
+/// Refuses a new workflow in a namespace that has reached its quota of open workflows or stored bytes.
 pub async fn require_room(frontend: &Frontend, namespace: &Namespace) -> Result<(), ApiError> {
     let limits = namespace.limits.unwrap_or_default();
     if limits.open_workflows == 0 && limits.stored_bytes == 0 {
@@ -91,7 +93,8 @@ pub async fn require_room(frontend: &Frontend, namespace: &Namespace) -> Result<
     }
     let usage = frontend.stored_usage.of(&namespace.id);
     if usage.is_missing(&limits) || usage.is_old() {
-        // One start measures. The others use the last usage, or wait for the first one.
+        // Only one start request measures at a time. Concurrent requests use the previous measurement, or wait if there
+        // is none.
         let turn = match usage.is_missing(&limits) {
             true => Some(usage.measuring.lock().await),
             false => usage.measuring.try_lock().ok(),

@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 const MAC_BYTES: usize = 16;
 const HEADER_BYTES: usize = 2 + 16 + MAC_BYTES;
 
-/// Purpose of a token. The MAC covers it.
+/// What a token is for. The MAC covers the kind, so a token of one kind cannot be used as another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum TokenKind {
@@ -30,7 +30,7 @@ pub enum TokenKind {
     ActivityState = 8,
 }
 
-/// Body of a query token: the node and the query that wait for the answer.
+/// Body of a query token: identifies the waiting query, and the node on which it waits for the worker's result.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QueryRef {
     #[prost(uint64, tag = "1")]
@@ -55,7 +55,7 @@ pub enum BadToken {
     OtherNamespace,
 }
 
-/// Seals and opens tokens with one cluster's key.
+/// Creates (`seal`) and verifies (`open`) tokens with the cluster's HMAC key. Tokens are not encrypted.
 #[derive(Clone)]
 pub struct Tokens {
     mac: Hmac<Sha256>,
@@ -85,12 +85,12 @@ impl Tokens {
         M::decode(&token[HEADER_BYTES..]).map_err(|_| BadToken::Unreadable)
     }
 
-    /// Opens the token of a task.
+    /// Verifies a task token and returns the task that it names.
     pub fn open_task(&self, kind: TokenKind, namespace_id: &str, token: &[u8]) -> Result<op::TaskRef, Reject> {
         self.open(kind, namespace_id, token).map_err(bad_task_token)
     }
 
-    /// Returns the namespace of a valid token. Calls with a token may leave the namespace out.
+    /// Verifies a token and returns its namespace id, for requests that carry a token but name no namespace.
     pub fn namespace_of(&self, kind: TokenKind, token: &[u8]) -> Result<String, BadToken> {
         self.authenticate(kind, token).map(|id| tables::id_text(&id))
     }
@@ -124,7 +124,7 @@ pub fn bad_page_token(_: BadToken) -> Reject {
     Reject::invalid_argument("Invalid NextPageToken.")
 }
 
-/// Returns the id's bytes; all zeros if there is no namespace.
+/// Returns the namespace id as bytes, or all zeros for a token that belongs to no namespace.
 fn namespace_bytes(namespace_id: &str) -> [u8; 16] {
     tables::id_bytes(namespace_id).unwrap_or_default()
 }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_gives_back_what_it_was_made_of() {
+    fn a_token_round_trips() {
         let tokens = Tokens::new(b"key");
         let token = tokens.seal(TokenKind::WorkflowTask, HERE, &task());
         assert_eq!(tokens.open(TokenKind::WorkflowTask, HERE, &token), Ok(task()));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_task_tokens_are_temporals() {
+    fn bad_task_tokens_get_temporals_error_messages() {
         assert_eq!(bad_task_token(BadToken::Unreadable).message(), "Error deserializing task token.");
         let other = bad_task_token(BadToken::OtherNamespace);
         assert_eq!(other.message(), "Operation requested with a token from a different namespace.");

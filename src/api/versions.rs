@@ -19,7 +19,7 @@ pub const SUPPORTED_CLIENTS: [(&str, &str); 8] = [
     ("temporal-ui", "<3.0.0"),
 ];
 
-/// Version headers of a client; empty if not sent.
+/// The version headers of a request. A header that the client did not send is empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Client<'a> {
     pub name: &'a str,

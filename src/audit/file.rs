@@ -1,4 +1,4 @@
-//! The file of the audit log and its predecessor, `FILE.1`.
+//! Writes, rotates and reads the audit log file. Rotation keeps one older file, `FILE.1`.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Write};
@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use fs_err::os::unix::fs::OpenOptionsExt;
 use serde::Deserialize;
 
-/// Maximum size of the entries that are read at once. It fits into one message.
+/// Maximum total size of the audit entries that one read returns, so that they fit into one gRPC message.
 const READ_BYTES_MAX: usize = 3 << 20;
 
 pub(super) struct LogFile {
     path: PathBuf,
     file: fs_err::File,
     size: u64,
-    /// Size at which a new file begins.
+    /// File size at which the audit log is rotated.
     max: u64,
-    /// The last line may be incomplete.
+    /// True after a failed write, which may have left a partial line. The next entry then begins with a newline.
     is_cut: bool,
 }
 
@@ -53,7 +53,8 @@ struct Time<'a> {
     time: &'a str,
 }
 
-/// Returns the newest lines, at most `max`, from a time on. Skips damaged lines, such as one that a full disk has cut.
+/// Returns the newest `max` audit entries dated `since` or later. Skips damaged lines, such as a line that a full disk
+/// has truncated.
 pub(super) fn read(path: &Path, since: &str, max: usize) -> io::Result<Vec<String>> {
     let (mut lines, mut size) = (VecDeque::new(), 0);
     for path in [before(path), path.to_owned()] {
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_file_makes_room_for_a_new_one() {
+    fn a_full_file_is_rotated() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("audit.jsonl");
         let mut log = LogFile::open(path.clone(), 100).expect("opened");

@@ -1,10 +1,12 @@
-//! The audit log: who changed what, from where. One JSON object a line, with ids and names but without payloads and secrets.
+//! The audit log: who changed what, from where. Each line is a JSON object with ids and names, but never
+//! payloads or secrets.
 //!
 //! ```text
-//! API, operators' calls ── begin ─► Record ── end ─► thread ─► FILE ─► FILE.1
+//! API and operator RPCs ── begin ─► Record ── end ─► thread ─► FILE ─► FILE.1
 //!                                                               └── read ─► `everstep cluster audit`
 //! ```
-//! No call waits for the disk.
+//! No request waits for the disk: entries go through a bounded queue to a writer thread. If the queue is full or a
+//! write fails, the entry is lost and counted in the metric `everstep_audit_lost`.
 
 mod file;
 mod subject;
@@ -28,7 +30,7 @@ use self::file::LogFile;
 use crate::config::Audit;
 use crate::listener::Client;
 
-/// Maximum number of entries that wait for the disk. Further ones are lost, which a metric counts.
+/// Capacity of the queue to the audit writer thread. When it is full, new entries are dropped and counted in a metric.
 const WAITING_MAX: usize = 10_000;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -52,14 +54,14 @@ struct Entry {
     result: String,
 }
 
-/// A call that is still running. Its entry is written when this is dropped.
+/// The audit record of a request in progress. Dropping it writes the entry, so a cancelled request is audited too.
 pub struct Record {
     log: Arc<AuditLog>,
     entry: Entry,
 }
 
 impl AuditLog {
-    /// Opens the configured file. Returns `None` if there is none.
+    /// Opens the audit log file and starts its writer thread. Returns `None` if no file is configured.
     pub fn open(settings: &Audit, node: u64) -> anyhow::Result<Option<Arc<Self>>> {
         let Some(path) = settings.file.clone() else { return Ok(None) };
         let mut file = LogFile::open(path.clone(), settings.file_bytes).context("audit.file")?;
@@ -74,14 +76,15 @@ impl AuditLog {
         Ok(Some(Arc::new(Self { node, path, lines })))
     }
 
-    /// Records a call. `caller`: name of the authenticated client, or empty.
+    /// Begins the audit record of a request. `caller` is the authenticated client's name, or empty.
     pub fn begin<T: Message + Name>(self: &Arc<Self>, request: &T, caller: &str, client: Option<&Client>) -> Record {
         let mut record = self.record(method_of::<T>(), caller, client);
         record.entry.subject = subject::of(request);
         record
     }
 
-    /// Records a call whose request has not arrived yet. `path`: `/package.Service/Method`. Returns `None` if there is no such method.
+    /// Begins the audit record of a request whose body has not been read yet. `path` is `/package.Service/Method`.
+    /// Returns `None` if there is no such method.
     pub fn begin_call(self: &Arc<Self>, path: &str, caller: &str, client: Option<&Client>) -> Option<Record> {
         Some(self.record(subject::method(path)?.name(), caller, client))
     }
@@ -95,7 +98,7 @@ impl AuditLog {
             from: client.and_then(|client| client.address),
             call: call.into(),
             subject: BTreeMap::new(),
-            // The client has left before the end.
+            // This result remains if the client disconnects before the request ends.
             result: "Unknown".into(),
         };
         Record { log: self.clone(), entry }
@@ -107,7 +110,7 @@ impl AuditLog {
     }
 }
 
-/// Returns the name of the method with this request.
+/// Returns the name of the RPC whose request type is `T`.
 pub fn method_of<T: Name>() -> &'static str {
     T::NAME.strip_suffix("Request").unwrap_or(T::NAME)
 }
@@ -124,7 +127,7 @@ fn lost(why: &str) {
 }
 
 impl Record {
-    /// Sets the result of the call, and writes the entry.
+    /// Sets the request's status code, and writes the audit entry.
     pub fn end(mut self, code: Code) {
         self.set_result(code);
     }
@@ -133,7 +136,7 @@ impl Record {
         self.entry.result = format!("{code:?}");
     }
 
-    /// Adds what the encoded request of the method `path` is about.
+    /// Adds the ids and names from an encoded request to the audit entry. `path` is the RPC's gRPC path.
     pub fn set_subject(&mut self, path: &str, request: &[u8]) {
         self.entry.subject = subject::of_encoded(subject::method(path).map(|method| method.input()), request);
     }

@@ -1,4 +1,5 @@
-//! Finds out what a request is about: ids and names, from an explicit list of fields.
+//! Extracts the ids and names that an audit entry records from a request. Only an explicit list of fields is read,
+//! which keeps payloads and secrets out of the log.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -10,7 +11,7 @@ use statemachine::text::truncate;
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::ALL_DESCRIPTORS).expect("made by our own build"));
 
-/// Fields that are recorded.
+/// Names of the request fields that are copied into an audit entry.
 const FIELDS: &[&str] = &[
     "activity_id",
     "id",
@@ -38,9 +39,9 @@ const FIELDS: &[&str] = &[
     "visibility_query",
     "workflow_id",
 ];
-/// Maximum size of a value; ids that are accepted are shorter.
+/// Longer values are truncated in the audit log. Any id that the API accepts fits.
 const VALUE_BYTES_MAX: usize = 1000;
-/// Messages whose fields are recorded.
+/// Names of the nested message fields that are also searched for `FIELDS`.
 const MESSAGES: &[&str] = &["execution", "key", "limits", "operations", "start_workflow", "workflow_execution"];
 
 pub(super) fn of<T: Message + Name>(request: &T) -> BTreeMap<String, String> {
@@ -71,7 +72,8 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Returns `None` for messages and bytes, which may be payloads.
+/// Formats a field's value for the audit log. Returns `None` for messages and bytes, which may be payloads, and for
+/// floats and enums.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

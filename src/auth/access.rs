@@ -1,27 +1,27 @@
-//! Roles that each call needs, as in Temporal's default authorizer, with two additions: the role `worker` suffices for a
-//! worker's calls, and every caller may list the namespaces in which it has a role.
+//! The RBAC table: which roles each RPC requires. It follows Temporal's default authorizer, with two additions: the
+//! `worker` role suffices for a worker's RPCs, and every caller may list the namespaces in which it has a role.
 
 use super::permissions::Roles;
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
 
-/// Place where the caller needs one of the roles.
+/// Where the caller must hold one of an RPC's roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Nowhere: the call is open to everybody.
+    /// No role is needed: the RPC is open to unauthenticated clients.
     Open,
-    /// Somewhere.
+    /// In any namespace, or cluster-wide.
     Anywhere,
     Cluster,
-    /// In the namespace that the call names.
+    /// In the namespace that the request names, or cluster-wide.
     Namespace,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access {
     pub scope: Scope,
-    /// One of these is needed.
+    /// The caller needs at least one of these roles.
     pub roles: Roles,
 }
 
@@ -31,7 +31,7 @@ const READ: Roles = WRITE.or(Roles::READER);
 const WORK: Roles = WRITE.or(Roles::WORKER);
 const ANY: Roles = READ.or(WORK);
 
-/// Workers call these, and readers too.
+/// Read-only RPCs that workers need, and which the `worker` role therefore allows as well as `read`.
 const READ_BY_WORKERS: &[&str] = &["DescribeNamespace", "GetWorkflowExecutionHistory"];
 
 const WORKERS_CALLS: &[&str] = &[
@@ -56,7 +56,7 @@ const WORKERS_CALLS: &[&str] = &[
     "ShutdownWorker",
 ];
 
-/// Beginnings of the names of methods that only read. Polls for tasks are among [`WORKERS_CALLS`].
+/// Name prefixes of read-only RPCs. Task queue polls also begin with `Poll`, but [`WORKERS_CALLS`] is checked first.
 const READING: &[&str] = &["Count", "Describe", "Fetch", "Get", "List", "Poll", "Query", "Scan", "Validate"];
 
 const MANAGING: &[&str] = &[
@@ -69,7 +69,7 @@ const MANAGING: &[&str] = &[
 ];
 
 impl Access {
-    /// Returns what a call needs. `path`: `/package.Service/Method`.
+    /// Returns the scope and roles that an RPC requires. `path` is `/package.Service/Method`.
     pub fn of(path: &str) -> Self {
         let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
         let (scope, roles) = match (service, method) {
@@ -86,7 +86,7 @@ impl Access {
         Self { scope, roles }
     }
 
-    /// Returns true for calls that change something, except for those of workers.
+    /// Returns true for mutating RPCs, except those that workers use. These are the RPCs that the audit log records.
     pub fn is_change(&self) -> bool {
         !self.roles.overlap(Roles::READER.or(Roles::WORKER))
     }

@@ -1,4 +1,5 @@
-//! API keys: `everstep_ID_SECRET`, with 16 and 64 hexadecimal digits. Programs that search for leaked secrets can recognise them.
+//! API keys, of the form `everstep_ID_SECRET` with 16 and 64 hexadecimal digits. The fixed form lets secret scanners
+//! recognise leaked keys. The cluster stores only a key's SHA-256 hash.
 
 use proto::everstep::key::v1 as stored;
 use sha2::{Digest, Sha256};
@@ -30,12 +31,13 @@ fn hash(text: &str) -> Vec<u8> {
     Sha256::digest(text).to_vec()
 }
 
-/// Returns the id in the text of a key.
+/// Extracts the id from an API key. Returns `None` if `text` is not an API key.
 pub(super) fn id_of(text: &str) -> Option<&str> {
     text.strip_prefix(PREFIX)?.split_once('_').map(|(id, _)| id)
 }
 
-/// Compares the text of a key with the stored one. The error is for the log.
+/// Checks an API key against its stored hash and expiry time, and returns its caller. The error text is for the
+/// server's log only.
 pub(super) fn check(text: &str, row: &stored::Key, now: i64) -> Result<Caller, String> {
     if hash(text) != row.hash {
         return Err(format!("the API key {} has another secret", row.id));
@@ -43,7 +45,8 @@ pub(super) fn check(text: &str, row: &stored::Key, now: i64) -> Result<Caller, S
     if row.expires != 0 && row.expires <= now {
         return Err(format!("the API key {} ({}) has expired", row.id, row.name));
     }
-    // A later version may know more roles.
+    // Skip permissions that do not parse: a newer Everstep version may have stored roles that this version does not
+    // know.
     let permissions: Vec<Permission> = row.permissions.iter().filter_map(|text| text.parse().ok()).collect();
     Ok(Caller { name: row.name.clone(), permissions: permissions.iter().collect(), key: Some(row.id.clone()) })
 }
@@ -53,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_key_opens() {
+    fn only_the_exact_unexpired_key_is_accepted() {
         let key = ApiKey::generate();
         assert_eq!(key.text.len(), 90);
         assert_eq!(id_of(&key.text), Some(key.id.as_str()));

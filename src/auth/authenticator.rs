@@ -1,4 +1,8 @@
-//! Finds out who calls.
+//! Authenticates callers by API key, JWT, web UI session or client certificate.
+//!
+//! There are two paths. `authenticate` is synchronous and uses only the keys that this node already has. A key that it
+//! does not know may still be valid: an API key may have just been created through another node, and identity providers
+//! rotate their signing keys. `search` then asks the cluster or the provider before the caller is denied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,17 +23,17 @@ use super::tokens::{Purpose, Tokens};
 use super::{api_key, key_set, Caller, Refusal};
 use crate::config::{Auth, Login};
 
-/// Maximum number of API keys that are searched for at the same time.
+/// Maximum number of concurrent cluster lookups of API keys that this node does not know.
 const SEARCHES_MAX: usize = 8;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Access to the API keys and the secret that the cluster stores.
 #[async_trait]
 pub trait KeyStore: Send + Sync + 'static {
-    /// Finds a key on this node, which may not know the newest ones yet.
+    /// Looks up an API key in this node's replica, which may not have the newest keys yet.
     fn find(&self, id: &str) -> Option<stored::Key>;
 
-    /// Finds a key among all that were created before the call. The error says why the cluster cannot be asked.
+    /// Looks up an API key with a linearizable read. The error says why the cluster could not be reached.
     async fn find_latest(&self, id: &str) -> Result<Option<stored::Key>, String>;
 
     /// Returns a secret that all nodes share, or `None` if this node does not know its cluster yet.
@@ -39,7 +43,7 @@ pub trait KeyStore: Send + Sync + 'static {
     fn now(&self) -> i64;
 }
 
-/// Credentials that a client has shown.
+/// The credentials that a client presented with a request.
 #[derive(Debug, Default, Clone)]
 pub struct Credentials {
     /// The header `authorization`.
@@ -58,7 +62,8 @@ pub struct Authenticator {
     searches: Semaphore,
 }
 
-/// Fails if a file that the settings name cannot be used. A node starts all the same, and reads it again later.
+/// Checks that the configured key set files and the client secret file are usable. A node starts even if they are not,
+/// and reads them again later.
 pub fn check_files(settings: &Auth, login: &Login) -> anyhow::Result<()> {
     for file in settings.token_keys.iter().filter(|location| !key_set::is_url(location)) {
         key_set::read_file(file).context("auth.token_keys")?;
@@ -82,14 +87,15 @@ impl Authenticator {
         }
     }
 
-    /// Keeps the keys of tokens current. Ends at once if there are none.
+    /// Periodically reloads the public keys that verify JWTs. Returns immediately if `auth.token_keys` is empty.
     pub async fn keep_current(&self) {
         if let Some(tokens) = &self.tokens {
             tokens.keep_current().await;
         }
     }
 
-    /// Returns the caller of the API, from what this node knows. A key or token counts more than the certificate.
+    /// Authenticates an API request with the keys that this node already has. An API key or JWT takes precedence over a
+    /// client certificate.
     pub fn authenticate(&self, credentials: &Credentials) -> Result<Arc<Caller>, Refusal> {
         if let Some(secret) = secret_of(credentials)? {
             return self.check(secret, Purpose::Api);
@@ -102,7 +108,8 @@ impl Authenticator {
         })
     }
 
-    /// Returns a caller whom [`Self::authenticate`] did not know: a key may be new on another node, and the keys of tokens change.
+    /// Authenticates a request whose key [`Self::authenticate`] did not know, by asking the cluster for the API key or
+    /// reloading the JWT signing keys.
     pub async fn search(&self, credentials: &Credentials) -> Result<Arc<Caller>, Refusal> {
         match secret_of(credentials)? {
             Some(secret) => self.search_for(secret, Purpose::Api).await,
@@ -110,7 +117,7 @@ impl Authenticator {
         }
     }
 
-    /// Returns the user of the web pages with this API key, token or session.
+    /// Authenticates a web UI user by API key, JWT or session.
     pub async fn user(&self, secret: &str) -> Result<Arc<Caller>, Refusal> {
         if is_session(secret) && self.login.issuer.is_some() {
             let lifetime = i64::try_from(self.login.lifetime.as_secs()).unwrap_or(i64::MAX);
@@ -123,7 +130,7 @@ impl Authenticator {
         }
     }
 
-    /// Returns true if this node no longer has the API key by which a caller was admitted.
+    /// Returns true if the caller authenticated with an API key that has since been deleted from this node's replica.
     pub fn is_revoked(&self, caller: &Caller) -> bool {
         caller.key.as_ref().is_some_and(|id| self.keys.find(id).is_none())
     }
@@ -133,7 +140,7 @@ impl Authenticator {
         self.check_key(secret, &self.keys.find(id).ok_or_else(|| Refusal::Unknown(no_such_key(id)))?)
     }
 
-    /// Never returns [`Refusal::Unknown`].
+    /// Checks an API key or JWT against freshly fetched keys. The verdict is never [`Refusal::Unknown`].
     async fn search_for(&self, secret: &str, purpose: Purpose) -> Result<Arc<Caller>, Refusal> {
         let Some(id) = api_key::id_of(secret) else {
             return self.tokens()?.with_new_keys(|| self.check(secret, purpose)).await;

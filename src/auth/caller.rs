@@ -1,4 +1,4 @@
-//! The caller of a request.
+//! An authenticated caller, and the grant that authorizes one of its requests.
 
 use std::sync::Arc;
 
@@ -7,23 +7,24 @@ use super::{Access, Scope};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// For logs.
+    /// The caller's name in log lines and audit entries.
     pub name: String,
     pub permissions: Permissions,
-    /// Id of the API key that the caller has shown.
+    /// Id of the API key that the caller authenticated with, if any.
     pub key: Option<String>,
 }
 
-/// Permission for one call. Its namespace is checked when it is known.
+/// Proof that a caller holds an RPC's role somewhere. The handler checks it against the request's namespace once the
+/// request is decoded.
 #[derive(Debug, Clone)]
 pub struct Grant {
     caller: Arc<Caller>,
-    /// Roles of which the call needs one in its namespace.
+    /// The RPC requires at least one of these roles in the request's namespace.
     roles: Roles,
 }
 
 impl Grant {
-    /// Returns `None` if the caller may not make this call in any namespace.
+    /// Returns `None` if the caller does not hold the RPC's role anywhere, or not cluster-wide for a cluster-level RPC.
     pub fn new(caller: Arc<Caller>, access: Access) -> Option<Self> {
         let Access { scope, roles } = access;
         let held = match scope {
@@ -33,7 +34,7 @@ impl Grant {
         held.overlap(roles).then_some(Self { caller, roles })
     }
 
-    /// Returns true if the call only reads.
+    /// Returns true if the granted RPC is read-only.
     pub fn is_for_reading(&self) -> bool {
         self.roles.overlap(Roles::READER)
     }
@@ -42,12 +43,12 @@ impl Grant {
         &self.caller
     }
 
-    /// Returns true if the caller may make this call in the namespace.
+    /// Returns true if the caller may use the granted RPC in the namespace.
     pub fn allows(&self, namespace: &str) -> bool {
         self.caller.permissions.in_namespace(namespace).overlap(self.roles)
     }
 
-    /// Returns true if the caller may make another call in the namespace.
+    /// Returns true if the caller may use a different RPC, named by its gRPC `path`, in the namespace.
     pub fn allows_call(&self, path: &str, namespace: &str) -> bool {
         self.caller.permissions.in_namespace(namespace).overlap(Access::of(path).roles)
     }

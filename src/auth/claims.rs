@@ -8,15 +8,15 @@ use serde_json::{Map, Value};
 use super::{Caller, Refusal};
 use crate::config::{Auth, Permission};
 
-/// Statements of an identity provider about a caller.
+/// The claims of a JWT or a UserInfo response.
 pub(super) struct Claims(pub(super) Map<String, Value>);
 
-/// The part of the claims that counts here.
+/// The claims that Everstep uses: the subject, its permissions and its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) name: String,
     pub(super) permissions: Vec<Permission>,
-    /// Only groups that have permissions: a user may be in hundreds of others.
+    /// Only the groups listed in `auth.groups`. A user may be in hundreds of other groups.
     pub(super) groups: BTreeSet<String>,
 }
 
@@ -25,7 +25,7 @@ impl Claims {
         self.0.get(name)?.as_str()
     }
 
-    /// Returns the texts of a claim, which has one or a list.
+    /// Returns the strings in a claim, whose value may be one string or a list.
     pub(super) fn texts(&self, path: &str) -> impl Iterator<Item = &str> {
         let found = self.find(path).map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
         found.into_iter().flatten().filter_map(Value::as_str)
@@ -33,7 +33,7 @@ impl Claims {
 
     /// Finds a claim by its name or its path, such as `realm_access.roles`.
     pub(super) fn find(&self, path: &str) -> Option<&Value> {
-        // Some providers let users enter any address.
+        // Some providers let users enter any email address, so the `email` claim counts only if it is verified.
         let is_verified = || self.0.get("email_verified").is_some_and(|value| *value == true || *value == "true");
         find(&self.0, path).filter(|_| path != "email" || is_verified())
     }
@@ -52,7 +52,8 @@ impl Claims {
     }
 }
 
-/// A name may contain dots itself, as a URL does, so the whole path is tried first.
+/// Looks up a dotted path in a JSON object. A claim name may itself contain dots, as a URL does, so the full path is
+/// first tried as one name.
 fn find<'v>(object: &'v Map<String, Value>, path: &str) -> Option<&'v Value> {
     let inside = |(dot, _): (usize, &str)| find(object.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
     object.get(path).or_else(|| path.match_indices('.').find_map(inside))
@@ -60,7 +61,7 @@ fn find<'v>(object: &'v Map<String, Value>, path: &str) -> Option<&'v Value> {
 
 impl Identity {
     pub(super) fn add_permissions(&mut self, claims: &Claims, settings: &Auth) {
-        // Temporal ignores permissions that it does not know.
+        // Like Temporal, ignore permissions that do not parse.
         for permission in claims.texts(&settings.permissions_claim).filter_map(|text| text.parse().ok()) {
             if !self.permissions.contains(&permission) {
                 self.permissions.push(permission);

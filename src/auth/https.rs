@@ -1,4 +1,4 @@
-//! Calls an identity provider.
+//! The HTTP client for requests to an identity provider.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::version::VERSION;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const REDIRECTS_MAX: usize = 5;
-/// Maximum size of the provider's reason in an error.
+/// Maximum length of the provider's error text that is quoted in an error.
 const REASON_BYTES_MAX: usize = 500;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(super) struct Https {
     client: Arc<HttpClient<Full<Bytes>>>,
 }
 
-/// An answer that is no success.
+/// An HTTP response with a status other than 2xx.
 #[derive(Debug, thiserror::Error)]
 #[error("the server answered {status}{reason}")]
 pub(super) struct Failure {
@@ -48,12 +48,13 @@ impl Https {
         Self { client: Arc::new(proxy.map_or_else(HttpClient::direct, HttpClient::through)) }
     }
 
-    /// Returns the body of a successful answer. Follows no redirect, because the request may contain a secret.
+    /// Sends a request and returns the body of a successful response. Follows no redirects, because the request may
+    /// contain a secret.
     pub(super) async fn call(&self, request: Request<Full<Bytes>>) -> anyhow::Result<Bytes> {
         body_of(self.send(request).await?)
     }
 
-    /// Returns a public document.
+    /// Fetches a public document, such as a key set. Follows redirects, but never from HTTPS to plain HTTP.
     pub(super) async fn get(&self, url: &str) -> anyhow::Result<Bytes> {
         let mut url = Url::parse(url)?;
         for _ in 0..=REDIRECTS_MAX {
@@ -85,7 +86,7 @@ fn body_of(response: Response<Bytes>) -> anyhow::Result<Bytes> {
     if status.is_success() {
         return Ok(response.into_body());
     }
-    // The fields of RFC 6749, 5.2.
+    // Quote the OAuth error fields (RFC 6749, section 5.2), if the body has them.
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let texts = ["error", "error_description"].into_iter().filter_map(|field| body.get(field)?.as_str());
     let reason = texts.map(|text| format!(": {}", truncate(text, REASON_BYTES_MAX).escape_debug())).collect();

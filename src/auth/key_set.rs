@@ -1,4 +1,5 @@
-//! The public keys of tokens, from files and URLs. Each source is read by itself, and keeps its keys while it cannot be read.
+//! Loads the public keys that verify JWTs from JSON Web Key Set files and URLs. Each source is reloaded independently,
+//! and keeps its last good keys while it is unreachable.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,15 +17,15 @@ use crate::config::{at_home, Auth};
 use crate::telemetry::throttle::Throttle;
 
 const READ_INTERVAL: Duration = Duration::from_secs(300);
-/// The same after a failure.
+/// Interval between reads of a key source after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Shortest time between two reads of a source, however many unknown keys tokens name.
+/// Minimum interval between two reads of a key source, however many tokens with unknown keys arrive.
 const READ_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct SigningKey {
-    /// Named by tokens (`kid`). Absent: any token may use the key.
+    /// The key id (`kid`) by which tokens name this key. A key without an id is tried for every token.
     pub(super) id: Option<String>,
     pub(super) algorithm: Algorithm,
     pub(super) key: DecodingKey,
@@ -33,7 +34,7 @@ pub(super) struct SigningKey {
 pub(super) struct KeySets {
     https: Https,
     sources: Vec<Source>,
-    /// Rises whenever keys are replaced.
+    /// Incremented whenever keys are replaced, which invalidates the cache of verified tokens.
     version: AtomicU64,
     warnings: Throttle,
 }
@@ -41,16 +42,16 @@ pub(super) struct KeySets {
 struct Source {
     location: String,
     state: watch::Sender<State>,
-    /// Asks for a read before its time.
+    /// Wakes the source's reload loop ahead of schedule.
     wanted: Notify,
 }
 
 #[derive(Default)]
 struct State {
     keys: Vec<SigningKey>,
-    /// Beginning of the last read that has ended.
+    /// Start time of the source's last finished read.
     read_at: Option<Instant>,
-    /// Error of that read.
+    /// The error of the source's last read, if it failed.
     failure: Option<String>,
 }
 
@@ -69,7 +70,7 @@ impl KeySets {
         }
     }
 
-    /// Reads the sources from time to time, and when [`Self::refresh`] asks for it.
+    /// Reloads the key sources periodically, and whenever [`Self::refresh`] asks for it.
     pub(super) async fn keep_current(&self) {
         join_all(self.sources.iter().map(|source| self.follow(source))).await;
     }
@@ -103,7 +104,8 @@ impl KeySets {
         });
     }
 
-    /// Waits until every source has been asked anew. The caller limits the time.
+    /// Asks every key source to reload, and waits for reads that began after this call. The caller must apply a
+    /// timeout.
     pub(super) async fn refresh(&self) {
         let asked = Some(Instant::now());
         let waits = self.sources.iter().map(|source| async move {
@@ -166,7 +168,7 @@ fn parse(content: &[u8]) -> anyhow::Result<Vec<SigningKey>> {
     Ok(usable)
 }
 
-/// Returns `None` for keys that sign no tokens, or with an algorithm that is not supported.
+/// Converts a JWK to a verification key. Returns `None` for encryption keys and unsupported algorithms.
 fn signing_key(jwk: &Jwk) -> Option<SigningKey> {
     if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
         return None;

@@ -1,10 +1,10 @@
-//! Login at an identity provider: OpenID Connect, authorization code with PKCE. The result is a session (`session`).
+//! SSO for the web UI: the OpenID Connect authorization code flow with PKCE. A login ends in a session (see `session`).
 //!
 //! ```text
 //! browser ─► begin ─► provider's page ─► LOGIN_URL/login/callback ─► finish ─► provider: code for tokens ─► session
 //! ```
 //! Providers put a user's roles in different places: the ID token (Entra ID, Google), the access token (Keycloak, Auth0), or the
-//! answer of the UserInfo endpoint (Okta). All three are read.
+//! UserInfo response (Okta). All three are read.
 
 use std::time::Duration;
 
@@ -29,25 +29,26 @@ use crate::config::{at_home, Auth, Login};
 /// Maximum number of concurrent logins that call the provider.
 const CALLS_MAX: usize = 8;
 
-/// Login of users at the configured provider.
+/// Logs users in at the configured OpenID Connect provider.
 pub struct LoginProvider {
     settings: Login,
     issuer: String,
     provider: OnceCell<Provider>,
-    /// Permits for calls of the provider, which anybody can cause.
+    /// Limits concurrent requests to the provider, because any unauthenticated client can trigger them.
     calls: Semaphore,
 }
 
-/// A login that has begun. The browser keeps its parts until the provider sends it back.
+/// A login in progress. The browser stores both values until the provider redirects it back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// Repeated by the provider.
+    /// The OAuth `state` parameter, which the provider echoes in its redirect.
     pub state: String,
-    /// Proves to the provider that the same browser asks for the token.
+    /// The PKCE code verifier, which proves to the provider that the browser that began the login is redeeming the
+    /// code.
     pub verifier: String,
 }
 
-/// The provider's description of itself.
+/// The provider's OpenID Connect discovery document.
 #[derive(Deserialize)]
 struct Provider {
     issuer: String,
@@ -70,7 +71,7 @@ impl LoginProvider {
         Some(Self { settings: settings.clone(), issuer, provider: OnceCell::new(), calls: Semaphore::new(CALLS_MAX) })
     }
 
-    /// Returns true if browsers reach the pages with TLS, which a proxy may end.
+    /// Returns true if browsers reach the web UI over HTTPS, even if a proxy terminates TLS.
     pub fn is_encrypted(&self) -> bool {
         self.settings.url.starts_with("https://")
     }
@@ -80,7 +81,7 @@ impl LoginProvider {
         self.settings.lifetime
     }
 
-    /// Begins a login. Also returns the address of the provider's page.
+    /// Begins a login. Returns the values for the browser to store, and the URL of the provider's login page.
     pub async fn begin(&self, authenticator: &Authenticator) -> Result<(Attempt, String), Refusal> {
         let provider = self.provider(&Https::new(&authenticator.settings)).await?;
         let random = || URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
@@ -101,7 +102,8 @@ impl LoginProvider {
         Ok((attempt, format!("{page}{separator}{query}")))
     }
 
-    /// Returns a session for the user to whom the provider has given `code`, and the provider's access token.
+    /// Completes a login by redeeming the authorization `code`. Returns the user's session and the provider's access
+    /// token.
     pub async fn finish(
         &self,
         authenticator: &Authenticator,
@@ -117,7 +119,8 @@ impl LoginProvider {
         Ok((key.sign(identity, authenticator.seconds()), issued.access_token))
     }
 
-    /// Exchanges the code for tokens. The client's credentials are in one place only, as RFC 6749, 2.3 demands.
+    /// Exchanges the authorization code for tokens. The client credentials go either in the header or in the form,
+    /// never both, as RFC 6749, section 2.3 requires.
     async fn redeem(
         &self,
         https: &Https,
@@ -149,7 +152,8 @@ impl LoginProvider {
         Ok(serde_json::from_slice(&https.call(request.body(form.into())?).await?)?)
     }
 
-    /// Returns the user of the ID token, with the roles from all places.
+    /// Verifies the ID token and returns its user, with the roles from the ID token, the access token and, if needed,
+    /// the UserInfo endpoint.
     async fn identify(
         &self,
         authenticator: &Authenticator,
@@ -181,11 +185,11 @@ impl LoginProvider {
         }
     }
 
-    /// Reads an access token of the same user, if it is a JWT. Its permissions count only if it is meant for Everstep: those for
-    /// another API may look the same.
+    /// Adds the groups and permissions from the access token, if it is a JWT for the same user. Permissions count only
+    /// if the token's audience is Everstep, because another API's permissions may look the same.
     fn add_from_access_token(&self, identity: &mut Identity, token: &str, tokens: &Tokens, settings: &Auth) {
         let claims = tokens.verify(token, Some(&self.issuer)).ok();
-        // Okta has the login name in `sub` here, and the ID token's subject in `uid`.
+        // In Okta's access tokens, `sub` is the login name, and `uid` is the ID token's subject.
         let is_same_user =
             |claims: &Claims| ["sub", "uid"].iter().any(|name| claims.text(name) == Some(&identity.name));
         let Some(claims) = claims.filter(is_same_user) else { return };
@@ -221,7 +225,8 @@ impl Provider {
     }
 }
 
-/// Adds the groups that the UserInfo endpoint names. A user who has a role already can do without them.
+/// Adds the groups from the UserInfo endpoint. If that request fails, the login fails only for a user with no other
+/// role.
 async fn add_from_user_info(
     identity: &mut Identity,
     endpoint: &str,
@@ -246,7 +251,7 @@ async fn add_from_user_info(
 /// Explains in the log why a user has no role.
 fn without_role(identity: &Identity, claims: &Claims, settings: &Auth) -> String {
     let (name, groups, permissions) = (&identity.name, &settings.groups_claim, &settings.permissions_claim);
-    // Entra ID sends this instead of more than 200 groups.
+    // For a user in more than 200 groups, Entra ID sends `_claim_names` instead of the groups.
     if claims.0.get("_claim_names").is_some_and(|names| names.get(groups).is_some()) {
         return format!("{name:?} has no role: the provider has left out `{groups}`, because they are too many");
     }
@@ -264,7 +269,7 @@ fn refusal(error: &anyhow::Error) -> Refusal {
     }
 }
 
-/// Reads the secret of the application, if it has one.
+/// Reads the OAuth client secret from its file, if one is configured.
 pub(super) fn client_secret(settings: &Login) -> anyhow::Result<Option<String>> {
     let Some(path) = settings.client_secret_file.clone() else { return Ok(None) };
     let text = at_home(path).and_then(|path| decode(&fs_err::read(path)?)).context("login.client_secret_file")?;

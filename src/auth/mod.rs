@@ -1,12 +1,14 @@
-//! Identities and roles of callers.
+//! Authentication and role-based access control (RBAC).
 //!
 //! ```text
 //! API key ──────────► KeyStore (rows of the system shard) ─┐
-//! token (JWT) ──────► Tokens (keys from files or URLs) ────┼─► Caller ─► Grant: the caller, for one call
-//! session of the pages ◄─ LoginProvider ───────────────────┤
+//! token (JWT) ──────► Tokens (keys from files or URLs) ────┼─► Caller ─► Grant: the caller, for one request
+//! web UI session (SSO) ◄─ LoginProvider ───────────────────┤
 //! client certificate ► settings ───────────────────────────┘
 //! ```
-//! `api` asks the [`Authenticator`] before each call, and the [`Grant`] once it knows the namespace. Nothing here knows a handler.
+//! Authorization has two steps, because a request's namespace is known only after decoding. `api` first asks the
+//! [`Authenticator`] who the caller is, and builds a [`Grant`] if the caller holds the RPC's role anywhere. The handler
+//! then checks that grant against the namespace. Nothing in this folder depends on a handler.
 
 mod access;
 mod api_key;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::config::{Permission, Role};
 
-/// A set of roles, with Temporal's numbers.
+/// A set of roles, as a bit mask with the same values as in Temporal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Roles(u8);
 
@@ -18,7 +18,7 @@ impl Roles {
         Self(self.0 | other.0)
     }
 
-    /// Returns true if both have a role in common.
+    /// Returns true if the two sets have a role in common.
     pub const fn overlap(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
@@ -58,7 +58,7 @@ impl Permissions {
         self.cluster.or(self.namespaces.get(name).copied().unwrap_or_default())
     }
 
-    /// Returns the roles that the caller has somewhere.
+    /// Returns the union of the caller's roles in the cluster and in all namespaces.
     pub fn anywhere(&self) -> Roles {
         self.namespaces.values().fold(self.cluster, |all, &roles| all.or(roles))
     }

@@ -1,4 +1,4 @@
-//! Reasons for refusing a client, and their lines in the log.
+//! Reasons for refusing a client's credentials, and rate-limited logging of those reasons.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
     Denied(String),
-    /// The key is not known here, but may exist. A search decides.
+    /// This node does not know the API key or signing key, but it may be new. A lookup at the key's source decides.
     Unknown(String),
     /// The credentials may be valid, but cannot be checked now. The client should try again.
     Unavailable(String),
@@ -24,7 +24,7 @@ impl Refusal {
         reason
     }
 
-    /// Logs the reason, unless another one was logged just before. `what` is refused: "a call" or "a login".
+    /// Logs the refusal, at most once per second for each kind. `what` names the refused action: "a call" or "a login".
     pub fn log(&self, what: &str, call: &str, from: Option<SocketAddr>) {
         static LINES: Throttle = Throttle::new(LOG_INTERVAL);
         let kind = format!("{} {what}", if matches!(self, Self::Unavailable(_)) { "cannot check" } else { "refusing" });

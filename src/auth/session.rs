@@ -1,8 +1,10 @@
-//! Sessions of users who have logged in at the identity provider: `session.CONTENT.SIGNATURE`, kept by the browser.
+//! Web UI sessions of users who have logged in by SSO. A session is a signed string, `session.CONTENT.SIGNATURE`, which
+//! the browser stores; the server stores nothing.
 //!
-//! The provider's tokens will not do: they last only minutes, and may be too large for a cookie. Every node can check a session,
-//! because the signing key comes from the cluster's secret. It also depends on the secret of the login, so a backup of the cluster
-//! is not enough to forge a session, and a new secret ends all of them.
+//! The provider's own tokens cannot serve as sessions: they last only minutes, and may be too large for a cookie. Every
+//! node can verify a session, because the signing key is derived from the cluster's secret. The key also depends on the
+//! OAuth client secret, if there is one, so a cluster backup is not enough to forge a session, and changing the client
+//! secret ends all sessions.
 
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
@@ -16,7 +18,7 @@ const PREFIX: &str = "session.";
 #[derive(Serialize, Deserialize)]
 struct Content {
     identity: Identity,
-    /// Seconds since the epoch.
+    /// Login time, in seconds since the epoch.
     begun: i64,
 }
 
@@ -42,7 +44,8 @@ impl SessionKey {
         format!("{signed}.{}", blake3::keyed_hash(&self.0, signed.as_bytes()))
     }
 
-    /// Returns the user of a session that has begun after `since`, in seconds since the epoch.
+    /// Verifies a session and returns its user. A session has expired unless it began after `since`, in seconds since
+    /// the epoch.
     pub(super) fn check(&self, session: &str, since: i64) -> Result<Identity, Refusal> {
         let content = self.open(session).ok_or_else(|| Refusal::Denied("the session has a wrong signature".into()))?;
         match content.begun > since {
@@ -53,7 +56,7 @@ impl SessionKey {
 
     fn open(&self, session: &str) -> Option<Content> {
         let (signed, signature) = session.rsplit_once('.')?;
-        // Hashes are compared in constant time.
+        // `blake3::Hash` compares in constant time, so this comparison leaks nothing about the correct signature.
         if blake3::Hash::from_hex(signature).ok()? != blake3::keyed_hash(&self.0, signed.as_bytes()) {
             return None;
         }

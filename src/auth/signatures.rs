@@ -1,4 +1,4 @@
-//! Checks the signatures of tokens with ring, which TLS uses too.
+//! Verifies JWT signatures with ring, the cryptography library that TLS already uses.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result};
@@ -54,7 +54,7 @@ impl Verifier<Vec<u8>> for Signature {
     }
 }
 
-/// Removes the leading zeros that some key sets have, and ring refuses.
+/// Strips leading zero bytes from an RSA modulus or exponent. Some key sets include them, and ring refuses them.
 fn without_zeros(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|&&byte| byte == 0).count()..]
 }

@@ -1,4 +1,4 @@
-//! An identity provider on loopback and a store of keys, for tests.
+//! Test doubles: an OpenID Connect provider on loopback, and an API key store.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -29,7 +29,7 @@ pub const SECRET: &str = "dummy";
 /// The only valid API key.
 pub static KEY: LazyLock<ApiKey> = LazyLock::new(ApiKey::generate);
 
-/// The keys of a cluster, as one of its nodes sees them.
+/// A fake API key store, as seen from one node of a cluster.
 #[derive(Default)]
 pub struct Keys {
     /// The node has not reached its cluster.
@@ -62,7 +62,7 @@ impl KeyStore for Keys {
     }
 }
 
-/// Returns an authenticator that reads the keys of tokens, as that of a node does.
+/// Returns an authenticator with a background task that reloads its signing keys, as on a real node.
 pub fn authenticator(settings: &Auth, login: &Login, keys: Arc<Keys>) -> Arc<Authenticator> {
     let authenticator = Arc::new(Authenticator::new(settings, login, keys));
     let current = authenticator.clone();
@@ -98,19 +98,19 @@ fn with_defaults(claims: &Value, defaults: &Value) -> Value {
     Value::Object(all.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
-/// What the provider does, and what it has seen.
+/// The fake provider's configurable behaviour, and what it has recorded about requests.
 #[derive(Default)]
 pub struct Behavior {
     pub signer: Signer,
     pub is_down: bool,
-    /// Claims besides `iss`, `sub`, `exp` and `aud`.
+    /// The ID token's claims besides `iss`, `sub`, `exp` and `aud`.
     pub id_token: Value,
-    /// The same. Null: the access token is no JWT.
+    /// The access token's extra claims. Null makes the access token opaque instead of a JWT.
     pub access_token: Value,
     pub user_info: Value,
-    /// The one way in which it takes the client's secret. Absent: the client has none.
+    /// The only client authentication method that the provider accepts. `None` if the client has no secret.
     pub secret_by: Option<&'static str>,
-    /// Challenge of the login in progress.
+    /// PKCE challenge of the login in progress.
     pub challenge: String,
     pub key_reads: usize,
 }
@@ -142,7 +142,7 @@ impl Provider {
         self.behavior.lock()
     }
 
-    /// Returns settings with its keys, in which the group `operators` administers the cluster.
+    /// Returns `[auth]` settings that trust this provider's keys and make the group `operators` cluster admins.
     pub fn auth(&self) -> Auth {
         let groups = [("operators".to_owned(), vec!["temporal-system:admin".parse().expect("a permission")])].into();
         Auth { required: true, token_keys: vec![format!("{}/keys", self.issuer)], groups, ..Auth::default() }
@@ -153,7 +153,7 @@ impl Provider {
         Login { issuer, client_id: CLIENT_ID.into(), url, ..Login::default() }
     }
 
-    /// Takes the browser that is sent to `page`. Returns the parameters of that page.
+    /// Simulates a browser's visit to the provider's login page. Returns the query parameters of the `page` URL.
     pub fn visit(&self, page: &str) -> BTreeMap<String, String> {
         let query = page.strip_prefix(&format!("{}/authorize?", self.issuer)).expect("the provider's page");
         let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();

@@ -1,4 +1,5 @@
-//! The authenticator with an identity provider: its keys, and logins as the common providers issue their tokens.
+//! Tests the authenticator against a fake identity provider: key rotation, and logins with the token layouts of common
+//! providers.
 
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::testing::{authenticator, Behavior, Keys, Provider, Signer, CODE, KEY,
 use super::*;
 use crate::config::{Auth, Login};
 
-/// Asks as the API does.
+/// Authenticates as the API does: with local keys first, then with a lookup if the key is unknown.
 async fn ask(authenticator: &Authenticator, secret: &str) -> Result<Arc<Caller>, Refusal> {
     let credentials = Credentials { authorization: format!("Bearer {secret}").parse().ok(), certificate: None };
     match authenticator.authenticate(&credentials) {
@@ -31,7 +32,7 @@ fn token(signer: u8) -> String {
 }
 
 #[tokio::test]
-async fn a_new_key_of_the_provider_works_at_once_and_a_withdrawn_one_no_more() {
+async fn a_new_signing_key_is_accepted_and_a_withdrawn_key_denied() {
     let provider = Provider::start(Behavior::default()).await;
     let (authenticator, old) = (with_keys(vec![format!("{}/moved", provider.issuer)]), token(0));
     ask(&authenticator, &old).await.expect("the first key, after a redirect");
@@ -45,7 +46,7 @@ async fn a_new_key_of_the_provider_works_at_once_and_a_withdrawn_one_no_more() {
 }
 
 #[tokio::test]
-async fn while_a_source_fails_its_tokens_cannot_be_checked_and_those_of_others_can() {
+async fn a_failing_key_source_does_not_affect_other_sources() {
     let provider = Provider::start(Behavior { is_down: true, ..Behavior::default() }).await;
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs_err::write(file.path(), format!("\u{feff}{}", Signer(7).key_set())).expect("written");
@@ -60,7 +61,7 @@ async fn while_a_source_fails_its_tokens_cannot_be_checked_and_those_of_others_c
 }
 
 #[tokio::test]
-async fn redirects_have_an_end() {
+async fn a_redirect_loop_is_an_error() {
     let provider = Provider::start(Behavior::default()).await;
     let failed = https::Https::new(&Auth::default()).get(&format!("{}/loop", provider.issuer)).await;
     assert_eq!(failed.expect_err("a loop").to_string(), "the server redirects more than 5 times");
@@ -97,7 +98,7 @@ async fn a_joining_node_cannot_check_an_api_key() {
 }
 
 #[tokio::test]
-async fn the_pages_check_the_audience_even_if_the_api_does_not() {
+async fn the_web_ui_checks_the_audience_even_if_the_api_does_not() {
     let provider = Provider::start(Behavior::default()).await;
     assert_eq!(provider.auth().warnings().len(), 2, "no audience, and no issuer");
     let authenticator = authenticator(&provider.auth(), &provider.login(), Arc::default());
@@ -107,7 +108,7 @@ async fn the_pages_check_the_audience_even_if_the_api_does_not() {
     authenticator.user(&of("everstep")).await.expect("the application's own");
 }
 
-/// A node's side of a login.
+/// Test fixture for web UI logins: a fake provider and the matching node settings.
 struct Pages {
     provider: Provider,
     auth: Auth,
@@ -205,7 +206,7 @@ async fn auth0_has_the_permissions_in_the_access_token_for_our_api() {
 }
 
 #[tokio::test]
-async fn google_names_a_verified_address() {
+async fn google_users_get_roles_by_verified_email() {
     let by_address = |auth: &mut Auth| {
         auth.groups_claim = "email".into();
         auth.groups = [("joe@example.com".into(), auth.groups["operators"].clone())].into();
@@ -231,7 +232,7 @@ async fn a_failed_login_names_its_reason() {
 }
 
 #[tokio::test]
-async fn a_session_lasts_a_working_day_and_opens_only_the_pages_of_its_cluster() {
+async fn a_session_lasts_12_hours_and_is_valid_only_for_its_clusters_web_ui() {
     let mut pages = Pages::new(issuing(json!({ "groups": "operators" }), Value::Null), |_| {}).await;
     let (session, keys) = (pages.log_in().await.expect("a session"), Arc::<Keys>::default());
     let node = pages.node(keys.clone());

@@ -1,4 +1,5 @@
-//! Tokens (JWT) that another server has signed.
+//! Verifies JWTs that an identity provider has signed. Verified tokens are cached until they expire or the signing keys
+//! are reloaded, so that most requests need no signature check.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,35 +19,35 @@ use crate::config::{Auth, Login};
 
 /// Maximum size of a token. The 200 groups that Entra ID sends at most take 11 KB of it.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// Maximum time that a token with an unknown key waits for new keys.
+/// How long a token with an unknown signing key waits for the key sets to reload.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of tokens whose signature is not checked again.
+/// Capacity of the cache of verified tokens. A full cache is cleared.
 const VERIFIED_MAX: usize = 10_000;
 const ALGORITHMS: [Algorithm; 3] = [Algorithm::RS256, Algorithm::ES256, Algorithm::EdDSA];
 
-/// Place where a token is shown.
+/// Where a token is presented, which decides whether its audience is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
-    /// The audience is checked if `auth.token_audience` is set.
+    /// The gRPC API: the audience is checked if `auth.token_audience` is set.
     Api,
-    /// It is also checked if there is a `[login]`.
+    /// The web UI: the audience is checked if `auth.token_audience` or `[login]` is set.
     Pages,
 }
 
 pub(super) struct Tokens {
     settings: Auth,
-    /// Audience of the tokens of logins.
+    /// The OAuth client id from `[login]`, which is the audience of tokens issued for SSO logins.
     login_client: Option<String>,
     keys: KeySets,
-    /// Valid tokens, by their SHA-256.
+    /// Cache of verified tokens, keyed by the token's SHA-256 hash and its purpose.
     verified: Mutex<HashMap<([u8; 32], Purpose), Verified>>,
 }
 
 #[derive(Clone)]
 struct Verified {
-    /// Seconds since the epoch.
+    /// The token's expiry time, in seconds since the epoch.
     expires: i64,
-    /// Version of the keys that have checked the token.
+    /// The key sets' version when the token was verified. After a reload, the token is verified again.
     keys: u64,
     caller: Arc<Caller>,
 }
@@ -62,7 +63,8 @@ impl Tokens {
         self.keys.keep_current().await;
     }
 
-    /// Repeats a check after the keys have been read again. A key that stays unknown is denied only if all sources have answered.
+    /// Reloads the signing keys and repeats `check`. A token whose key is still unknown is denied only if every key
+    /// source was read; otherwise the verdict is `Unavailable`, and the client retries.
     pub(super) async fn with_new_keys<T>(&self, check: impl Fn() -> Result<T, Refusal>) -> Result<T, Refusal> {
         let is_late = timeout(KEYS_TIMEOUT, self.keys.refresh()).await.is_err();
         match (check(), self.keys.failure()) {
@@ -75,7 +77,7 @@ impl Tokens {
         }
     }
 
-    /// Returns the caller whom a token names. `now`: seconds since the epoch.
+    /// Verifies a token and returns its caller. `now` is in seconds since the epoch.
     pub(super) fn check(&self, token: &str, purpose: Purpose, now: i64) -> Result<Arc<Caller>, Refusal> {
         check_size(token)?;
         let (entry, keys) = ((Sha256::digest(token).into(), purpose), self.keys.version());
@@ -113,7 +115,8 @@ impl Tokens {
                 Err(error) if *error.kind() != ErrorKind::InvalidSignature => {
                     return Err(Refusal::Denied(explain(&error)));
                 }
-                // A key that the token does not name may be the wrong one.
+                // A bad signature is final only if the token names this key by id. Otherwise the right key may just be
+                // unknown.
                 Err(error) if key.id.is_some() && key.id == header.kid => refusal = Refusal::Denied(explain(&error)),
                 Err(_) => {}
             }
@@ -145,7 +148,7 @@ fn validation(algorithm: Algorithm, issuer: Option<&str>) -> Validation {
     validation.validate_aud = false;
     let mut required = vec!["exp", "sub"];
     if let Some(issuer) = issuer {
-        // Google documents both forms.
+        // Google documents its issuer both with and without `https://`.
         let also = if issuer == "https://accounts.google.com" { "accounts.google.com" } else { issuer };
         validation.set_issuer(&[issuer, also]);
         required.push("iss");

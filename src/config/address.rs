@@ -1,4 +1,4 @@
-//! Parses addresses: those to listen on, and those of other nodes.
+//! Parses listen addresses and the addresses of other nodes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -46,7 +46,7 @@ impl<'de> Deserialize<'de> for Listener {
     }
 }
 
-/// Form of an address to listen on.
+/// Serde adapter for a listen address.
 pub(super) mod listener {
     use super::*;
 
@@ -59,7 +59,7 @@ pub(super) mod listener {
     }
 }
 
-/// The same for an address that may be absent.
+/// Serde adapter for an optional listen address.
 pub(super) mod optional_listener {
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Identities of clients, and their permissions.
+//! Authentication and RBAC settings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,36 +7,40 @@ use std::str::FromStr;
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 
-/// Namespace in a permission that stands for the whole cluster, as in Temporal.
+/// The namespace name that makes a permission cluster-wide, as in Temporal.
 const WHOLE_CLUSTER: &str = "temporal-system";
 
 setting::section! {
-    /// Identities and roles of clients ([security](security.md)).
+    /// Authentication and RBAC for clients ([security](security.md)).
     pub struct Auth: "auth." {
-        /// Refuse clients without an API key, a token or a client certificate that permits the call.
+        /// Require authentication: refuse requests without an API key, a token or a client certificate that permits
+        /// them.
         required: bool = false;
-        /// Public keys of tokens: files or URLs with a JSON Web Key Set. Tokens are signed with RS256, ES256 or EdDSA.
+        /// Files or URLs with the JSON Web Key Sets that verify tokens (JWTs). Tokens must be signed with RS256, ES256
+        /// or EdDSA.
         token_keys: Vec<String> = Vec::new();
         /// Issuer that tokens must name (`iss`).
         token_issuer: Option<String> = None;
-        /// Audience that tokens must name (`aud`); `login.client_id` is accepted too. Absent: the API accepts the tokens of all
-        /// applications of the provider, and the node logs a warning.
+        /// Audience that tokens must name (`aud`); `login.client_id` is accepted too. Absent: the API accepts tokens
+        /// that the provider issued for any application, and the node logs a warning.
         token_audience: Option<String> = None;
-        /// Claim with a token's permissions: `["orders:write"]`, or a single text. Dots lead into objects.
+        /// Name of the claim that holds a token's permissions, as a list such as `["orders:write"]` or as one string.
+        /// Use dots for a nested claim.
         permissions_claim: String = "permissions".into();
-        /// Claim with the groups of a token's user, in the same forms: `groups`, `realm_access.roles`, `email`.
+        /// Name of the claim that holds the user's groups, as a list or as one string. Examples: `groups`,
+        /// `realm_access.roles`, `email`.
         groups_claim: String = "groups".into();
         /// Permissions of each group: `operators = ["temporal-system:admin"]`.
         groups: BTreeMap<String, Vec<Permission>> = BTreeMap::new();
-        /// Permissions of client certificates, by their common name (CN).
+        /// Permissions of mTLS clients, by the common name (CN) of their certificate.
         certificates: BTreeMap<String, Vec<Permission>> = BTreeMap::new();
-        /// HTTP proxy through which the identity provider is called, such as `http://proxy:3128`. Absent: it is called directly.
+        /// HTTP proxy for requests to the identity provider, such as `http://proxy:3128`. Absent: no proxy.
         proxy: Option<String> = None;
     }
 }
 
 impl Auth {
-    /// Refuses settings that have no effect without another one. `has_authorities`: client certificates are checked.
+    /// Refuses `[auth]` settings that have no effect without another setting. `has_ca` is true if `tls.ca` is set.
     pub(super) fn check(&self, has_ca: bool) -> anyhow::Result<()> {
         let with_tokens = [
             ("token_issuer", self.token_issuer.is_some()),
@@ -62,7 +66,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Returns a text for each setting that is valid, but unsafe.
+    /// Returns a warning for each setting that is valid but unsafe.
     pub fn warnings(&self) -> Vec<String> {
         let has_provider = self.token_keys.iter().any(|source| source.contains("://"));
         let unsafe_settings = [
@@ -78,7 +82,7 @@ impl Auth {
         unsafe_settings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()).collect()
     }
 
-    /// Returns true for addresses that cannot be intercepted on a network.
+    /// Returns true for URLs whose traffic cannot be intercepted on a network: HTTPS, or HTTP to 127.0.0.1.
     pub fn is_safe_url(url: &str) -> bool {
         let is_loopback = || url.parse::<http::Uri>().is_ok_and(|uri| uri.host() == Some("127.0.0.1"));
         url.starts_with("https://") || url.starts_with("http://127.0.0.1:") && is_loopback()
@@ -89,12 +93,13 @@ impl Auth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Permission {
-    /// `None`: the whole cluster.
+    /// The namespace in which the role applies, or `None` for the whole cluster.
     pub namespace: Option<String>,
     pub role: Role,
 }
 
-/// Each role includes those before it, except that `read` does not include `worker`.
+/// An RBAC role. `admin` includes `write`, and `write` includes both `read` and `worker`. `read` does not include
+/// `worker`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Worker,

@@ -3,19 +3,23 @@
 use std::time::Duration;
 
 setting::section! {
-    /// Continuous backup ([backup](backup.md)). The same on every node.
+    /// Continuous backup for point-in-time recovery ([backup](backup.md)). Use the same settings on every node.
     pub struct Backup: "backup." {
-        /// Folder that all nodes share, or `s3://BUCKET/PREFIX`. Absent: no continuous backup.
+        /// Where backups are stored: a folder that all nodes share, or `s3://BUCKET/PREFIX`. Absent: no continuous
+        /// backup.
         storage: Option<String> = None;
-        /// Interval at which the log is copied. At most this much is lost with all nodes.
+        /// How often the Raft log is copied to the backup. If all nodes are lost, at most this much recent work is
+        /// lost.
         log_every: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);
-        /// Interval at which snapshots are copied. The more log follows a snapshot, the longer a restore takes.
+        /// How often snapshots are copied to the backup. A restore replays the log since the last snapshot, so longer
+        /// intervals make restores slower.
         snapshot_every: Duration as "setting::duration" = Duration::from_secs(3600), min Duration::from_secs(1);
-        /// Rate at which snapshots are read from the cluster. Faster copies slow its clients down.
+        /// Rate limit for reading snapshots from the cluster. A higher rate slows down the cluster's clients.
         bytes_per_second: u64 as "setting::amount" = 24 << 20, min 1024;
-        /// Most log of one shard that a node keeps because it is not copied yet. Beyond it, or with a full disk, the backup gets a gap.
+        /// Maximum size of the Raft log that a node retains per shard because the backup has not copied it yet. Beyond
+        /// this size, or when the disk is full, the backup gets a gap.
         log_bytes_max: u64 as "setting::amount" = 1 << 30;
-        /// Any moment within this time can be restored.
+        /// Backup retention: the cluster can be restored to any moment within this period.
         keep: Duration as "setting::duration" = Duration::from_secs(7 * 24 * 3600);
     }
 }

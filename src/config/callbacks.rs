@@ -10,11 +10,11 @@ setting::section! {
         /// Allowed destinations of completion callbacks: `[[callbacks.allowed_addresses]]` with `pattern` (`host:port`, `*` matches
         /// any text) and `allow_insecure` (default false: https only). Empty: callbacks are refused.
         allowed_addresses: Vec<AllowedAddress> = Vec::new();
-        /// Timeout of one request.
+        /// Timeout of one callback request.
         request_timeout: Duration as "setting::duration" = Duration::from_secs(10), min Duration::from_millis(1);
-        /// Concurrent requests of this node.
+        /// Maximum number of concurrent callback requests from this node.
         concurrent: usize = 128, min 1;
-        /// Concurrent requests of this node to one host and port.
+        /// Maximum number of concurrent callback requests from this node to one host and port.
         concurrent_per_destination: usize = 16, min 1;
     }
 }

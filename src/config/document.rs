@@ -1,4 +1,4 @@
-//! Generates `docs/config.md` from the default values and texts of all sections.
+//! Generates `docs/config.md` from the default values and doc comments of all settings.
 
 use std::fmt::Write;
 
@@ -12,7 +12,8 @@ use super::{
 use crate::raft::RaftConfig;
 use crate::storage::StorageConfig;
 
-/// Returns every key with its text, in the order of the page. Entries without a text are sections.
+/// Returns every key with its doc comment, in the order of `docs/config.md`. Fields without a doc comment are nested
+/// sections, and are skipped.
 pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
     let sections = [
         Config::TEXTS,
@@ -38,7 +39,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
     sections.into_iter().flatten().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (*name, text.trim_start()))
 }
 
-/// Renders the whole page.
+/// Renders `docs/config.md`.
 pub fn page() -> String {
     let defaults = Value::try_from(Config::default()).expect("the defaults can be written as TOML");
     let mut page = String::from(INTRODUCTION);
@@ -64,7 +65,7 @@ pub fn page() -> String {
     for key in dynamic::KEYS {
         let effect = match &key.rule {
             Rule::Sets(ours) => format!("sets `{ours}`"),
-            Rule::Always(value) => format!("always `{value}`; another value only logs a warning"),
+            Rule::Always(value) => format!("always `{value}`; any other value is ignored with a warning"),
             Rule::Nothing(why) => format!("none: {why}"),
             Rule::Later(part) => format!("none yet: {part}"),
         };
@@ -91,7 +92,7 @@ a node.
 * In `[limits]`, 0 means no limit, except for `history_events`, `history_bytes`, `buffered_events` and `buffered_bytes`, which
   keep a run from filling a node's memory and must be 1 or more.
 
-A node of a cluster of three:
+An example for one node of a three-node cluster:
 
 ```toml
 cluster_id = \"orders\"
@@ -120,7 +121,7 @@ const DYNAMIC: &str = "
 ## Temporal's dynamic configuration
 
 `everstep dev`, `everstep server` and `everstep server start-dev` accept Temporal's keys as `--dynamic-config-value KEY=JSON`, in
-upper or lower case. The table lists the keys that Everstep knows; any other only logs a warning.
+upper or lower case. The table lists the keys that Everstep knows; any other key is ignored with a warning.
 
 | key | effect |
 |---|---|
@@ -172,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_the_packages_is_valid_with_and_without_its_examples() {
+    fn the_packaged_config_is_valid_with_and_without_its_examples() {
         let text = include_str!("../../packaging/everstep.toml");
-        // Texts begin with a space after the mark, examples with none or more.
+        // In this file, prose has exactly one space after the `#`; commented-out examples have none or several.
         let example = |line: &'static str| {
             line.strip_prefix('#').filter(|rest| !rest.starts_with(' ') || rest.starts_with("  ")).unwrap_or(line)
         };

@@ -1,5 +1,5 @@
-//! Temporal's dynamic-configuration keys and their effect here. Upper and lower case are equal. A key that is not in the table
-//! only causes a warning.
+//! Temporal's dynamic configuration keys, and their effect in Everstep. Keys are case-insensitive. A key that is not in
+//! the table only causes a warning.
 
 use serde_json::Value;
 
@@ -15,9 +15,9 @@ pub enum Rule {
     Sets(&'static str),
     /// Everstep always behaves as with this value.
     Always(bool),
-    /// Configures a part that Everstep does not have, or something it always does. Holds the reason.
+    /// The key has no effect, because it configures something that Everstep lacks or always does. Holds the reason.
     Nothing(&'static str),
-    /// Belongs to the named API, which answers Unimplemented so far.
+    /// The key belongs to the named Temporal feature, which Everstep does not implement yet.
     Later(&'static str),
 }
 
@@ -30,7 +30,7 @@ const CONSTANT: &str = "always Temporal's default here";
 const CACHES: &str = "there is no cache to refresh";
 const MANY_HOSTS: &str = "Everstep has one limit for all roles of a node";
 
-/// Temporal takes a fraction for this key, Everstep a whole number.
+/// Temporal accepts a fraction as the burst ratio. Everstep needs an integer, and rounds up.
 const BURST_RATIO: &str = "frontend.namespace_burst_ratio";
 
 pub const KEYS: &[Key] = &[
@@ -156,7 +156,8 @@ pub fn parse(argument: &str) -> Result<(String, Value), String> {
     Ok((name.into(), value))
 }
 
-/// Applies one of Temporal's keys. Returns a warning for the log if the key has no effect, or another one than in Temporal.
+/// Applies one of Temporal's dynamic configuration keys. Returns a warning to log if the key is unknown or its value
+/// cannot be honoured exactly.
 pub fn apply(config: &mut Config, name: &str, value: &Value) -> anyhow::Result<Option<String>> {
     let Some(key) = KEYS.iter().find(|key| key.name.eq_ignore_ascii_case(name)) else {
         return Ok(Some(format!("dynamic configuration {name} is unknown and has no effect")));
@@ -187,8 +188,8 @@ fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Converts a value to the type of the one it replaces: a flag, a list, a number or a duration. Temporal writes durations as a
-/// string in Go's notation or as a number of seconds.
+/// Converts `new` to the type of the setting's `old` value: a boolean, a list, a number or a duration. Temporal writes
+/// durations as a string in Go's notation or as a number of seconds.
 fn convert(old: &Value, new: &Value) -> Result<Value, String> {
     match old {
         Value::Bool(_) if new.is_boolean() => Ok(new.clone()),
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_unique_and_set_documented_ones() {
+    fn keys_are_unique_and_map_to_documented_settings() {
         let documented: BTreeSet<_> = crate::config::document::texts().map(|(name, _)| name).collect();
         let mut seen = BTreeSet::new();
         for key in KEYS {

@@ -43,7 +43,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Config> {
     let table = toml::Deserializer::parse(text).map_err(|error| {
         let Some(span) = error.span() else { return anyhow!("{}", error.message()) };
         let line = line_of(text.as_bytes(), span.start);
-        // The TOML parser takes it for a letter and reports what follows.
+        // The TOML parser takes a no-break space for a letter, so its own error would blame the text after it.
         if text.lines().nth(line - 1).is_some_and(|found| found.contains('\u{a0}')) {
             return anyhow!(
                 "line {line}: contains a no-break space, as copied from a web page: replace it with a normal space"
@@ -65,8 +65,8 @@ fn plain(message: &str) -> String {
     start.map(|start| format!("{start}expected a whole number, 0 or more")).unwrap_or(message)
 }
 
-/// Expands a leading `~` to the home directory, as a shell does. An existing folder named `~` is used as it is: earlier versions
-/// created one and kept their data there.
+/// Expands a leading `~` to the home directory, as a shell does. If the working directory has a folder literally named
+/// `~`, the path is left alone, because it may hold the data of an earlier Everstep version.
 pub fn at_home(path: PathBuf) -> anyhow::Result<PathBuf> {
     let Ok(rest) = path.strip_prefix("~") else { return Ok(path) };
     if Path::new("~").exists() {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_that_people_use() {
+    fn common_alternative_spellings_are_accepted() {
         let text = "
             [listen]
             api = \"localhost:7300\"

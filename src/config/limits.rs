@@ -7,56 +7,60 @@ use statemachine::limits::Limits as CoreLimits;
 
 use super::Features;
 
-/// Growth of the budget of an entry if a limit is lifted, and its largest growth.
+/// The largest factor by which raised limits multiply a log entry's work and memory budget. A limit of 0 (unlimited)
+/// gives this factor.
 const UNLIMITED_GROWTH: u64 = 32;
 
 setting::section! {
-    /// Sizes and counts above which requests are refused. The core has the defaults of its own limits.
+    /// Sizes and counts above which requests are refused. The defaults of the limits that the state machine enforces
+    /// come from the state machine.
     pub struct Limits: "limits." {
-        /// Size of one input, result, details or failure.
+        /// Maximum size of one input, result, details or failure payload.
         blob_bytes: usize as "setting::amount::limit" = core().blob_bytes;
-        /// Size of a memo.
+        /// Maximum size of a memo.
         memo_bytes: usize as "setting::amount::limit" = core().memo_bytes;
-        /// Open activities of one run.
+        /// Maximum number of pending activities per run.
         pending_activities: i32 as "setting::amount::limit" = core().pending_activities;
-        /// Open child workflows of one run.
+        /// Maximum number of pending child workflows per run.
         pending_children: i32 as "setting::amount::limit" = core().pending_children;
-        /// Undelivered signals of one run to other workflows.
+        /// Maximum number of undelivered signals from one run to other workflows.
         pending_signals: i32 as "setting::amount::limit" = core().pending_signals;
-        /// Undelivered cancel requests of one run to other workflows.
+        /// Maximum number of undelivered cancel requests from one run to other workflows.
         pending_cancels: i32 as "setting::amount::limit" = core().pending_cancels;
-        /// Signals that one run accepts.
+        /// Maximum number of signals that one run accepts.
         signals: i64 as "setting::amount::limit" = core().signals;
-        /// Events buffered while a workflow task runs; more fail the task.
+        /// Maximum number of events buffered while a workflow task runs. More events fail the task.
         buffered_events: i32 as "setting::amount" = core().buffered_events, min 1;
-        /// Size of these buffered events; more fails the task.
+        /// Maximum total size of the events buffered while a workflow task runs. A larger size fails the task.
         buffered_bytes: i64 as "setting::amount" = core().buffered_bytes, min 1;
-        /// Events in a history. A run with more is terminated.
+        /// Maximum number of events in a history. A run that exceeds it is terminated.
         history_events: i64 as "setting::amount" = core().history_events, min 1;
-        /// Size of a history. A run with a larger one is terminated.
+        /// Maximum size of a history. A run that exceeds it is terminated.
         history_bytes: i64 as "setting::amount" = core().history_bytes, min 1;
-        /// From this many events on, workers are advised to continue as new.
+        /// Number of history events at which the server suggests continue-as-new to the workflow.
         suggest_continue_events: i64 as "setting::amount::limit" = core().suggest_continue_events;
-        /// From this history size on, workers are advised to continue as new.
+        /// History size at which the server suggests continue-as-new to the workflow.
         suggest_continue_bytes: i64 as "setting::amount::limit" = core().suggest_continue_bytes;
-        /// Concurrent updates of one run.
+        /// Maximum number of in-flight updates per run.
         updates_in_flight: i64 as "setting::amount::limit" = core().updates_in_flight;
-        /// Updates that one run accepts.
+        /// Maximum number of updates that one run accepts.
         updates_total: i64 as "setting::amount::limit" = core().updates_total;
-        /// Queries of one run that wait for its workflow task.
+        /// Maximum number of queries per run that wait for the run's workflow task.
         buffered_queries: usize as "setting::amount::limit" = 1;
-        /// Links in one request.
+        /// Maximum number of links in one request.
         links_per_request: usize as "setting::amount::limit" = 10;
-        /// Size of one link.
+        /// Maximum size of one link.
         link_bytes: usize as "setting::amount::limit" = 4000;
         /// Shortest time between the starts of two runs of a workflow that continues as new.
         run_gap_min: Duration as "setting::duration" = Duration::from_nanos(core().run_gap_min.unsigned_abs());
-        /// Time for which a worker may keep a workflow task alive by heartbeats.
+        /// Maximum time for which a worker may keep a workflow task alive with heartbeats.
         workflow_task_heartbeat: Duration as "setting::duration"
             = Duration::from_nanos(core().workflow_task_heartbeat.unsigned_abs()), min Duration::from_millis(1);
-        /// Work of one log entry, in steps of about 100 ns. An entry that needs more continues in later ones or is refused.
+        /// CPU budget for applying one Raft log entry, in steps of about 100 ns. An operation that needs more continues
+        /// in later entries or is refused.
         entry_steps: u64 as "setting::amount" = core().entry_steps, min core().entry_steps / 4;
-        /// Memory of one log entry. Both grow with `blob_bytes`, `buffered_bytes` and the `pending_` limits if those are raised.
+        /// Memory budget for applying one Raft log entry. This budget and `entry_steps` grow automatically if you raise
+        /// `blob_bytes`, `buffered_bytes` or a `pending_` limit.
         entry_bytes: u64 as "setting::amount" = core().entry_bytes, min core().entry_bytes / 4;
         /// Shortest retention a namespace may have.
         retention_min: Duration as "setting::duration" = Duration::from_secs(3600);
@@ -90,7 +94,8 @@ impl Limits {
         }
     }
 
-    /// Returns the largest factor by which a limit is raised that makes entries costlier. The budget must not refuse what they allow.
+    /// Returns the factor for a log entry's budget: the largest ratio of configured to default value among the limits
+    /// that make entries costlier. Without it, the budget would refuse operations that the raised limits allow.
     fn growth(&self) -> u64 {
         let factor = |value: u64, default: u64| match value {
             0 => UNLIMITED_GROWTH,
@@ -122,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_equal_those_of_the_core() {
+    fn defaults_equal_the_state_machines_defaults() {
         assert_eq!(Limits::default().for_core(&Features::default()), CoreLimits::default());
     }
 

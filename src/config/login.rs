@@ -1,4 +1,4 @@
-//! Login of users of the web pages at an identity provider.
+//! SSO settings for the web UI.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use anyhow::{ensure, Error};
 
 use super::Auth;
 
-/// Parameters of the provider's page that the login depends on.
+/// Authorization request parameters that the login flow depends on, and that `login.parameters` must not override.
 const OWN_PARAMETERS: [&str; 8] = [
     "client_id",
     "code_challenge",
@@ -21,22 +21,24 @@ const OWN_PARAMETERS: [&str; 8] = [
 ];
 
 setting::section! {
-    /// Login to the web pages at an identity provider, by OpenID Connect ([security](security.md#web-ui)).
+    /// SSO for the web UI, with OpenID Connect ([security](security.md#web-ui)).
     pub struct Login: "login." {
-        /// Issuer of the provider, such as `https://login.example.com`. `auth.token_keys` must have its keys. Absent: users log in with an
-        /// API key or a token.
+        /// Issuer URL of the OpenID Connect provider for SSO, such as `https://login.example.com`. `auth.token_keys`
+        /// must list the provider's keys. Absent: users log in with an API key or a token.
         issuer: Option<String> = None;
-        /// Id of this application at the provider.
+        /// Client id under which Everstep is registered at the provider.
         client_id: String = String::new();
-        /// File with the application's secret. Absent: it has none.
+        /// File that contains the OAuth client secret. Absent: the client has no secret.
         client_secret_file: Option<PathBuf> = None;
-        /// Address of the web pages for browsers. The provider must allow the redirect to `URL/login/callback`.
+        /// URL at which browsers reach the web UI. The provider must allow redirects to `URL/login/callback`.
         url: String = String::new();
-        /// Scopes to ask for, such as the one that adds the user's groups to the token.
+        /// OAuth scopes to request. Add the scope that makes your provider include the user's groups in the token.
         scopes: Vec<String> = vec!["openid".into()];
-        /// Further parameters for the provider's page, such as Auth0's `{ audience = "https://everstep.example.com" }`.
+        /// Extra parameters for the authorization request, such as Auth0's `{ audience = "https://everstep.example.com"
+        /// }`.
         parameters: BTreeMap<String, String> = BTreeMap::new();
-        /// Duration of a login. The provider is not asked again within it, so a user keeps the groups of its beginning.
+        /// How long a web UI session lasts. The provider is not asked again during a session, so users keep the groups
+        /// that they had at login.
         lifetime: Duration as "setting::duration" = Duration::from_secs(12 * 3600), min Duration::from_secs(60);
     }
 }

@@ -45,35 +45,35 @@ pub use tls::{PeerTls, Tls};
 pub use traces::Traces;
 pub use web::{Theme, Web};
 
-/// Least memory with which a node can keep to its limit.
+/// The smallest allowed `memory_bytes`. A node cannot stay within a lower limit.
 pub const MEMORY_BYTES_MIN: usize = 256 << 20;
 
 setting::section! {
-    /// The whole file.
+    /// The contents of `everstep.toml`.
     pub struct Config: "" {
         /// Identifies the cluster: nodes with another id are refused. Choose one for each cluster and never change it.
         cluster_id: String = "everstep".into();
         /// Cluster name shown to clients.
         cluster_name: String = "active".into();
-        /// 1 or more, unique in the cluster. Never reuse the id of a node that is gone.
+        /// This node's id: 1 or more, and unique in the cluster. Never reuse the id of a node that is gone.
         node_id: u64 = 1, min 1;
         /// Data directory, used by one process at a time. `~` is the home directory; relative paths start at the working directory.
         data_dir: PathBuf = "everstep-data".into();
         /// `host:port` at which other nodes reach this node's peer port. Default: the address in `peers`, or `listen.peer`.
         advertise: Option<String> = None;
-        /// Number of Raft groups that hold workflows. Fixed when the cluster is created; a different number later only logs a
-        /// warning.
+        /// Number of shards (Raft groups) that hold workflows. Fixed when the cluster is created; a later change is
+        /// ignored with a warning.
         data_shards: u32 = 3;
         /// [Memory](disk-and-files.md#memory) that this node may use, at least 256MiB. 0: the limit of its cgroup (container or systemd
         /// unit), or else the memory of the machine.
         memory_bytes: usize as "setting::amount" = 0;
         /// Allow `everstep chaos` to cut this node off from others ([chaos](chaos.md)). Not for production.
         chaos: bool = false;
-        /// Peer ports (`host:port`) of nodes of an existing cluster, which this node asks for membership at its first start.
-        /// Excludes `peers` ([membership](membership.md)).
+        /// Peer addresses (`host:port`) of nodes in an existing cluster, which this node asks to join at its first
+        /// start. Cannot be combined with `peers` ([membership](membership.md)).
         join: Vec<String> = Vec::new();
-        /// Founding members of a new cluster, this node included: `[[peers]]` with `id` and `address` (peer port). The same list on
-        /// every one of them. Empty: a cluster of one node.
+        /// Founding members of a new cluster, including this node: `[[peers]]` with `id` and `address` (peer port). Use
+        /// the same list on every founding node. Empty: a single-node cluster.
         peers: Vec<Peer> = Vec::new();
         listen: Listen = Listen::default();
         tls: Tls = Tls::default();
@@ -99,15 +99,15 @@ setting::section! {
 setting::section! {
     /// Addresses to listen on.
     pub struct Listen: "listen." {
-        /// gRPC API for clients and workers.
+        /// Address of the gRPC API for clients and workers.
         api: SocketAddr as "address::listener" = loopback(7233);
-        /// Traffic between nodes, and `everstep cluster`. Keep it inside your network.
+        /// Address for traffic between nodes and for `everstep cluster` commands. Keep it inside your network.
         peer: SocketAddr as "address::listener" = loopback(7234);
-        /// Web pages. Absent: not served.
+        /// Address of the web UI. Absent: not served.
         web: Option<SocketAddr> as "address::optional_listener" = None;
-        /// HTTP API. Absent: not served. (Answers 501 so far.)
+        /// Address of Temporal's HTTP API, which is not implemented yet: requests get status 501. Absent: not served.
         http: Option<SocketAddr> as "address::optional_listener" = None;
-        /// Prometheus endpoint, `/metrics`. Absent: not served.
+        /// Address of the Prometheus endpoint, `/metrics`. Absent: not served.
         metrics: Option<SocketAddr> as "address::optional_listener" = None;
     }
 }
@@ -153,7 +153,8 @@ impl Config {
         }
     }
 
-    /// Limits of the deterministic core, sent along with each proposal.
+    /// Returns the limits that the state machine enforces. They travel in each proposal, so that all replicas apply it
+    /// with the same limits.
     pub fn core_limits(&self) -> statemachine::limits::Limits {
         self.limits.for_core(&self.features)
     }

@@ -1,4 +1,4 @@
-//! Sections of the configuration.
+//! The smaller configuration sections: `[frontend]`, `[features]`, `[batches]`, `[bootstrap]` and `[log]`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,32 +8,34 @@ use serde::{Deserialize, Serialize};
 use super::duration;
 
 setting::section! {
-    /// The API: rates, polls and pages.
+    /// Quotas, long poll timeouts and page sizes of the gRPC API.
     pub struct Frontend: "frontend." {
         /// Requests per second that this node accepts; 0 is no limit. (Temporal: 2400.)
         requests_per_second: u32 = 0;
-        /// Requests per second of one namespace; 0 is no limit. (Temporal: 2400.)
+        /// Quota of requests per second for each namespace on this node; 0 is no limit. (Temporal: 2400.)
         namespace_requests_per_second: u32 = 0;
-        /// Burst of a namespace, as a multiple of its rate per second.
+        /// Burst size of a namespace's request quota, as a multiple of its rate per second.
         namespace_burst_ratio: u32 = 2;
-        /// Lists and counts per second of one namespace; 0 is no limit. (Temporal: 10.)
+        /// Quota of list and count requests per second for each namespace on this node; 0 is no limit. (Temporal: 10.)
         namespace_visibility_requests_per_second: u32 = 0;
-        /// Long polls of one kind and namespace that wait on this node; 0 is no limit. (Temporal: 1200.)
+        /// Maximum number of concurrent long polls on this node, per namespace and kind of poll; 0 is no limit.
+        /// (Temporal: 1200.)
         namespace_long_polls: u32 = 10_000;
-        /// Worker polls of one namespace that wait on this node, including those that other nodes pass on; more are refused with
-        /// ResourceExhausted.
+        /// Maximum number of worker polls per namespace that wait on this node, including polls forwarded by other
+        /// nodes. Further polls are refused with ResourceExhausted.
         namespace_pollers: usize = 20_000, min 1;
-        /// Task queues of one namespace that this node holds in memory: those with pollers or waiting tasks.
+        /// Maximum number of task queues per namespace that this node holds in memory. Only queues with pollers or
+        /// waiting tasks count.
         namespace_queues: usize = 25_000, min 1;
-        /// Timeout of a worker's poll. Without a task, it returns empty shortly before.
+        /// Timeout of a worker's poll. A poll that gets no task returns an empty response shortly before this timeout.
         poll_timeout: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);
         /// Timeout of a long poll for history events, updates or results.
         history_poll_timeout: Duration as "setting::duration" = Duration::from_secs(20);
-        /// Size of one request.
+        /// Maximum size of one gRPC request.
         message_bytes_max: usize as "setting::amount" = 4 << 20, min 1024;
         /// Maximum number of rows in one page of a list.
         list_page_max: i32 = 1000, min 1;
-        /// Maximum number of batches in one page of history. A batch has the events of one state change.
+        /// Maximum number of event batches in one history page. A batch holds the events of one state change.
         history_page_max: i32 = 256, min 1;
         /// Time that running requests get to finish after SIGTERM.
         shutdown_drain: Duration as "setting::duration" = Duration::from_secs(1);
@@ -45,15 +47,16 @@ setting::section! {
     pub struct Features: "features." {
         /// Return the first workflow task with the response to the start, if the client asks for it.
         eager_workflow_start: bool = true;
-        /// Return activity tasks with the response to a completed workflow task.
+        /// Return activity tasks in the response to a workflow task completion (eager activity execution).
         eager_activities: bool = true;
         /// Let workflows signal, cancel and start workflows in other namespaces.
         cross_namespace_commands: bool = true;
         /// End a worker's polls as soon as it announces its shutdown.
         end_polls_on_shutdown: bool = true;
-        /// Ask workers to send heartbeats about themselves.
+        /// Ask workers to send heartbeats with their status, which the worker list shows.
         worker_heartbeats: bool = true;
-        /// Send histories as encoded batches. All clients must support it, as Temporal's Go SDK does.
+        /// Send histories as raw, encoded event batches. Enable it only if all clients support this, as Temporal's Go
+        /// SDK does.
         raw_history: bool = false;
     }
 }
@@ -61,12 +64,13 @@ setting::section! {
 setting::section! {
     /// Batch operations: one operation for many workflows.
     pub struct Batches: "batches." {
-        /// Workflows per second that this node changes for all of its batch operations, and fewer while that delays other work.
-        /// (Temporal: 50 for each.)
+        /// Maximum number of workflows per second that this node changes, across all its batch operations. The node
+        /// slows down while batch operations delay other work. (Temporal: 50 for each batch operation.)
         operations_per_second: u32 = 500, min 1;
-        /// Workflows that a batch operation changes at the same time. (Temporal: 5.)
+        /// Maximum number of workflows that one batch operation changes concurrently. (Temporal: 5.)
         concurrent: usize = 20, min 1;
-        /// Batch operations of one namespace that run at the same time; more are refused with ResourceExhausted. (Temporal: 1.)
+        /// Maximum number of running batch operations per namespace. More are refused with ResourceExhausted.
+        /// (Temporal: 1.)
         running_per_namespace: i64 = 10, min 1;
     }
 }
@@ -74,7 +78,7 @@ setting::section! {
 setting::section! {
     /// Namespaces and search attributes created once a new cluster has a leader. Existing ones stay unchanged.
     pub struct Bootstrap: "bootstrap." {
-        /// Custom search attributes (`Name = "Keyword"`) of the namespaces below.
+        /// Custom search attributes (`Name = "Keyword"`) for the namespaces in `bootstrap.namespaces`.
         search_attributes: BTreeMap<String, SearchAttributeKind> = BTreeMap::new();
         /// Namespaces to create, if missing, once the cluster has a leader: `[[bootstrap.namespaces]]` with `name` and `retention`
         /// (default 24h). Empty: a new cluster gets `default`.
@@ -100,7 +104,7 @@ fn one_day() -> Duration {
     Duration::from_secs(24 * 3600)
 }
 
-/// Type of a search attribute, named as in Temporal's command line; upper and lower case are equal.
+/// Type of a search attribute, named as in Temporal's CLI. Names are case-insensitive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub enum SearchAttributeKind {
@@ -144,9 +148,10 @@ impl TryFrom<String> for SearchAttributeKind {
 setting::section! {
     /// The log on standard error.
     pub struct Log: "log." {
-        /// `error`, `warn`, `info`, `debug`, `trace`, `never`, or a filter such as `info,everstep::raft=debug`.
+        /// Log level: `error`, `warn`, `info`, `debug`, `trace`, `never`, or a filter such as
+        /// `info,everstep::raft=debug`.
         level: String = "info".into();
-        /// `text` or `json`.
+        /// Log format: `text` or `json`.
         format: LogFormat = LogFormat::Text;
     }
 }

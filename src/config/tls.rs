@@ -1,4 +1,4 @@
-//! Certificates of a node.
+//! TLS settings for the client ports and the peer port.
 
 use std::path::PathBuf;
 
@@ -7,16 +7,17 @@ use anyhow::{bail, ensure};
 use crate::tls::Files;
 
 setting::section! {
-    /// Encryption of the ports for clients: API, web pages, HTTP and metrics ([security](security.md)).
+    /// TLS on the client ports: API, web UI, HTTP and metrics ([security](security.md)).
     pub struct Tls: "tls." {
-        /// Certificate of this node, with those of intermediate CAs (PEM). Absent: no encryption. A changed file is used at
-        /// once for new connections.
+        /// This node's certificate, followed by any intermediate CA certificates (PEM). Absent: no TLS. When the file
+        /// changes, new connections use it within 10 seconds.
         certificate: Option<PathBuf> = None;
         /// Private key of the certificate (PEM).
         key: Option<PathBuf> = None;
-        /// CAs of the clients' certificates (PEM). Absent: clients need none.
+        /// CA certificates that verify client certificates, for mTLS (PEM). Absent: clients need no certificate.
         ca: Option<PathBuf> = None;
-        /// Refuse clients without a certificate from `ca`. With `false`, an API key or a token is enough, see `[auth]`.
+        /// If `ca` is set, require mTLS: refuse clients without a certificate from that CA. With `false`, an API key or
+        /// a token is enough; see `[auth]`.
         client_certificates: bool = true;
         /// Refuse connections without TLS.
         required: bool = true;
@@ -24,30 +25,30 @@ setting::section! {
 }
 
 setting::section! {
-    /// Encryption between nodes. Each node needs a certificate that contains `name`.
+    /// mTLS between nodes. Each node needs a certificate that contains `name`.
     pub struct PeerTls: "peer_tls." {
-        /// Certificate of this node (PEM). Absent: no encryption.
+        /// This node's certificate for mTLS between nodes (PEM). Absent: traffic between nodes is not encrypted.
         certificate: Option<PathBuf> = None;
         /// Private key of the certificate (PEM).
         key: Option<PathBuf> = None;
-        /// CAs of the nodes' certificates (PEM).
+        /// CA certificates that verify the other nodes' certificates (PEM).
         ca: Option<PathBuf> = None;
-        /// DNS name in the certificates of all nodes. A certificate without it opens no peer port.
+        /// DNS name that every node's certificate must contain. The peer port refuses certificates without this name.
         name: String = "everstep-node".into();
-        /// Refuse nodes without TLS. Use `false` while a running cluster changes over.
+        /// Refuse nodes without TLS. Set it to `false` while you roll out TLS in a running cluster.
         required: bool = true;
     }
 }
 
 impl Tls {
-    /// Returns the files, or `None` if the section has none.
+    /// Returns the paths of the certificate, key and CA files, or `None` if this section configures no TLS.
     pub fn files(&self) -> anyhow::Result<Option<Files>> {
         files("tls", [&self.certificate, &self.key, &self.ca])
     }
 }
 
 impl PeerTls {
-    /// Returns the files, or `None` if the section has none.
+    /// Returns the paths of the certificate, key and CA files, or `None` if this section configures no TLS.
     pub fn files(&self) -> anyhow::Result<Option<Files>> {
         let files = files("peer_tls", [&self.certificate, &self.key, &self.ca])?;
         ensure!(files.is_none() || self.ca.is_some(), "peer_tls.ca: required with peer_tls.certificate");

@@ -1,13 +1,15 @@
-//! Traces of calls.
+//! OpenTelemetry tracing settings.
 
 use anyhow::ensure;
 
 setting::section! {
-    /// Traces of calls, in the format of OpenTelemetry ([monitoring](monitoring.md#traces)).
+    /// OpenTelemetry traces of requests ([monitoring](monitoring.md#traces)).
     pub struct Traces: "traces." {
-        /// Collector that takes OTLP over gRPC, such as `http://collector:4317`. Absent: no traces.
+        /// URL of an OpenTelemetry collector that accepts OTLP over gRPC, such as `http://collector:4317`. Absent: no
+        /// traces.
         endpoint: Option<String> = None;
-        /// Trace one of this many calls. A call with a sampled `traceparent` in its gRPC metadata is always traced.
+        /// Sampling rate: trace one in this many requests. A request with a sampled `traceparent` in its gRPC metadata
+        /// is always traced.
         one_in: u32 = 100, min 1;
     }
 }

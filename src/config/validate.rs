@@ -1,5 +1,5 @@
-//! Checks the values of a configuration beyond their minimums, which are in the sections. An error is one line: the key, the rule and the
-//! value.
+//! Validates a configuration: the minimums that the sections declare, and the rules that involve several settings. An
+//! error is one line with the key, the rule and the value.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{address, Config};
 
 pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!(!config.cluster_id.is_empty(), "cluster_id: must not be empty");
-    // Every call between nodes carries it in a header.
+    // Every RPC between nodes carries the cluster id in a header.
     let printable = !config.cluster_id.contains(char::is_control);
     ensure!(printable, "cluster_id: must be printable, not {:?}", config.cluster_id);
     config.check_minimums().map_err(Error::msg)?;

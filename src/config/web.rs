@@ -1,24 +1,26 @@
-//! The web pages.
+//! Web UI settings.
 
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 
-/// First segments of the pages' own paths. As a prefix they would be ambiguous, because a proxy may remove it or not.
+/// First segments of the web UI's own paths. `web.public_path` must not begin with one of them: a proxy may or may not
+/// strip the prefix, so a request's path would be ambiguous.
 const OWN_PATHS: [&str; 7] = ["assets", "cluster", "codec-token", "login", "logout", "namespaces", "open"];
 
 setting::section! {
-    /// Web pages, served at `listen.web`.
+    /// The web UI, served at `listen.web`.
     pub struct Web: "web." {
-        /// `light` or `dark`, for users who have not chosen. Absent: as their system.
+        /// Default theme, `light` or `dark`, for users who have not chosen one. Absent: follow the user's system
+        /// setting.
         theme: Option<Theme> = None;
         /// Address of a codec server, which decodes and encodes payloads in the browser: `https://codec.example.com`.
         codec: Option<String> = None;
         /// Send the user's token to the codec server, in the header `Authorization`.
         codec_pass_access_token: bool = false;
-        /// Path under which a proxy serves the pages, such as `/everstep`. Absent: `/`.
+        /// Path prefix under which a reverse proxy serves the web UI, such as `/everstep`. Absent: `/`.
         public_path: Option<String> = None;
-        /// Names under which browsers reach the pages, if these are public and users need no login. Other sites could otherwise
-        /// change workflows ([security](security.md#web-ui)).
+        /// Public host names under which browsers reach the web UI when users need no login. To stop DNS rebinding, the
+        /// UI accepts changes only under a local host name or a name in this list ([security](security.md#web-ui)).
         hosts: Vec<String> = Vec::new();
     }
 }
@@ -31,7 +33,7 @@ pub enum Theme {
 }
 
 impl Web {
-    /// Returns the beginning of every path of the pages, without a final slash.
+    /// Returns the prefix of all web UI paths, without a trailing slash.
     pub fn prefix(&self) -> &str {
         self.public_path.as_deref().unwrap_or_default().trim_end_matches('/')
     }
@@ -49,7 +51,7 @@ impl Web {
         ensure!(self.codec.is_some() || !self.codec_pass_access_token, "web.codec_pass_access_token needs web.codec");
         let Some(codec) = &self.codec else { return Ok(()) };
         let is_url = ["https://", "http://"].iter().any(|scheme| codec.starts_with(scheme));
-        // It becomes a part of a header with rules for the browser.
+        // The codec URL goes into the Content-Security-Policy header, so it must not contain that header's delimiters.
         let is_plain = codec.bytes().all(|byte| byte.is_ascii_graphic() && !b";,'\"".contains(&byte));
         ensure!(is_url && is_plain, "web.codec: {codec} must be an address that begins with https:// or http://");
         Ok(())

@@ -19,11 +19,11 @@ pub struct Metric {
     pub series: Series,
 }
 
-/// Series of a counter that exist from the start, with value 0: `rate()` sees no rise in a series that begins with its first
-/// event.
+/// Which series of a counter are created with value 0 at startup. Prometheus' `rate()` misses a counter's first
+/// increment if the series did not exist before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Series {
-    /// None: the series are created with the first request or the first use of a namespace.
+    /// No series at startup: they are created with the first request, or with a namespace's first use.
     Later,
     /// A single series without labels.
     One,
@@ -60,9 +60,9 @@ pub const ALL: &[Metric] = &[
     gauge(
         "everstep_backup_time",
         Unit::Seconds,
-        "Time to which the continuous backup can restore the cluster, since the epoch.",
+        "Latest Unix time to which the continuous backup can restore the cluster.",
     ),
-    total("everstep_backup_gaps_total", "Times that the continuous backup has lost moments, or could not copy them."),
+    total("everstep_backup_gaps_total", "Times that the continuous backup lost part of its restorable period."),
     total("everstep_backup_failures", "Failed updates of the continuous backup."),
     // API, tags: operation, namespace, service_name; errors also error_type.
     counter("service_requests", "Requests received."),
@@ -88,11 +88,11 @@ pub const ALL: &[Metric] = &[
     gauge("approximate_backlog_age_seconds", Unit::Seconds, "Age of the oldest task waiting for a worker."),
     total(
         "everstep_matching_started_for_nobody",
-        "Tasks started for a poll that ended before it got them; they were queued again.",
+        "Tasks that were queued again because their poll ended before they were delivered.",
     ),
     total(
         "everstep_matching_reservations_total",
-        "Polls that a log entry has tried to start a task for, by kind: parked_poll, expected_poll or waiting_task.",
+        "Polls reserved so that a log entry can start a task for them: parked_poll, expected_poll or waiting_task.",
     ),
     total("everstep_matching_stranded_tasks_total", "Workflow tasks queued again because their node had died."),
     // Outcomes that clients and workers report, tags: operation, namespace.
@@ -110,7 +110,7 @@ pub const ALL: &[Metric] = &[
     counter("schedule_action_success", "Workflows started by schedules."),
     seconds("schedule_action_delay", "Time from when an action of a schedule was due to its start."),
     counter("schedule_missed_catchup_window", "Actions skipped because they were due too long ago."),
-    counter("schedule_buffer_overruns", "Actions dropped because too many waited for an earlier one."),
+    counter("schedule_buffer_overruns", "Actions dropped because the schedule's buffer was full."),
     // Batch operations, tags: operation, namespace.
     counter("batcher_processor_requests", "Targets of batch operations that were processed."),
     counter("batcher_processor_errors", "Targets of batch operations that failed."),
@@ -122,11 +122,11 @@ pub const ALL: &[Metric] = &[
     // For alerts (docs/monitoring.md). A condition counts only after it has lasted for some seconds.
     gauge("everstep_build_info", Unit::Count, "Always 1; the labels are this node's version, commit and data formats."),
     gauge("everstep_data_format", Unit::Count, "Data format that the cluster uses."),
-    gauge("everstep_peers_down", Unit::Count, "Cluster members that do not answer this node."),
+    gauge("everstep_peers_down", Unit::Count, "Cluster members that do not respond to this node."),
     gauge(
         "everstep_shards_without_leader",
         Unit::Count,
-        "Shards whose leader this node cannot reach; calls for their workflows wait.",
+        "Shards whose leader this node cannot reach; requests for their workflows wait.",
     ),
     gauge(
         "everstep_raft_follower_lag_entries",
@@ -137,7 +137,7 @@ pub const ALL: &[Metric] = &[
     gauge(
         "everstep_raft_groups_at_failed_entry",
         Unit::Count,
-        "Shards that wait on this node at a log entry that it cannot apply.",
+        "Shards that are stuck on this node at a log entry that it cannot apply.",
     ),
     total(
         "everstep_refused_entries_total",
@@ -152,18 +152,18 @@ pub const ALL: &[Metric] = &[
     ),
     gauge("everstep_peer_round_trip_seconds", Unit::Seconds, "Longest round trip from this node to another."),
     gauge("everstep_raft_disk_full", Unit::Count, "1 while writes are refused for lack of disk space."),
-    total("everstep_audit_lost", "Entries of the audit log that could not be written."),
+    total("everstep_audit_lost", "Audit log entries that could not be written."),
     gauge(
         "everstep_tls_certificate_expiry",
         Unit::Seconds,
-        "Unix time at which the certificate of a section expires, or one in its chain if that is earlier (tag: section).",
+        "Earliest expiry (Unix time) in the certificate chain of [tls] or [peer_tls] (tag: section).",
     ),
     gauge(
         "everstep_tls_authority_expiry",
         Unit::Seconds,
-        "Unix time at which the first CA of a section expires, in `ca` or in the chain (tag: section).",
+        "Earliest expiry (Unix time) of a CA of [tls] or [peer_tls], in `ca` or in the chain (tag: section).",
     ),
-    total("everstep_trace_spans_lost", "Spans of traces that could not be sent to the collector."),
+    total("everstep_trace_spans_lost", "Trace spans that could not be sent to the collector."),
     // Raft and storage.
     gauge("everstep_raft_leaders", Unit::Count, "Shards this node leads with a quorum."),
     total("everstep_raft_elections_total", "Raft terms begun, over all shards, as seen by this node."),
@@ -187,8 +187,8 @@ pub const ALL: &[Metric] = &[
     seconds("everstep_raft_state_flush_seconds", "Duration of one flush of a state store."),
     total("everstep_router_retries", "Proposals and reads repeated because a leader changed."),
     total("everstep_starts_refused", "Workflow starts rejected because the node was overloaded."),
-    total("everstep_memory_waits_total", "Large requests and pages of histories that waited for memory."),
-    total("everstep_memory_refusals_total", "Calls refused because too many waited for memory, or for too long."),
+    total("everstep_memory_waits_total", "Large requests and history pages that waited for memory."),
+    total("everstep_memory_refusals_total", "Requests refused because too many waited for memory, or too long."),
     total("everstep_router_forwards", "Proposals forwarded to another node."),
     totals(
         "everstep_callback_requests",
@@ -208,7 +208,7 @@ pub const ALL: &[Metric] = &[
     gauge("process_start_time_seconds", Unit::Seconds, "Start time of the process, in seconds since 1970."),
 ];
 
-/// Upper bounds of the buckets of histograms, by unit.
+/// Returns the upper bucket bounds for histograms with this unit.
 pub fn buckets(unit: Unit) -> &'static [f64] {
     match unit {
         Unit::Seconds => &SECONDS,
@@ -260,7 +260,7 @@ mod tests {
     ];
 
     #[test]
-    fn alerts_and_boards_name_existing_metrics() {
+    fn alerts_and_dashboards_name_existing_metrics() {
         let known = |word: &str| {
             let parts = ["_bucket", "_sum", "_count"].into_iter().filter_map(|part| word.strip_suffix(part));
             std::iter::once(word).chain(parts).any(|name| ALL.iter().any(|metric| metric.name == name))
@@ -292,7 +292,7 @@ mod tests {
         let unused: Vec<_> = names.difference(&used).collect();
         assert!(unused.is_empty(), "nothing records {unused:?}");
         let ours = |name: &&String| {
-            // The prefix alone begins API keys.
+            // The bare prefix `everstep_` is the start of an API key, not a metric name.
             name.strip_prefix("everstep_").is_some_and(|rest| !rest.is_empty())
                 && !name.contains([' ', ':', '.', '{', '-'])
         };

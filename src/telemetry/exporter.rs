@@ -18,7 +18,7 @@ use crate::listener::Listener;
 use crate::periodic;
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
-/// Series of task queues, in the text format.
+/// The per-task-queue series, already rendered in Prometheus' text format.
 static QUEUES: Mutex<String> = Mutex::new(String::new());
 /// Interval at which collected samples are moved into the histograms' buckets.
 const UPKEEP: Duration = Duration::from_secs(5);
@@ -39,8 +39,8 @@ pub fn serve(listener: Listener, stop: CancellationToken) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Replaces the series of all task queues by those that `record` sets. The global recorder cannot remove series of queues that
-/// are gone.
+/// Replaces all per-task-queue series with those that `record` sets. They use a temporary recorder, because the global
+/// recorder cannot remove the series of queues that are gone.
 pub fn replace_queues(record: impl FnOnce()) {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
@@ -83,7 +83,8 @@ fn begin(metric: &Metric) {
     }
 }
 
-/// Returns the answer to a scrape, for another port. `None` until [`serve`] has been called.
+/// Returns the response to a Prometheus scrape, so that another port can serve the metrics too. Returns `None` until
+/// [`serve`] has been called.
 pub fn response() -> Option<Response> {
     HANDLE.get().map(render)
 }

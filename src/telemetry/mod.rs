@@ -35,8 +35,8 @@ pub(crate) fn check_level(level: &str) -> anyhow::Result<()> {
 
 /// Builds the log filter for a level. Accepts Temporal's `never` and `fatal` too.
 fn filter(level: &str) -> anyhow::Result<EnvFilter> {
-    // Log lines of libraries would drown Everstep's own. openraft logs errors whenever a node is down; `everstep::raft` logs
-    // elections and stopped replicas itself.
+    // Libraries' log lines would drown out Everstep's own. openraft, for example, logs errors whenever a node is down,
+    // and `everstep::raft` already logs elections and stopped replicas.
     let directives = match level.trim().to_ascii_lowercase().as_str() {
         "never" | "off" => "off".into(),
         "warning" => "warn,openraft=off".into(),

@@ -5,7 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::catalog;
 use crate::version;
 
-/// Name used by Prometheus' client libraries. The recorder's counters are whole numbers, so `measure` writes this one itself.
+/// The standard Prometheus name for CPU time. The recorder's counters hold only integers, so `measure` renders this
+/// fractional counter itself.
 const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
 pub(super) fn started() {
@@ -17,7 +18,7 @@ pub(super) fn started() {
     metrics::gauge!("process_start_time_seconds").set(now.as_secs_f64());
 }
 
-/// Updates the metrics, and returns the one that the recorder cannot hold in the text format.
+/// Updates the process gauges, and returns the CPU time counter rendered in Prometheus' text format.
 pub(super) fn measure() -> String {
     if let Ok(status) = fs_err::read_to_string("/proc/self/status") {
         if let Some(kibibytes) = field(&status, "VmRSS:") {
@@ -46,7 +47,8 @@ fn field(status: &str, name: &str) -> Option<f64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Adds fields 14 and 15 (user and system time). They are in clock ticks, always 100 per second on Linux.
+/// Returns the CPU time from `/proc/self/stat`: the sum of fields 14 (user) and 15 (system). They are in clock ticks,
+/// always 100 per second on Linux.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let after_name = stat.rsplit_once(") ")?.1;
     let mut fields = after_name.split(' ').skip(11);

@@ -56,15 +56,15 @@ pub struct MetricsLayer {
     meters: Arc<Meters>,
 }
 
-/// Metrics of successful calls, looked up once for each operation and namespace. The maps are bounded, because only existing
-/// operations and namespaces are added.
+/// Cached metric handles for successful requests, by operation and namespace. The maps are bounded, because only
+/// existing operations and namespaces are added.
 #[derive(Default)]
 struct Meters {
     known: RwLock<HashMap<Called, Arc<Meter>>>,
     pending: RwLock<HashMap<&'static str, Gauge>>,
 }
 
-/// Operation and namespace.
+/// The operation and namespace labels of a request.
 type Called = (&'static str, Arc<str>);
 
 struct Meter {
@@ -203,7 +203,8 @@ where
     }
 }
 
-/// Returns the status of a response. Only a handler's error has it in the headers; everything else counts as success.
+/// Returns a response's gRPC status code. Only a handler's error puts the status in the headers, so a response without
+/// that header counts as a success.
 fn status(headers: &HeaderMap) -> Code {
     headers.get("grpc-status").map_or(Code::Ok, |value| Code::from_bytes(value.as_bytes()))
 }

@@ -30,8 +30,8 @@ pub enum Poll {
     Empty,
 }
 
-/// Creates the counters below with value 0 when a namespace is first used: `rate()` sees no rise in a series that begins with its
-/// first event.
+/// Creates a namespace's run, timeout and schedule counters with value 0 when the namespace is first used. Prometheus'
+/// `rate()` misses a counter's first increment if the series did not exist before it.
 pub(super) fn begin(namespace: &str) {
     let statuses = (0..=7).filter_map(|number| WorkflowExecutionStatus::try_from(number).ok());
     statuses.for_each(|status| count_runs(namespace, status, 0));

@@ -1,4 +1,4 @@
-//! Limits log lines that others can cause at any rate.
+//! Rate-limits log lines that clients or other servers could otherwise trigger at any rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Maximum number of kinds that are told apart. Further ones share one line.
+/// Maximum number of event kinds that are throttled separately. Further kinds share one limit.
 const KINDS_MAX: usize = 32;
 
 /// Permits one log line per interval for each kind of event, so that a frequent kind hides no other.

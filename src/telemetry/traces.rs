@@ -1,7 +1,8 @@
-//! Traces of calls, sent to a collector with OTLP. Calls that are not traced cost a look at a variable of the thread.
+//! OpenTelemetry traces of requests, sent to a collector over OTLP. In a request that is not traced, each step costs
+//! only a thread-local lookup.
 //!
-//! A trace has a span for the call, and below it one for each step: waiting for a task, a read barrier, a proposal, and its replication
-//! on the leader. Its id travels to other nodes with the proposal.
+//! A trace has one span for the request, and a child span for each step: waiting for a task, a read barrier, a
+//! proposal, and the proposal's replication on the leader. The trace id travels to other nodes with the proposal.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,7 +57,7 @@ impl Exporter {
         Ok(Some(Self(provider)))
     }
 
-    /// Sends what is left. Blocks until that is done or the time is over.
+    /// Flushes the remaining spans to the collector. Blocks for at most `time_limit`.
     pub fn stop(&self, time_limit: Duration) {
         if let Err(error) = self.0.shutdown_with_timeout(time_limit) {
             tracing::warn!(%error, "the last traces were not sent");
@@ -64,7 +65,7 @@ impl Exporter {
     }
 }
 
-/// Fails if [`Exporter::start`] would. Called in a runtime; connects to nothing.
+/// Checks the settings as [`Exporter::start`] would, without connecting. Must be called inside a tokio runtime.
 pub fn check(settings: &Traces) -> anyhow::Result<()> {
     settings.endpoint.as_deref().map(Reported::new).transpose().map(drop)
 }
@@ -73,7 +74,7 @@ pub fn check(settings: &Traces) -> anyhow::Result<()> {
 struct Reported {
     exporter: SpanExporter,
     warnings: Throttle,
-    /// A warning has been logged, and no spans have arrived since.
+    /// True from a logged export failure until the next successful export.
     has_warned: AtomicBool,
 }
 
@@ -126,12 +127,12 @@ impl std::fmt::Debug for Reported {
     }
 }
 
-/// Trace of a call. Its span ends when this is dropped.
+/// The trace of one request. The request's span ends when this is dropped.
 #[derive(Clone)]
 pub struct CallTrace(Context);
 
 impl CallTrace {
-    /// Begins the span of a call, if it is to be traced: its client does, or it is one of the sampled ones.
+    /// Begins a request's span. Returns `None` unless the client traces the request or this node samples it.
     pub fn begin(operation: &'static str, headers: &HeaderMap) -> Option<Self> {
         let tracer = TRACER.get()?;
         let parent = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
@@ -140,7 +141,7 @@ impl CallTrace {
         context.span().is_recording().then_some(Self(context))
     }
 
-    /// Runs a piece of the call within its trace.
+    /// Runs a closure with this request's trace as the current context.
     pub fn within<T>(&self, piece: impl FnOnce() -> T) -> T {
         let _attached = self.0.clone().attach();
         piece()
@@ -160,7 +161,7 @@ impl CallTrace {
     }
 }
 
-/// Runs a step of the current call in a span of its own, if the call is traced.
+/// Runs a step of the current request in a child span, if the request is traced.
 pub fn step<F: Future>(
     name: &'static str,
     attributes: impl FnOnce() -> Vec<KeyValue>,
@@ -181,7 +182,7 @@ fn child(tracer: &SdkTracer, name: &'static str, attributes: impl FnOnce() -> Ve
     Some(parent.with_span(span))
 }
 
-/// Returns the id of the current span for another node; empty if the call is not traced.
+/// Returns the current span's W3C `traceparent`, to send to another node. Empty if the request is not traced.
 pub fn current_parent() -> String {
     let context = Context::current();
     let mut parent = TraceParent::default();
@@ -191,7 +192,7 @@ pub fn current_parent() -> String {
     parent.0
 }
 
-/// Runs work of a call that another node has begun in its trace.
+/// Runs `work` as part of a trace that another node began. `parent` is that node's `traceparent`.
 pub fn continued<F: Future>(parent: String, work: F) -> impl Future<Output = F::Output> {
     match parent.is_empty() || TRACER.get().is_none() {
         true => Either::Right(work),

@@ -1,4 +1,4 @@
-//! A CA of Everstep's own: its files in a folder, and the certificates that it signs.
+//! The CA that `everstep tls` manages: its files in a folder, and the certificates that it signs.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,11 @@ use super::certificate::{date, in_pem, Certificate, DAY};
 
 /// Validity of a CA: ten years.
 const AUTHORITY_DAYS: i64 = 3653;
-/// Validity of other certificates: the longest that Apple's systems accept.
+/// Validity of node and client certificates: the longest that Apple's systems accept.
 const CERTIFICATE_DAYS: i64 = 825;
-/// Beginning of the names of our CAs.
+/// Prefix of the common name of every CA that Everstep creates.
 const NAME: &str = "Everstep authority";
-/// The trusted CAs: the one that signs, and during a rotation its predecessors.
+/// File with the trusted CA certificates: the signing CA and, during a rotation, its predecessors.
 pub(super) const CA_FILE: &str = "ca.pem";
 pub(super) const KEY: &str = "ca.key";
 
@@ -28,19 +28,21 @@ pub(super) struct Ca {
     folder: PathBuf,
     key: KeyPair,
     pub(super) certificate: Certificate,
-    /// CAs that are still trusted, but sign no more.
+    /// Earlier CAs that are still trusted during a rotation, but sign nothing.
     pub(super) former: Vec<Certificate>,
-    /// Seconds since the epoch.
+    /// The current time, in seconds since the epoch.
     now: i64,
 }
 
 impl Ca {
-    /// Creates a CA. Its name is unique, so that programs can tell it from others that they trust.
+    /// Creates a CA. Its name has a random suffix, so that TLS clients can tell it apart from other CAs that they
+    /// trust.
     pub(super) fn create(folder: &Path, former: Vec<Certificate>, now: i64) -> anyhow::Result<Self> {
         let key = KeyPair::generate()?;
         let certificate = self_signed(&format!("{NAME} {}", hex::encode(rand::random::<[u8; 4]>())), &key, now)?;
         let ca = Self { folder: folder.into(), key, certificate, former, now };
-        // The certificate goes first: after an interruption, the key in the folder still has its certificate.
+        // Write the CA file before the key. It keeps the former CAs, so after a crash in between, the old key still has
+        // its certificate.
         ca.save()?;
         write(&folder.join(KEY), &ca.key.serialize_pem(), 0o600)?;
         Ok(ca)
@@ -56,8 +58,9 @@ impl Ca {
         Ok(Self { folder: folder.into(), key, certificate: former.remove(own), former, now })
     }
 
-    /// Gives the CA ten more years if it would end before a new certificate. Name and key stay, so certificates of before
-    /// and after are valid with either version. Returns true if it has changed.
+    /// Reissues the CA certificate for ten more years if it would expire before a newly issued certificate. The name
+    /// and key stay the same, so old and new certificates verify against either version of the CA. A CA that Everstep
+    /// did not create is left alone. Returns true if the CA was extended.
     pub(super) fn extend(&mut self) -> anyhow::Result<bool> {
         let is_short = self.certificate.expires < self.now + CERTIFICATE_DAYS * DAY;
         if !is_short || !is_ours(&self.certificate) {
@@ -73,7 +76,8 @@ impl Ca {
         write(&self.folder.join(CA_FILE), &all, 0o644)
     }
 
-    /// Writes `FILE.pem` and `FILE.key`. A certificate without hosts is for clients only. None outlives the CA.
+    /// Issues a certificate, and writes it to `FILE.pem` and `FILE.key`. A certificate without hosts is valid only for
+    /// client authentication. No certificate outlives the CA.
     pub(super) fn issue(&self, file: &str, common_name: &str, hosts: &[String]) -> anyhow::Result<()> {
         let end = self.certificate.expires;
         ensure!(end > self.now, "the CA expired at {}: run `everstep tls renew` or `rotate`", date(end));
@@ -97,7 +101,7 @@ pub(super) fn is_ours(ca: &Certificate) -> bool {
     ca.common_name.starts_with(NAME)
 }
 
-/// Reads the certificates in a file: at least one.
+/// Reads the certificates in a PEM file. Fails if there are none.
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Certificate>> {
     let found = in_pem(&fs_err::read(path)?).and_then(|all| all.iter().map(Certificate::parse).collect());
     found.with_context(|| path.display().to_string())
@@ -107,7 +111,8 @@ fn self_signed(name: &str, key: &KeyPair, now: i64) -> anyhow::Result<Certificat
     let mut params = params(name, &[], now, now + AUTHORITY_DAYS * DAY)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    // The default is derived from the key, but two versions of a CA must not share a serial number.
+    // The default serial number is derived from the key, but an extended CA keeps its key and needs a new serial
+    // number.
     params.serial_number = Some(rand::random::<u64>().max(1).into());
     Certificate::parse(params.self_signed(key)?.der())
 }
@@ -125,7 +130,8 @@ fn pem(certificate: &Certificate) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
-/// Replaces a file in one step, because a node may read it at any time. The owner and mode of an existing file stay.
+/// Replaces a file atomically, because a running node may read it at any time. An existing file keeps its owner and
+/// mode.
 fn write(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
     use std::os::unix::fs::{fchown, MetadataExt};
 

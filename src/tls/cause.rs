@@ -9,20 +9,22 @@ use super::certificate::date;
 
 const CLOSED: &str = "the server closed the connection: it expects TLS (--tls-ca), has too many connections, or stops";
 
-/// The other end of a connection.
+/// Which side of the connection the remote peer is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Other {
     Server,
     Client,
 }
 
-/// Cause of a failed handshake. The text is the same for all handshakes that fail for one reason.
+/// The cause of a failed TLS handshake. Handshakes that fail for the same reason have the same text, so that warnings
+/// can be throttled by it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Handshake(String);
 
-/// Explains why a connection or a call failed, from the chain of its error: a `tonic::transport::Error`, a `tonic::Status`, or the
-/// content of an `anyhow::Error`. Returns `None` if the connection was not at fault, or the server speaks another protocol.
+/// Explains why a connection or an RPC failed, by walking the source chain of a `tonic::transport::Error`, a
+/// `tonic::Status`, or the error inside an `anyhow::Error`. Returns `None` if the connection was not at fault, or the
+/// server speaks another protocol.
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     let chain: Vec<_> = std::iter::successors(Some(error), |&error| inner(error)).collect();
     if let Some(handshake) = chain.iter().find(|error| error.is::<Handshake>()) {
@@ -37,7 +39,8 @@ pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     })
 }
 
-/// Returns the cause of an error. `io::Error::source` would skip it.
+/// Returns the next error in a source chain. For an `io::Error` that is the wrapped error, which `io::Error::source`
+/// would skip.
 fn inner<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e (dyn StdError + 'static)> {
     match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as &(dyn StdError + 'static)),
@@ -61,7 +64,7 @@ pub(super) fn answered_without_tls(error: &io::Error) -> bool {
     }
 }
 
-/// Replaces the error of a handshake by one that names its cause.
+/// Replaces a TLS handshake error with an error that names the cause in an operator's terms.
 pub(super) fn of_handshake(error: &io::Error, other: Other) -> io::Error {
     let who = if other == Other::Server { "the server" } else { "the client" };
     let text = match of_rustls(error) {

@@ -1,4 +1,4 @@
-//! The contents of a certificate that Everstep looks at.
+//! Parses the fields of an X.509 certificate that Everstep uses.
 
 use std::net::IpAddr;
 
@@ -14,10 +14,10 @@ pub(super) const DAY: i64 = 86_400;
 pub(super) struct Certificate {
     pub(super) der: CertificateDer<'static>,
     pub(super) common_name: String,
-    /// Names and addresses.
+    /// The DNS names and IP addresses among the subject alternative names.
     pub(super) hosts: Vec<String>,
     pub(super) public_key: Vec<u8>,
-    /// First and last moment of its validity, in seconds since the epoch.
+    /// Start of the validity period, in seconds since the epoch. `expires` is its end.
     pub(super) begins: i64,
     pub(super) expires: i64,
     pub(super) is_version_3: bool,
@@ -50,7 +50,7 @@ impl Certificate {
         })
     }
 
-    /// Returns true if this certificate names `CA` as its issuer. The signature is not checked.
+    /// Returns true if this certificate names `ca` as its issuer. The signature is not checked.
     pub(super) fn is_from(&self, ca: &Self) -> bool {
         self.issuer == ca.subject
     }
@@ -67,7 +67,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Returns the certificates in a PEM file: at least one.
+/// Returns the certificates in a PEM file. Fails if there are none.
 pub(super) fn in_pem(content: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(content)).collect();
     let found = found.map_err(|error| anyhow!("is damaged: {error}"))?;
@@ -75,7 +75,7 @@ pub(super) fn in_pem(content: &[u8]) -> anyhow::Result<Vec<CertificateDer<'stati
     Ok(found)
 }
 
-/// Removes the byte order mark that some editors write. It would hide the first line.
+/// Removes the byte order mark that some editors write, which would hide the `BEGIN` line from the PEM parser.
 pub(super) fn without_mark(content: &[u8]) -> &[u8] {
     content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content)
 }

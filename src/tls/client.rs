@@ -1,4 +1,4 @@
-//! The caller's side: connections to other nodes, and of operators' commands.
+//! The client side of TLS, for connections to other nodes and for operators' CLI commands.
 
 use std::future::poll_fn;
 use std::io;
@@ -27,7 +27,7 @@ use crate::transport::{self, open_tcp, Io};
 
 /// Shortest time between two warnings about one server and cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum time that a command waits for the server's verdict on its certificate.
+/// How long a CLI command waits for the server to accept or refuse its client certificate.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens connections, with TLS or without.
@@ -49,7 +49,7 @@ impl Connector {
         }
     }
 
-    /// Returns what opens connections to other nodes.
+    /// Returns the function with which the transport layer opens connections to other nodes.
     pub fn opener(&self) -> transport::Open {
         let Some(tls) = self.tls.clone() else { return transport::tcp() };
         Arc::new(move |uri| {
@@ -73,23 +73,24 @@ async fn open(tls: Arc<ClientTls>, uri: Uri) -> io::Result<TokioIo<Stream>> {
 pub struct ClientTls {
     /// Name that the server's certificate must contain; `None` means the host of its address.
     name: Option<ServerName<'static>>,
-    /// False: servers without TLS are called too.
+    /// If false, the client falls back to plain TCP when a server does not speak TLS.
     required: bool,
     config: RwLock<Arc<ClientConfig>>,
-    /// True for commands, whose errors must name their cause. Nodes save the round trip: the other node logs the cause.
+    /// Whether to wait until the server has accepted the client certificate. CLI commands wait, so that their errors
+    /// can name the cause. Nodes skip this round trip, because the refusing node logs the cause.
     awaits_verdict: bool,
     warnings: Throttle,
 }
 
 impl ClientTls {
-    /// Calls other nodes, whose certificates contain `name`.
+    /// Creates the TLS client for connections to other nodes, whose certificates must contain `name`.
     pub fn of_node(credentials: &Credentials, name: ServerName<'static>, required: bool) -> anyhow::Result<Arc<Self>> {
         let config = RwLock::new(node_config(credentials)?);
         let warnings = Throttle::new(WARNING_INTERVAL);
         Ok(Arc::new(Self { name: Some(name), required, config, awaits_verdict: false, warnings }))
     }
 
-    /// Calls servers with certificates from these CAs, and presents a certificate if there is one.
+    /// Creates the TLS client for a CLI command. It trusts `cas`, and presents `certificate` if one is given.
     pub fn of_operator(
         cas: RootCertStore,
         certificate: Option<&Credentials>,
@@ -100,7 +101,7 @@ impl ClientTls {
         Ok(Arc::new(Self { name, required: true, config, awaits_verdict: true, warnings }))
     }
 
-    /// Uses other credentials for new connections.
+    /// Switches to new credentials. Open connections are not affected.
     pub(super) fn renew(&self, credentials: &Credentials) -> anyhow::Result<()> {
         let config = node_config(credentials)?;
         *self.config.write() = config;
@@ -134,13 +135,15 @@ impl ClientTls {
     }
 }
 
-/// Waits until the server has accepted the client's certificate, which a session ticket or data shows. In TLS 1.3 a refusal arrives
-/// after the client's handshake has ended, and HTTP/2 would report only a closed connection.
+/// Waits until the server has accepted the client certificate, as shown by a session ticket or application data. In TLS
+/// 1.3 a refusal arrives only after the client has finished its handshake, and HTTP/2 would report it as just a closed
+/// connection.
 async fn verdict(tls: &mut TlsStream<TcpStream>) -> io::Result<()> {
     poll_fn(|context| {
         let read = Pin::new(&mut *tls).poll_fill_buf(context).map_ok(drop);
         match read {
-            // The connection is closed, but not by an alert. Its first use reports that.
+            // The server closed the connection without refusing the certificate. The first use of the connection
+            // reports the error.
             Poll::Ready(Err(error)) if answered_without_tls(&error) => Poll::Ready(Ok(())),
             Poll::Pending if tls.get_ref().1.tls13_tickets_received() > 0 => Poll::Ready(Ok(())),
             read => read,

@@ -10,14 +10,14 @@ use tokio_rustls::rustls::RootCertStore;
 
 use super::certificate::{in_pem, without_mark, Certificate};
 
-/// Files named by a section of the configuration.
+/// The certificate, key and CA files that `[tls]` or `[peer_tls]` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     /// Name of the section, for errors.
     pub section: &'static str,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Certificates of the CAs that sign for the other side.
+    /// The setting's name and the path of the CA certificates that verify the other side.
     pub cas: Option<(&'static str, PathBuf)>,
 }
 
@@ -27,18 +27,18 @@ pub struct Credentials {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
     pub cas: Option<Arc<RootCertStore>>,
-    /// First certificate of the chain.
+    /// This node's own (leaf) certificate: the first in the chain.
     pub(super) own: Certificate,
-    /// Unix time at which a certificate of the chain expires first.
+    /// Earliest expiry of any certificate in the chain, as Unix time.
     pub(super) expires: i64,
-    /// Unix time at which a CA expires first: a trusted one, or one in the chain.
+    /// Earliest expiry of any trusted or intermediate CA, as Unix time.
     pub(super) ca_expires: Option<i64>,
-    /// Unix time at which the trusted CA expires that has issued the chain, if there is one.
+    /// Expiry of the trusted CA that issued the chain, as Unix time. `None` if no trusted CA issued it.
     pub(super) issuer_expires: Option<i64>,
 }
 
 impl Files {
-    /// Returns the contents of all files, to notice changes.
+    /// Returns the raw contents of the certificate, key and CA files. The reload task compares them to detect changes.
     pub fn contents(&self) -> anyhow::Result<Vec<Vec<u8>>> {
         let others = self.cas.iter().map(|(key, path)| (*key, path));
         let files = [("certificate", &self.certificate), ("key", &self.key)].into_iter().chain(others);
@@ -49,7 +49,7 @@ impl Files {
         self.parse(&self.contents()?)
     }
 
-    /// Reads what [`Self::contents`] has returned.
+    /// Parses the file contents that [`Self::contents`] returned.
     pub(super) fn parse(&self, contents: &[Vec<u8>]) -> anyhow::Result<Credentials> {
         let chain = parse_chain(&contents[0]).with_context(|| self.certificate_setting())?;
         let key = PrivateKeyDer::from_pem_slice(without_mark(&contents[1]))
@@ -74,7 +74,7 @@ impl Files {
         })
     }
 
-    /// Returns the setting of the certificate with its value, for errors.
+    /// Returns the certificate setting's name and path, as a prefix for error messages.
     pub(super) fn certificate_setting(&self) -> String {
         self.setting("certificate", &self.certificate)
     }

@@ -13,9 +13,9 @@ const NODE: &str = "node-";
 
 pub struct Folder {
     path: PathBuf,
-    /// Name that nodes expect of each other.
+    /// The DNS name that every node certificate must contain (`peer_tls.name`).
     peer_name: String,
-    /// Seconds since the epoch.
+    /// The current time, in seconds since the epoch.
     now: i64,
 }
 
@@ -30,12 +30,12 @@ pub struct CreatedFiles {
 /// A certificate in the folder.
 #[derive(Debug, Clone)]
 pub struct Issued {
-    /// Name of its files, without the extension.
+    /// Name of the certificate and key files, without the extension.
     pub name: String,
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub hosts: Vec<String>,
-    /// Seconds since the epoch.
+    /// Expiry time, in seconds since the epoch.
     pub expires: i64,
     content: Certificate,
 }
@@ -64,7 +64,8 @@ impl Folder {
         self.create_again(nodes, hosts)
     }
 
-    /// Creates the same files, but keeps the folder's CA if it has one, so that clients go on trusting it.
+    /// Like [`Self::create`], but reuses the folder's CA if it has one, so that clients keep trusting the new
+    /// certificates.
     pub fn create_again(&self, nodes: u64, hosts: &[String]) -> anyhow::Result<CreatedFiles> {
         let hosts = self.node_hosts(hosts);
         fs_err::create_dir_all(&self.path)?;
@@ -81,7 +82,8 @@ impl Folder {
         })
     }
 
-    /// Issues a certificate to another node, for `hosts` and those of the first node. Returns the name of its files.
+    /// Issues a certificate for an additional node, valid for `hosts` and for the first node's hosts. Returns its file
+    /// name without the extension.
     pub fn add_node(&self, id: u64, hosts: &[String]) -> anyhow::Result<String> {
         check_hosts(hosts)?;
         let first = self.issued()?.into_iter().find(|issued| issued.name.starts_with(NODE));
@@ -89,7 +91,7 @@ impl Folder {
         self.add(format!("{NODE}{id}"), &self.node_hosts(&hosts))
     }
 
-    /// Issues a certificate with this common name to another client. Returns the name of its files.
+    /// Issues a client certificate with this common name. Returns its file name without the extension.
     pub fn add_client(&self, name: &str) -> anyhow::Result<String> {
         let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
@@ -116,7 +118,7 @@ impl Folder {
         issue_again(&ca, &issued).map(|()| is_extended)
     }
 
-    /// Creates another CA, which issues all certificates again. The former one stays trusted.
+    /// Begins a CA rotation: creates a new CA and reissues all certificates with it. The former CA stays trusted.
     pub fn rotate(&self) -> anyhow::Result<()> {
         let (issued, former) = (self.issued()?, read(&self.ca_file())?);
         let is_foreign = self.path.join(KEY).exists() && !former.iter().any(is_ours);
@@ -127,7 +129,8 @@ impl Folder {
         issue_again(&Ca::create(&self.path, former, self.now)?, &issued)
     }
 
-    /// Ends the trust in former CAs.
+    /// Completes a CA rotation by removing the former CAs from the CA file. Fails while a certificate in the folder
+    /// still depends on a former CA.
     pub fn finish_rotation(&self) -> anyhow::Result<()> {
         let mut ca = Ca::open(&self.path, self.now)?;
         ensure!(!ca.former.is_empty(), "{} has only one CA", self.ca_file().display());
@@ -142,12 +145,12 @@ impl Folder {
         self.path.join(CA_FILE)
     }
 
-    /// Returns the name and the end, in seconds since the epoch, of each trusted CA.
+    /// Returns each trusted CA's name and expiry time, in seconds since the epoch.
     pub fn cas(&self) -> anyhow::Result<Vec<(String, i64)>> {
         Ok(read(&self.ca_file())?.into_iter().map(|found| (found.common_name, found.expires)).collect())
     }
 
-    /// Returns the certificates of the folder's CAs, by name. Other files are ignored.
+    /// Returns the certificates that the folder's CAs have issued, sorted by name. Other files are ignored.
     pub fn issued(&self) -> anyhow::Result<Vec<Issued>> {
         let cas = read(&self.ca_file())?;
         let mut all = Vec::new();
@@ -155,7 +158,8 @@ impl Folder {
             let file = entry?.file_name().to_string_lossy().into_owned();
             let Some(name) = file.strip_suffix(".pem").filter(|_| file != CA_FILE) else { continue };
             let (certificate, key) = self.files(name);
-            // A key may have been moved to its machine.
+            // An unreadable `.pem` file is an error only if it looks like ours. The file name counts as a sign too,
+            // because the key may have been moved to the machine that uses it.
             let is_expected = key.exists() || name.starts_with(NODE) || name == CLIENT;
             let content = match read(&certificate) {
                 Ok(mut chain) => chain.swap_remove(0),

@@ -1,13 +1,14 @@
-//! TLS on the ports of a node, and on its connections to other nodes.
+//! TLS and mTLS on a node's ports, and on its connections to other nodes.
 //!
 //! ```text
 //! files ─► Section ─┬─► ServerTls ─► Listener: accepts connections
 //!    ▲              └─► ClientTls ─► Connector: opens connections to other nodes
-//!    ├── reload: reads changed files, new connections use them
-//!    └── Folder: `everstep tls` writes them, with an CA of its own
+//!    ├── reload: checks the files every 10 seconds; new connections use changed files
+//!    └── Folder: `everstep tls` writes them, with a CA of its own
 //! ```
-//! A certificate between nodes must contain the name that all nodes of the cluster share (`peer_tls.name`). So the certificate of a
-//! client opens no peer port, even if the same CA has signed it, and a node may change its address.
+//! Nodes verify each other by a DNS name that all node certificates share (`peer_tls.name`), not by address. So the
+//! peer port refuses a client's certificate even if the same CA signed it, and a node can change its address without
+//! a new certificate.
 
 mod ca;
 mod cause;

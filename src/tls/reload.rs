@@ -7,10 +7,11 @@ use tokio::time::sleep;
 use super::certificate::DAY;
 use super::Section;
 
-/// Interval of the checks.
+/// How often the certificate files are checked for changes.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Watches the files of a section until dropped. If new files cannot be used, the old certificates stay in use.
+/// Reloads the files of `[tls]` or `[peer_tls]` when they change, until the future is dropped. If the new files are
+/// unusable, the old certificates stay in use. Warnings are logged when they change, and repeated daily.
 pub async fn keep_current(mut section: Section, now: impl Fn() -> i64) {
     let name = section.files.section;
     let (mut logged, mut logged_at) = (Vec::new(), 0);

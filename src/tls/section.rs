@@ -1,4 +1,5 @@
-//! A section of the configuration in use: its files, the two sides that use them, and what is wrong with them.
+//! The runtime state of `[tls]` or `[peer_tls]`: the loaded files, the TLS server and client that use them, and checks
+//! for defective or expiring certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +15,19 @@ use crate::config::{PeerTls, Tls};
 
 /// A certificate that expires within this time causes a warning.
 const CERTIFICATE_NOTICE: i64 = 14 * DAY;
-/// The same for a CA, which takes longer to replace: every client has a copy.
+/// A CA that expires within this time causes a warning. The notice is longer than for a certificate, because every
+/// client has a copy of the CA to replace.
 const AUTHORITY_NOTICE: i64 = 90 * DAY;
 
 pub struct Section {
     pub server: Arc<ServerTls>,
-    /// Calls other nodes. Only `peer_tls` has it.
+    /// The TLS client for connections to other nodes. `None` for `[tls]`.
     pub caller: Option<Arc<ClientTls>>,
     pub(super) files: Files,
     pub(super) credentials: Credentials,
     /// Contents of the files in use.
     contents: Vec<Vec<u8>>,
-    /// Name in the certificates of nodes. Only `peer_tls` has it.
+    /// The DNS name that every node certificate must contain. `None` for `[tls]`.
     peer_name: Option<ServerName<'static>>,
 }
 
@@ -70,15 +72,15 @@ impl Section {
         if self.check(now).is_ok() {
             self.check_credentials(&credentials, now)?;
         }
-        // The caller's side goes first: it refuses a bad pair before anything is changed.
+        // Renew the client first: it refuses a certificate that does not match its key before anything has changed.
         self.caller.iter().try_for_each(|caller| caller.renew(&credentials))?;
         self.server.renew(&credentials)?;
         (self.credentials, self.contents) = (credentials, contents);
         Ok(true)
     }
 
-    /// Fails if others would refuse the certificate at `now`, in seconds since the epoch. A node starts all the same, so that it
-    /// can take new files.
+    /// Fails if peers or clients would refuse the certificate at `now`, in seconds since the epoch. A node still starts
+    /// with such a certificate, so that it can pick up new files.
     pub fn check(&self, now: i64) -> anyhow::Result<()> {
         self.check_credentials(&self.credentials, now)
     }
@@ -101,7 +103,7 @@ impl Section {
         verified.map(drop).map_err(|error| anyhow!("{file}: is not from a CA in peer_tls.ca ({error})"))
     }
 
-    /// Returns a text for the certificate and for a CA, if they expire soon.
+    /// Returns warnings about a certificate or CA that expires soon, and about a CA certificate used as the node's own.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         let (section, expires) = (self.files.section, self.credentials.expires);
         let mut warnings = Vec::new();

@@ -1,4 +1,4 @@
-//! The server's side: accepts connections with the current certificate.
+//! The server side of TLS: accepts connections with the current certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use super::{provider, Credentials, Stream};
 /// First byte of a TLS connection: a handshake record.
 const HANDSHAKE: u8 = 0x16;
 
-/// Certificates that clients must present.
+/// Which certificate a client must present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Clients {
-    /// None.
+    /// No client certificate is requested.
     Anyone,
-    /// One from the section's CAs; if not `required`, clients may also present none.
+    /// A certificate from the configured CAs. Unless `required`, a client may also connect without a certificate.
     Certified { required: bool },
-    /// One from the section's CAs with this name.
+    /// A certificate from the configured CAs that contains this DNS name, as on the peer port.
     Named(ServerName<'static>),
 }
 
 pub struct ServerTls {
     clients: Clients,
-    /// False: connections without TLS are accepted too.
+    /// If false, plain TCP connections are accepted too.
     required: bool,
     config: RwLock<Arc<ServerConfig>>,
 }
@@ -51,15 +51,15 @@ impl ServerTls {
         self.required
     }
 
-    /// Uses other credentials for new connections.
+    /// Switches to new credentials. Open connections are not affected.
     pub(super) fn renew(&self, credentials: &Credentials) -> anyhow::Result<()> {
         let config = server_config(credentials, &self.clients)?;
         *self.config.write() = config;
         Ok(())
     }
 
-    /// Completes the handshake of a new connection. Can be cancelled. Returns `None` if the client has left without a word, as
-    /// probes of the port do.
+    /// Completes the TLS handshake of a new connection. Can be cancelled. Returns `None` if the client disconnects
+    /// without sending anything, as port probes do.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Option<Stream>> {
         let mut first = [0];
         if !matches!(tcp.peek(&mut first).await, Ok(1)) {
@@ -102,7 +102,8 @@ pub(super) fn has_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) 
     ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, name).is_ok())
 }
 
-/// Demands the name of nodes in a valid certificate. This is a part of the handshake, so that a refused client gets an alert.
+/// A client certificate verifier that also requires the nodes' shared DNS name. The check is part of the handshake, so
+/// that a refused client gets a TLS alert.
 #[derive(Debug)]
 struct NodesOnly {
     chains: Arc<dyn ClientCertVerifier>,

@@ -41,7 +41,7 @@ fn read(folder: &TempDir, name: &str) -> Credentials {
     files(folder.path(), name).read()
 }
 
-/// Listens as node 1 and answers each byte with the next one.
+/// Starts a TLS listener that replies to each byte with that byte plus one.
 async fn listen(server: &Arc<ServerTls>) -> Uri {
     let listener = Listener::bind("test", ([127, 0, 0, 1], 0).into(), 9).await.expect("a port");
     let mut listener = listener.with_tls(Some(server.clone()));
@@ -60,7 +60,7 @@ async fn listen(server: &Arc<ServerTls>) -> Uri {
     format!("http://{address}").parse().expect("an address")
 }
 
-/// Connects as a node and sends a byte. Returns whether the answer came, and whether it was encrypted.
+/// Connects as a node and exchanges one byte. Returns whether the connection was encrypted.
 async fn call(peer: &ClientTls, to: &Uri) -> Result<bool, std::io::Error> {
     let mut stream = peer.open(to).await?;
     stream.write_u8(1).await?;

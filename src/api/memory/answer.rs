@@ -1,4 +1,4 @@
-//! Counts a large answer until it has been written to its connection.
+//! Counts a large response against the response memory pool until it has been written to its connection.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use tonic::body::Body;
 use super::{Memory, Reservation, LARGE_BYTES};
 
 impl Memory {
-    /// Never waits, so that a client that stops reading delays only large reads, and no task.
+    /// Charges a large response to the response pool. This never waits for capacity, so a client that stops reading
+    /// delays only other large reads, and never the delivery of a task to a worker.
     pub(in crate::api) fn count<M: Message>(&self, mut response: tonic::Response<M>) -> tonic::Response<M> {
         let bytes = response.get_ref().encoded_len();
         if bytes >= LARGE_BYTES {
@@ -21,7 +22,8 @@ impl Memory {
     }
 }
 
-/// Ties the reservation of a response to its bytes, which HTTP/2 keeps until the client has room for them.
+/// Ties a response's memory reservation to its body bytes, which HTTP/2 buffers until the client's flow-control window
+/// lets them through.
 pub(in crate::api) fn hold_until_sent(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(reservation) = response.extensions_mut().remove::<Arc<Reservation>>() else { return response };
     let hold = move |frame: Frame<Bytes>| {
@@ -49,7 +51,7 @@ mod tests {
     use crate::api::call::Call;
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_nobody_reads_makes_large_reads_wait() {
+    async fn an_unread_response_makes_large_reads_wait() {
         let memory = Memory::new(16 << 20);
         let (_, message, extensions) = memory.count(tonic::Response::new(Bytes::from(vec![0; 1 << 20]))).into_parts();
         let mut response = http::Response::new(Body::new(Full::new(message)));

@@ -1,6 +1,13 @@
-//! Limits the memory that large messages take on their way through the API. They wait for their turn, and small ones never do.
+//! Backpressure for large gRPC messages, which bounds the memory that they use on their way through the API. A large
+//! message must reserve its size in a pool, and waits while the pool is full. Small messages never wait.
 //!
-//! Requests of clients and of workers have separate pools, because a client's update keeps its share until a worker has answered it.
+//! There are three pools: client requests, worker requests, and responses. Clients and workers need separate pools
+//! because a client's update request holds its reservation until a worker has handled the update. With one pool,
+//! waiting updates could lock out the very worker requests that they wait for.
+//!
+//! A waiting request is not read from its connection, so HTTP/2 flow control leaves most of its bytes with the client
+//! (`request`). A response's size is often known only after it has been built; if the pool is full then, a read-only
+//! RPC drops the response and runs again later (`repeat`).
 
 mod answer;
 mod pool;
@@ -22,7 +29,7 @@ use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::CALL_TIMEOUT;
 
-/// Size from which on a message is counted.
+/// Messages of this size or more count as large, and need a memory reservation.
 const LARGE_BYTES: usize = 64 << 10;
 const STREAM_WINDOW_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 1024;
@@ -31,21 +38,23 @@ pub struct Memory {
     clients: Arc<Pool>,
     workers: Arc<Pool>,
     answers: Arc<Pool>,
-    /// Places for requests that wait.
+    /// Limits how many large requests may wait for memory. Further requests are refused.
     waiting: Semaphore,
     pub(super) windows: Windows,
 }
 
-/// Bytes that a client may send before they are read (HTTP/2 flow control).
+/// HTTP/2 flow-control windows: how many bytes a client may send before the server has read them.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Windows {
     pub(super) stream: u32,
-    /// More than all waiting requests can fill. Otherwise they would block those that they wait for.
+    /// The connection window is larger than the stream windows of all waiting requests together. Otherwise waiting
+    /// requests could use it up, and stall the admitted requests whose memory they are waiting for.
     pub(super) connection: u32,
 }
 
 impl Memory {
-    /// `bytes`: the node's memory. The pools are small parts of it, because a payload is copied several times on its way to the disk.
+    /// Sizes the pools for a node with `bytes` of memory. Each pool gets only a small fraction, because a payload is
+    /// copied several times on its way to the disk.
     pub fn new(bytes: usize) -> Self {
         let stream = (bytes / 4096).clamp(LARGE_BYTES, STREAM_WINDOW_BYTES_MAX);
         let waiting = (bytes / 16 / stream).clamp(1, WAITING_MAX);
@@ -59,7 +68,8 @@ impl Memory {
         }
     }
 
-    /// Waits until there is room to read an answer of this size. Keep the result until the handler returns.
+    /// Waits until the response pool has capacity for a response of this size. Keep the reservation until the handler
+    /// returns.
     pub(super) async fn reserve_answer<T>(
         &self,
         call: &Call<T>,

@@ -1,14 +1,15 @@
-//! A number of bytes that calls share.
+//! A memory budget, in bytes, that concurrent requests share.
 
 use std::sync::Arc;
 
 use tokio::sync::{watch, Mutex};
 
-/// Unlike a semaphore, it can count bytes that are already in use, even beyond its limit.
+/// A byte budget with a FIFO queue of waiters. Unlike a semaphore, it can also be charged for bytes that are already in
+/// use, even beyond its limit.
 pub(super) struct Pool {
     limit: usize,
     used: watch::Sender<usize>,
-    /// Keeps those that wait in their order.
+    /// Held while a reservation waits, so that reservations are granted in arrival order.
     turn: Mutex<()>,
 }
 
@@ -23,7 +24,7 @@ impl Pool {
         Arc::new(Self { limit, used: watch::Sender::new(0), turn: Mutex::new(()) })
     }
 
-    /// Waits for room. What is larger than the pool gets it alone.
+    /// Waits until `bytes` fit into the pool. A reservation larger than the pool is granted once the pool is empty.
     pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
         let _turn = self.turn.lock().await;
         if !self.has_room(bytes) {
@@ -41,7 +42,7 @@ impl Pool {
         used == 0 || used + bytes <= self.limit
     }
 
-    /// Counts bytes without waiting.
+    /// Reserves `bytes` without waiting, even if that exceeds the pool's limit.
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Reservation {
         self.used.send_modify(|used| *used += bytes);
         Reservation { pool: self.clone(), bytes }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn reservations_wait_in_their_order_and_one_that_is_too_large_goes_alone() {
+    async fn reservations_are_fifo_and_an_oversized_one_waits_for_an_empty_pool() {
         let pool = Pool::new(10);
         let first = pool.reserve(6).await;
         let (mut too_large, mut small) = (pin!(pool.reserve(11)), pin!(pool.reserve(1)));

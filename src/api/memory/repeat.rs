@@ -1,4 +1,9 @@
-//! Reads an answer again once there is room for it. Its size is known only when it has been read, and many calls may be woken at once.
+//! Runs a read-only RPC again if its response does not fit into the response memory pool.
+//!
+//! A response's size is known only after it has been built, and one change may wake many long polls at once. Holding
+//! all their responses while they wait for memory would defeat the limit. So a large response that does not fit is
+//! dropped, the request waits for a reservation of that size, and the handler runs a second time. Only Get, Describe
+//! and List RPCs are repeated, and at most once.
 
 use prost::Message;
 
@@ -7,25 +12,26 @@ use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::CALL_TIMEOUT;
 
-/// Marks a call that has its reservation already.
+/// Request extension that marks a repeated request, whose response memory is already reserved.
 #[derive(Clone, Copy)]
 pub(super) struct HasRoom;
 
 pub(in crate::api) struct Repeat<T> {
-    /// Absent: the call must not be repeated, or not again.
+    /// A copy of the request for the second run. `None` if the RPC is not repeatable or has already been repeated.
     call: Option<Box<Call<T>>>,
     bytes: usize,
     reservation: Option<Reservation>,
 }
 
 impl<T: Clone> Repeat<T> {
-    /// `rpc`: the call's name, in snake case.
+    /// Keeps a copy of the request if the RPC only reads. `rpc` is the method name in snake case.
     pub(in crate::api) fn of(rpc: &str, call: &Call<T>) -> Self {
         let only_reads = ["get_", "describe_", "list_"].iter().any(|verb| rpc.starts_with(verb));
         Self { call: only_reads.then(|| Box::new(call.clone())), bytes: 0, reservation: None }
     }
 
-    /// Returns the result, or drops it if it has to wait.
+    /// Returns the handler's result, or drops it and returns `None` if it is a large, repeatable response that does not
+    /// fit into the response pool.
     pub(in crate::api) fn keep<M: Message>(
         &mut self,
         memory: &Memory,
@@ -35,7 +41,7 @@ impl<T: Clone> Repeat<T> {
         (self.bytes < LARGE_BYTES || memory.answers.has_room(self.bytes)).then_some(result)
     }
 
-    /// Returns the call whose result was dropped.
+    /// Waits for a reservation the size of the dropped response, and returns the request so that it can run again.
     pub(in crate::api) async fn when_there_is_room(&mut self, memory: &Memory) -> Result<Call<T>, ApiError> {
         let mut call = self.call.take().ok_or(ApiError::Internal("a call was repeated twice"))?;
         self.reservation = Some(reserve(&memory.answers, self.bytes, call.until(CALL_TIMEOUT)).await?);
@@ -54,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_read_waits_once_and_a_change_never() {
+    async fn a_large_read_is_repeated_once_and_a_write_never() {
         let (memory, call) = (Memory::new(16 << 20), Call::new(tonic::Request::new(())));
         let (full, answer) = (memory.answers.charge(1 << 20), |bytes| Ok(Bytes::from(vec![0; bytes])));
         assert!(Repeat::of("poll_activity_task_queue", &call).keep(&memory, answer(LARGE_BYTES)).is_some());

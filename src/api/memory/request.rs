@@ -1,4 +1,5 @@
-//! Receives a request's message once there is room for it. Until then, most of it stays with the client.
+//! Receives a large request's body only once memory is reserved for it. Until then, HTTP/2 flow control keeps most of
+//! the body with the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,13 @@ use super::{refused, reserve, Memory, Pool, Reservation, LARGE_BYTES};
 use crate::api::compression::PREFIX_BYTES;
 use crate::api::errors::ApiError;
 
-/// Time for which a large request may wait and be received, if its client has no earlier deadline.
+/// Time limit for a large request to get its memory reservation and arrive in full.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Memory {
-    /// Returns the body for tonic, and the reservation to keep until the call is answered. tonic refuses what is cut off, or longer than
-    /// `bytes_max`.
+    /// Buffers a request's message, reserving memory first if it is large. Returns the body to hand to tonic, and the
+    /// reservation to keep until the response is ready. A message that is truncated or longer than `bytes_max` is
+    /// passed on for tonic to refuse.
     pub(in crate::api) async fn receive(
         &self,
         method: &str,
@@ -43,7 +45,8 @@ impl Memory {
                 bytes => Some(self.wait(pool, bytes, Instant::now() + TIMEOUT).await?),
             }
         } else {
-            // gzip has the size of its content at the end.
+            // gzip stores the uncompressed size in its trailer, so a compressed message reserves the maximum until it
+            // has arrived.
             let deadline = Instant::now() + TIMEOUT;
             let mut reservation = self.wait(pool, if is_compressed { bytes_max } else { length }, deadline).await?;
             timeout_at(deadline, message.read(PREFIX_BYTES + length))
@@ -61,14 +64,14 @@ impl Memory {
     }
 }
 
-/// The only message of a call.
+/// The body of a unary gRPC request, and the part of it that has been received so far.
 struct Incoming {
     body: Body,
     received: Bytes,
 }
 
 impl Incoming {
-    /// Reads until so many bytes have been received, or the body ends.
+    /// Reads until at least `bytes` bytes are buffered, or the body ends.
     async fn read(&mut self, bytes: usize) -> Result<(), Status> {
         if self.received.is_empty() {
             self.received = self.next().await?.unwrap_or_default();
@@ -117,7 +120,7 @@ mod tests {
     use super::*;
 
     const BYTES_MAX: usize = 4 << 20;
-    /// Gives each pool of requests 1 MiB.
+    /// A node memory size that gives each request pool 1 MiB.
     const MEMORY: usize = 64 << 20;
     const START: &str = "StartWorkflowExecution";
 
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stops_sending_loses_its_room() {
+    async fn a_client_that_stops_sending_loses_its_reservation() {
         let (memory, large) = (Memory::new(MEMORY), framed(false, &vec![0; 600_000]));
         let stalled = Body::new(StreamBody::new(frames(&large[..100], 100).chain(stream::pending())));
         let refused = memory.receive(START, stalled, BYTES_MAX).await.err().map(|status| status.code());

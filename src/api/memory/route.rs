@@ -13,7 +13,7 @@ use tower::ServiceExt;
 use crate::api::frontend::Frontend;
 use crate::api::interceptor::method_of;
 
-/// Passes a call to its service.
+/// Passes a request to its gRPC service. A large WorkflowService request first waits for a memory reservation.
 pub(in crate::api) fn route(
     routes: Routes,
     frontend: Arc<Frontend>,

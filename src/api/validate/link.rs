@@ -1,4 +1,4 @@
-//! Checks links that a caller attaches.
+//! Validates the links (to workflow events or batch jobs) that a client attaches to a request.
 
 use prost::Message;
 use proto::temporal::api::common::v1::link::workflow_event::Reference;
@@ -28,7 +28,7 @@ fn one(link: &Link, bytes_max: usize) -> Checked {
             Err(refuse("batch job link must not have an empty job ID"))
         }
         Some(Variant::BatchJob(_)) => Ok(()),
-        // Temporal 1.31 accepts no other kinds.
+        // Temporal 1.31 accepts no other kinds of link.
         Some(Variant::Activity(_) | Variant::NexusOperation(_) | Variant::Workflow(_) | Variant::Callback(_))
         | None => Err(refuse("unsupported link variant")),
     }

@@ -1,6 +1,6 @@
-//! Checks the fields of requests: refuses missing, malformed and oversized ones with Temporal's messages
-//! (service/frontend/errors.go, compared by the golden scenarios) before anything is proposed. Checks that depend on stored state
-//! belong to the core.
+//! Validates request fields before anything is proposed. Missing, malformed and oversized fields are refused with
+//! Temporal's messages (service/frontend/errors.go; the golden scenarios compare them). Checks that depend on stored
+//! state belong to the state machine.
 //!
 //! Functions that take `&mut` also fill in the same defaults as Temporal's frontend.
 
@@ -29,15 +29,14 @@ pub use retry::retry_policy;
 pub use start::{signal_with_start, start};
 pub use timeout::timeout;
 
-/// Prefix of Temporal's partition names, forbidden for other queues.
+/// Prefix of Temporal's task queue partition names. Users' task queue names must not start with it.
 const PARTITION_PREFIX: &str = "/_sys/";
 /// Temporal's queue for system workflows in each namespace.
 const SYSTEM_QUEUE: &str = "temporal-sys-per-ns-tq";
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
-/// Temporal's limit.maxIDLength.
+/// Maximum length of ids and names (Temporal: limit.maxIDLength).
 pub const ID_BYTES_MAX: usize = 1000;
 
-/// Result of a check.
 pub type Checked = Result<(), Reject>;
 
 pub(super) fn refuse(message: impl Into<String>) -> Reject {
@@ -66,7 +65,8 @@ pub fn required(what: &str, value: &str) -> Checked {
     length(what, value)
 }
 
-/// Generates a missing request id, so that the server's own retries are recognised.
+/// Validates a request id, and generates one if it is missing, so that the op stays idempotent when the server itself
+/// retries the proposal.
 pub fn request_id(id: &mut String) -> Checked {
     if id.is_empty() {
         *id = uuid::Uuid::new_v4().to_string();
@@ -74,7 +74,7 @@ pub fn request_id(id: &mut String) -> Checked {
     length("RequestId", id)
 }
 
-/// Checks the execution that a call names. An empty run id means the current run.
+/// Validates the workflow id and run id in a request. An empty run id means the current run.
 pub fn execution(execution: Option<&WorkflowExecution>) -> Result<&WorkflowExecution, Reject> {
     let execution = execution.ok_or_else(|| refuse("Execution is not set on request."))?;
     required("WorkflowId", &execution.workflow_id)?;
@@ -102,13 +102,14 @@ pub fn task_queue(queue: &mut Option<TaskQueue>) -> Checked {
     Ok(())
 }
 
-/// Returns true for Temporal's name of a partition, except the first one, which has the queue's own name.
+/// Returns true if `name` has the form of a Temporal task queue partition, `/_sys/QUEUE/NUMBER`. The root partition
+/// does not match, because it has the queue's own name.
 pub fn is_partition(name: &str) -> bool {
     let partition = name.strip_prefix(PARTITION_PREFIX).and_then(|rest| rest.rsplit_once('/'));
     partition.is_some_and(|(queue, number)| !queue.is_empty() && number.parse::<u32>().is_ok())
 }
 
-/// Checks the task queue of a start, which must not be the system's.
+/// Validates the task queue of a start request, which must not be Temporal's internal per-namespace queue.
 pub fn start_task_queue(queue: &mut Option<TaskQueue>) -> Checked {
     task_queue(queue)?;
     if queue.as_ref().is_some_and(|queue| queue.name == SYSTEM_QUEUE) {

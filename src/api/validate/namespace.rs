@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_this_cluster_has_it() {
+    fn replication_to_other_clusters_is_refused() {
         assert_eq!(refusal("", &[], |_| ()), "ok");
         assert_eq!(refusal("here", &["here"], |sent| sent.state = ReplicationState::Normal as i32), "ok");
         assert_eq!(refusal("there", &[], |_| ()), "Invalid cluster name: there");
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_not_handed_over() {
+    fn the_handover_state_is_refused() {
         let handover = |sent: &mut NamespaceReplicationConfig| sent.state = ReplicationState::Handover as i32;
         assert_eq!(refusal("", &[], handover), "Handover can only be set for global namespace");
         let text = "update ReplicationState is only supported when namespace is in Registered state, current state: \

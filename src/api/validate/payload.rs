@@ -1,4 +1,5 @@
-//! Size limits of the payloads in a request. The core truncates failures and checks the payloads of activities.
+//! Size limits for the payloads in a request. Activity results and heartbeats are checked by the state machine instead,
+//! which also has the code that truncates failures.
 
 use prost::Message;
 use proto::temporal::api::common::v1::Memo;

@@ -4,14 +4,16 @@ use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy as Conflict, Work
 
 use super::{refuse, Checked};
 
-/// Policies of a start. By default the id of a closed workflow may be reused, and a running workflow is a conflict.
+/// Validates a start request's id policies and fills in the defaults: a closed workflow's id may be reused, and a
+/// running workflow is a conflict.
 pub fn start_policies(reuse: &mut i32, conflict: &mut i32) -> Checked {
     compatible(*reuse, *conflict)?;
     make_explicit(reuse, conflict, Conflict::Fail);
     Ok(())
 }
 
-/// Policies of signal-with-start. By default it signals a running workflow; the policy Fail is not allowed.
+/// Validates a signal-with-start request's id policies. By default it signals a running workflow; the conflict policy
+/// Fail is not allowed.
 pub fn signal_with_start_policies(reuse: &mut i32, conflict: &mut i32) -> Checked {
     if *conflict == Conflict::Fail as i32 {
         return Err(refuse(

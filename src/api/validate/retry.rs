@@ -1,4 +1,4 @@
-//! Checks retry policies by the rules of the core.
+//! Validates retry policies with the state machine's rules.
 
 use proto::temporal::api::common::v1::RetryPolicy;
 use statemachine::retry_policy::{fill_in, validate};
@@ -14,7 +14,7 @@ pub fn retry_policy(policy: &mut Option<RetryPolicy>) -> Checked {
     if policy.maximum_attempts == 1 {
         return Ok(());
     }
-    // Both are valid, so this only shortens those that are too long.
+    // Neither interval is negative at this point, so these calls only cap intervals that are too long.
     not_negative(&mut policy.initial_interval).and(not_negative(&mut policy.maximum_interval)).map_err(refuse)
 }
 
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_attempt_hides_the_rest() {
+    fn a_single_attempt_policy_skips_the_other_checks() {
         let mut policy = Some(RetryPolicy { maximum_attempts: 1, backoff_coefficient: 0.5, ..Default::default() });
         assert!(retry_policy(&mut policy).is_ok());
     }

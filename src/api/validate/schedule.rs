@@ -13,10 +13,10 @@ use crate::config::Limits;
 
 /// Maximum length of the notes of a pause (Temporal: ScheduleNotesSizeLimit).
 const NOTES_BYTES_MAX: usize = 1000;
-/// Form of the time that is added to the ids of workflows.
+/// An example of the timestamp that a schedule appends to its workflow ids. It counts towards the id's length limit.
 const TIME_IN_ID: &str = "-2009-11-10T23:00:00Z";
 
-/// Checks a definition, and replaces its specification by the canonical one.
+/// Validates a schedule, and replaces its spec with the canonical form.
 pub fn definition(schedule: &mut Option<Schedule>, limits: &Limits) -> Checked {
     let schedule = schedule.get_or_insert_default();
     let canonical = spec::canonical(schedule.spec.get_or_insert_default()).map_err(refuse)?;
@@ -50,7 +50,7 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits) -> Checked {
     ) {
         return Err(refuse("Scheduled workflow must not contain WorkflowIDReusePolicy"));
     }
-    // Temporal checks the rest only when it starts the workflow, where no caller sees the error.
+    // Temporal checks the remaining fields only when the schedule starts a workflow, where no client sees the error.
     retry_policy(&mut workflow.retry_policy.clone())?;
     priority(workflow.priority.as_ref())?;
     blob(workflow.input.as_ref(), limits)?;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backfill_has_two_ends() {
+    fn a_backfill_needs_a_start_and_an_end_time() {
         let start_time = Some(prost_types::Timestamp { seconds: 1, nanos: 0 });
         let request = BackfillRequest { start_time, ..Default::default() };
         let refused = patch(Some(&SchedulePatch { backfill_request: vec![request], ..Default::default() }));

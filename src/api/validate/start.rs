@@ -1,4 +1,4 @@
-//! Checks the two requests that start workflows.
+//! Validates StartWorkflowExecution and SignalWithStartWorkflowExecution requests.
 
 use prost_types::Duration;
 use proto::temporal::api::common::v1::TimeSkippingConfig;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_no_queue_has() {
+    fn pinning_to_an_unknown_version_is_refused() {
         let version = WorkerDeploymentVersion { deployment_name: "d".into(), build_id: "1".into() };
         let pin = PinnedOverride { version: Some(version), ..Default::default() };
         let wanted = VersioningOverride { r#override: Some(Override::Pinned(pin)), ..Default::default() };

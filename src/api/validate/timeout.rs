@@ -5,7 +5,8 @@ use statemachine::time::{SECOND, TIMEOUT_MAX};
 
 use super::{refuse, Checked};
 
-/// Refuses a negative duration and shortens one above Temporal's maximum. `Err` holds only the cause.
+/// Refuses a negative duration, and caps a duration above Temporal's maximum. The error is only the cause, for the
+/// caller to put into a full message.
 pub fn not_negative(duration: &mut Option<Duration>) -> Result<(), &'static str> {
     let Some(duration) = duration else { return Ok(()) };
     if duration.seconds < 0 || duration.nanos < 0 {
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn negative_ones_are_refused_and_long_ones_cut() {
+    fn negative_timeouts_are_refused_and_long_timeouts_capped() {
         let mut negative = Some(Duration { seconds: -1, nanos: 0 });
         let refused = timeout("WorkflowRunTimeoutSeconds", &mut negative).expect_err("negative");
         let text = "An invalid WorkflowRunTimeoutSeconds is set on request. cause: negative duration";

@@ -94,7 +94,8 @@ pub async fn update_options(
     }
 }
 
-/// Checks that a change of options names fields and their values, or else restores the original ones.
+/// Checks that an activity options update either has both new options and a field mask, or restores the original
+/// options.
 pub fn check_change(restores: bool, has_options: bool, mask: Option<&FieldMask>) -> Result<(), Reject> {
     let is_masked = mask.is_some_and(|mask| !mask.paths.is_empty());
     let why = match restores {
@@ -106,7 +107,8 @@ pub fn check_change(restores: bool, has_options: bool, mask: Option<&FieldMask>)
     Err(Reject::invalid_argument(why))
 }
 
-/// Returns the workflow id. For these calls Temporal treats a missing execution like one without a workflow id.
+/// Validates the execution and returns its workflow id. For the activity control RPCs, Temporal reports a missing
+/// execution as a missing workflow id.
 fn target(execution: Option<&WorkflowExecution>) -> Result<String, Reject> {
     let none = WorkflowExecution::default();
     let execution = execution.unwrap_or(&none);

@@ -1,4 +1,4 @@
-//! Builds the responses that bring tasks to workers, with the token, the history and the attached queries.
+//! Builds the responses that deliver tasks to workers, with the task token, the history and the attached queries.
 
 use bytes::Bytes;
 use prost::{Message as _, Name};
@@ -23,19 +23,19 @@ use crate::raft::ReadView;
 use crate::reads::{self, history::Token};
 use crate::storage::blocking;
 
-/// Age up to which a run's events are still in memory.
+/// The events of a run younger than this are assumed to be still in memory, so reading them does not block on the disk.
 const WRITTEN_LATELY: i64 = 60 * SECOND;
 
 /// Part of the history to send with a workflow task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Events {
-    /// The whole history; for a task from a sticky queue only the new events, as its worker has the rest.
+    /// The full history, or only the new events if the task came from a sticky queue, whose worker has the rest cached.
     AsQueued,
     /// Events since the worker's last task, which it has just completed.
     New,
 }
 
-/// Builds the response for a started workflow task. `rows` must include its start.
+/// Builds the poll response for a started workflow task. `rows` must include the log entry that started the task.
 pub fn workflow_task(
     frontend: &Frontend,
     rows: &ReadView,
@@ -48,7 +48,7 @@ pub fn workflow_task(
     let first = if known { started.previous_started_event_id + 1 } else { 1 };
     let (key, run) = resolve(rows, &task)?;
     let read = || reads::history::task_history(rows, key, &run, first);
-    // Reading the whole history again may block on the disk, unless it has just been written.
+    // Reading a full history may block on the disk, unless the run is so young that its events are still in memory.
     let is_new = known || started.started_time - run.start_time < WRITTEN_LATELY;
     let (history, next) = if is_new { read()? } else { blocking::in_place(read)? };
     let updates = sent_with(rows, key, &run, task.stamp)?;
@@ -71,7 +71,7 @@ pub fn workflow_task(
     })
 }
 
-/// Builds the message that brings an update to a worker, to be handled after this event.
+/// Builds the protocol message that delivers an update to a worker, which handles it after the event `event_id`.
 fn message(update: Request, event_id: i64) -> Message {
     let id = update.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
     let body = prost_types::Any {

@@ -28,7 +28,7 @@ use crate::config::Limits;
 use crate::reads::query::Query;
 use crate::reads::visibility::{self, PageRequest};
 
-/// Feature that older data formats lack.
+/// The feature's name, for the error that a cluster with an older data format returns.
 const FEATURE: &str = "batch operations";
 
 pub async fn start(
@@ -44,7 +44,8 @@ pub async fn start(
         check_operation(operation, &frontend.config.limits)?;
     }
     if !request.visibility_query.is_empty() {
-        // The query as the job uses it may be longer or nested more deeply than allowed.
+        // The job runs an extended form of the client's query, which may exceed the length or nesting limit, so check
+        // both.
         for query in [&request.visibility_query, &batches::query(request)] {
             Query::for_list(query, &namespace.search_attributes, batches::list(request)).map_err(Reject::from)?;
         }
@@ -117,7 +118,7 @@ pub async fn list(
 
 // ---- responses ----
 
-/// Describes a job. As in Temporal 1.31, `query` and `executions` are absent (golden scenarios).
+/// Describes a batch job. `query` and `executions` are left empty, as the golden scenarios show for Temporal 1.31.
 fn described(job: &Job, request: service::StartBatchOperationRequest) -> service::DescribeBatchOperationResponse {
     let settled = job.done + job.failed;
     let counted = job.beginning.map(|beginning| beginning.total).unwrap_or_default();
@@ -153,7 +154,8 @@ fn identity(operation: &Operation) -> &str {
     }
 }
 
-/// Converts a job's entry in the list. As in Temporal 1.31, `operation_type` is absent (golden scenarios).
+/// Converts a batch job's visibility record to a list entry. `operation_type` is left empty, as the golden scenarios
+/// show for Temporal 1.31.
 fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
     let state = match info.status() {
         Status::Running => State::Running,
@@ -171,8 +173,8 @@ fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
 
 // ---- checks ----
 
-/// Refuses a job in a namespace that has too many running ones. Jobs that start at the same moment may exceed the limit
-/// together, as in Temporal.
+/// Refuses a new batch job if its namespace already runs the maximum number. As in Temporal, jobs that start at the
+/// same moment may together exceed the limit.
 async fn check_room(frontend: &Frontend, namespace: &Namespace, deadline: Instant) -> Result<(), ApiError> {
     let running = search_shards(frontend, namespace, deadline, |rows, namespace, in_time| {
         visibility::count(rows, (namespace, List::Batches), "ExecutionStatus = 'Running'", in_time)
@@ -228,7 +230,7 @@ pub fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
     Ok(())
 }
 
-/// Checks an operation like a single call that does the same.
+/// Validates a batch operation by the same rules as the equivalent RPC for a single execution.
 pub fn check_operation(operation: &mut Operation, limits: &Limits) -> Checked {
     validate::length("Identity", identity(operation))?;
     match operation {

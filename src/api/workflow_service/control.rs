@@ -56,12 +56,14 @@ pub async fn delete(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let execution = validate::execution(call.message.workflow_execution.as_ref())?;
     let (workflow_id, deadline) = (&execution.workflow_id, call.until(CALL_TIMEOUT));
-    // Name the run: a deletion leaves no trace, so a retried op could otherwise delete the next run of the workflow.
+    // Resolve the run id before proposing. A deletion leaves no record behind, so a retried op without a run id could
+    // delete the workflow's next run.
     let rows = frontend.read(&namespace.id, workflow_id, deadline).await?;
     let subject = Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() };
     let run_id = match reads::describe::resolve(&rows, &namespace.id, workflow_id, &execution.run_id) {
         Ok((_, run)) => run.run_id,
-        // An id can be quarantined without a run. No run has this run id.
+        // A workflow id can be quarantined without having a run. Propose the deletion with the nil run id, which
+        // matches no run.
         Err(_) if execution.run_id.is_empty() && tables::quarantine(&rows, &subject)?.is_some() => {
             tables::id_text(&[0; 16])
         }
@@ -70,7 +72,7 @@ pub async fn delete(
     let op =
         DeleteWorkflow { namespace: Some(namespace_metadata(&namespace)), workflow_id: workflow_id.clone(), run_id };
     match frontend.propose(&namespace.id, workflow_id, Kind::DeleteWorkflow(op), deadline).await {
-        // The run existed a moment ago. An earlier attempt of this call, or another one, has deleted it.
+        // The run existed a moment ago, so an earlier attempt of this request, or a concurrent request, has deleted it.
         Err(ApiError::Reject(reject)) if reject.0.code == code::NOT_FOUND => {}
         done => drop(done?),
     }

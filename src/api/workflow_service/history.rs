@@ -22,9 +22,10 @@ use crate::cluster::Target;
 use crate::reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
 use crate::storage::blocking;
 
-/// Time before the client's deadline at which a waiting read returns an empty page.
+/// A history long poll returns an empty page this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);
-/// Clients that display a history instead of replaying it. They get only stored events, without those of a transient task.
+/// Clients that display a history instead of replaying it. They get only stored events, not the events of a transient
+/// workflow task.
 const SHOWING_CLIENTS: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
 pub async fn get(
@@ -34,7 +35,8 @@ pub async fn get(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let message = &call.message;
     let execution = validate::execution(message.execution.as_ref())?;
-    // Set by the web pages, which need decoded events.
+    // Only the web UI sets this extension, to begin at a given event. The UI also needs decoded events, never raw
+    // batches.
     let from_event: Option<&FromEvent> = call.extensions.get();
     let mut request = Request {
         workflow_id: execution.workflow_id.clone(),
@@ -60,7 +62,7 @@ pub async fn get(
         let bytes = page_bytes(&rows, &namespace.id, &request)?;
         let reservation = frontend.memory.reserve_answer(&call, bytes).await?;
         let found = || read(&rows, &namespace.id, &request);
-        // The close event is a single new row. Reading a page may block on the disk.
+        // The close event is one recently written row, but reading a full page may block on the disk.
         let found = if request.close_event_only { found() } else { blocking::in_place(found) };
         let (run_id, token) = match found? {
             Step::Page { history, raw, next } => return page(frontend, &namespace.id, (history, raw), next),
@@ -68,13 +70,14 @@ pub async fn get(
         };
         drop(reservation);
         match &mut watch {
-            // Read again after the watch began, so that no change in between is missed.
+            // Start watching the run and then read it again, so that a change just before the watch began is not
+            // missed.
             None => watch = Some(frontend.watch(&namespace.id, &request.workflow_id, &run_id)),
             Some(watch) => {
                 let draining = frontend.router.draining();
                 let over = tokio::select! {
                     waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
-                    // This node is stopping: the client retries on another one.
+                    // This node is shutting down: end the long poll, so that the client retries on another node.
                     () = draining.wait() => true,
                 };
                 if over {

@@ -1,4 +1,5 @@
-//! Reads for the web UI that Temporal's API has no call for. Each takes the request of the most similar call, and needs its role.
+//! Reads that the web UI needs but Temporal's API has no RPC for. Each function takes the request type of the most
+//! similar RPC, and requires the same role as that RPC.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::reads::schedules;
 use crate::reads::trend::Trend;
 use crate::storage::blocking;
 
-/// Time for reading the runs of a namespace. What is not read by then is left out, and the result says so.
+/// Time limit for scanning a namespace's runs. Runs not reached by then are left out, and the result is marked as
+/// incomplete.
 const SEARCH_TIME: Duration = Duration::from_secs(4);
 /// Number of task queues that are described at the same time.
 const QUEUES_TOGETHER: usize = 8;
@@ -80,7 +82,7 @@ pub async fn trend(
     Ok(trend)
 }
 
-/// Returns the test for whether one of `parts` equal parts of a search may continue.
+/// Returns a "may continue" check for one part of a search, which gets 1/`parts` of `SEARCH_TIME` from now.
 fn share(parts: usize, in_time: &dyn Fn() -> bool) -> impl Fn() -> bool + '_ {
     let end = Instant::now() + SEARCH_TIME.div_f64(parts as f64);
     move || Instant::now() < end && in_time()
@@ -94,7 +96,7 @@ pub async fn batch_request(
     Ok(batch::read(frontend, call).await?.1)
 }
 
-/// Returns the canonical form and the next times of the schedule in a request, without creating it.
+/// Returns the canonical spec and the next action times of the schedule in a request, without creating the schedule.
 pub async fn preview(
     frontend: &Frontend,
     call: Call<service::CreateScheduleRequest>,

@@ -1,6 +1,6 @@
-//! temporal.api.workflowservice.v1.WorkflowService, with one file for each family of calls. A handler finds the namespace, checks
-//! the request, and then proposes an op or reads; it decides nothing that depends on stored state. Calls missing in the table
-//! below answer Unimplemented (`interceptor` adds their name).
+//! temporal.api.workflowservice.v1.WorkflowService, with one file for each family of RPCs. A handler looks up the
+//! namespace, validates the request, and then proposes an op or reads; it decides nothing that depends on stored state.
+//! RPCs missing from the table below return Unimplemented, and `interceptor` adds their name to the error.
 
 pub mod activity_control;
 mod assemble;

@@ -1,4 +1,5 @@
-//! Update-with-start: a start and an update in one call. An error holds the status of each of the two.
+//! Update-with-start (ExecuteMultiOperation): a workflow start and an update in one request, committed as one op. On
+//! failure, the error carries a separate status for the start and for the update.
 
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use proto::temporal::api::errordetails::v1::multi_operation_execution_failure::OperationStatus;
@@ -25,7 +26,7 @@ use crate::api::quotas::LongPoll;
 use crate::api::stored_usage::require_room;
 use crate::api::{search_attributes, validate};
 
-/// If the existing run closed before it accepted the update, the call is tried once more, which may start another run.
+/// Number of attempts. If the existing run closes before it accepts the update, a second attempt may start a new run.
 const TRIES: usize = 2;
 
 pub async fn execute(
@@ -34,7 +35,7 @@ pub async fn execute(
 ) -> Result<ExecuteMultiOperationResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::MultiOperation)?;
-    // Not held until the end of the call, which may last as long as the update.
+    // Release the admission permit immediately, because this request may last as long as the update does.
     drop(frontend.admission.admit(&namespace.id, Instant::now())?);
     require_registered(&namespace)?;
     require_room(frontend, &namespace).await?;
@@ -126,7 +127,7 @@ fn prepare_update(
     Ok(stage)
 }
 
-/// The two operations after their checks.
+/// A validated update-with-start request.
 struct UpdateWithStartCall {
     start: StartWorkflowExecutionRequest,
     update: UpdateWorkflowExecutionRequest,
@@ -136,7 +137,7 @@ struct UpdateWithStartCall {
 }
 
 impl UpdateWithStartCall {
-    /// Makes one attempt.
+    /// Proposes the start and the update, and waits for the update's stage. The inner error is a refused update.
     async fn execute(
         &self,
         frontend: &Frontend,
@@ -188,7 +189,7 @@ fn start_response(answer: StartWorkflowAnswer) -> StartWorkflowExecutionResponse
 
 // ---- refusals ----
 
-/// A refused update. `started` is true if this call started the run.
+/// A refused update. `started` is true if the same request started the run.
 #[derive(Debug)]
 struct Refused {
     started: bool,
@@ -216,13 +217,13 @@ fn status(reject: &Reject) -> OperationStatus {
     }
 }
 
-/// Status of an operation that was not carried out because of the other one.
+/// The status for the start or the update when it was skipped because the other operation failed.
 fn aborted_status() -> OperationStatus {
     let detail = MultiOperationExecutionAborted::default();
     status(&Reject::with_detail(code::ABORTED, "Operation was aborted.", &detail))
 }
 
-/// Builds the error of the whole call, with the code of the operation that failed.
+/// Builds the error for the request as a whole, with the status code of the operation that failed.
 fn call_error(start: OperationStatus, update: OperationStatus) -> Reject {
     let at_fault = [&start, &update].into_iter().find(|status| status.code != code::ABORTED && status.code != 0);
     let code = at_fault.map_or(code::ABORTED, |status| status.code);
@@ -236,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the code of the call, and the codes of the start and the update.
+    /// Returns the request's overall status code, and the codes of the start and the update.
     fn codes(refused: Refused) -> (i32, Vec<i32>) {
         let reject = refused.into_reject();
         let detail = reject.0.detail.as_ref().expect("one for each operation");

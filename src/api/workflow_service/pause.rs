@@ -43,7 +43,8 @@ pub async fn unpause(
     Ok(UnpauseWorkflowExecutionResponse {})
 }
 
-/// Checks the fields. Temporal has messages of its own for these two calls (golden scenario `chain.pause_twice`).
+/// Validates a pause or unpause request. Temporal words these errors differently than for other RPCs (golden scenario
+/// `chain.pause_twice`).
 fn check(workflow_id: &str, run_id: &str, texts: [&str; 3]) -> Result<(), Reject> {
     for (what, text) in ["reason", "identity", "request id"].into_iter().zip(texts) {
         if text.len() > ID_BYTES_MAX {

@@ -1,6 +1,12 @@
-//! Long polls of workers. A poll waits in matching for a task, starts it with an op, and returns it to the worker. If the start
-//! is refused, the task is gone or another worker has it, and the poll continues. If the client leaves before the start, the task
-//! is matched again.
+//! Workers' long polls for workflow tasks and activity tasks.
+//!
+//! A poll waits in matching until it is paired with a ready task. Matching is only in memory, so the pairing is not
+//! binding: the handler proposes a `StartTask` op, and only that log entry assigns the task to the worker. If the state
+//! machine refuses the op, the task is gone or another worker has it, and the poll goes on waiting. A task may also
+//! arrive already started, when another op has started it for a poll that was reserved in advance.
+//!
+//! The worker may disconnect at any point. `UnstartedTask` and `UndeliveredTask` are guards that return the task to
+//! matching when they are dropped, so that another worker gets it.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -32,14 +38,16 @@ use crate::telemetry::traces;
 
 /// Shortest accepted client timeout of a poll (Temporal: common.MinLongPollTimeout).
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// Time before the client's deadline at which a poll returns empty (Temporal: returnEmptyTaskTimeBudget).
+/// A poll without a task returns this long before the client's deadline (Temporal: returnEmptyTaskTimeBudget).
 const TIME_BUFFER: Duration = Duration::from_secs(1);
-/// Part of `poll_timeout` that an idle poll waits. Less than all of it, because proxies usually cut calls that are silent for a
-/// minute, and an answer of a busy node may be late; random, so that polls that began together do not end together.
+/// Fraction of `poll_timeout` that an idle poll waits. It is below 1 because proxies usually cut requests that are
+/// silent for a minute, and a busy node may respond late. It is random so that polls that began together do not end
+/// together.
 const IDLE_TIMEOUT_SHARE: Range<f64> = 0.85..0.95;
 /// Shortest duration of an empty poll on a node that is stopping.
 const DRAINING_POLL_MIN: Duration = Duration::from_millis(200);
-/// A poll that waited this long for its task was superfluous (Temporal: matching.pollerScalingWaitTime).
+/// If a poll waits this long for its task, the worker is advised to use fewer pollers (Temporal:
+/// matching.pollerScalingWaitTime).
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 /// Extra time to start a task that was matched at the end of a poll, if the client sets no deadline.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,7 +117,7 @@ trait Answer: Default {
     const TASK_TYPE: TaskType;
     const LONG_POLL: LongPoll;
 
-    /// Builds the response for a task that was already started for this poll by the op that created it.
+    /// Builds the response for a task that another op has already started for this poll.
     fn of_started(frontend: &Frontend, started: Started) -> Result<Option<Self>, ApiError>;
 
     /// Starts a task from matching and builds the response.
@@ -120,7 +128,7 @@ trait Answer: Default {
         deadline: Instant,
     ) -> Result<Option<Self>, ApiError>;
 
-    /// Adds the advice on the number of polls and the queue's backlog.
+    /// Adds the poller scaling decision and the backlog count hint to the response.
     fn advise(&mut self, decision: Option<PollerScalingDecision>, backlog: u32);
 }
 
@@ -146,7 +154,7 @@ impl Answer for PollWorkflowTaskQueueResponse {
 
     fn advise(&mut self, decision: Option<PollerScalingDecision>, backlog: u32) {
         self.poller_scaling_decision = decision;
-        // Workers use it to divide their polls between the sticky and the normal queue.
+        // Workers use the backlog hint to divide their polls between the sticky queue and the normal queue.
         self.backlog_count_hint = backlog.into();
     }
 }
@@ -214,14 +222,15 @@ async fn wait<T: Answer>(
     }
 }
 
-/// Returns a task to its queue, for another worker. Dropping either kind does that.
+/// Returns a matched task to its queue for another worker. An unstarted task requeues itself when it is dropped; a
+/// started task needs an `UndeliveredTask` guard for that.
 fn give_back(frontend: &Frontend, result: PollResult) {
     if let PollResult::Started(started) = result {
         drop(UndeliveredTask::new(frontend.matching.clone(), started.shard, started.task().cloned()));
     }
 }
 
-/// Advises fewer polls if this one waited long for its task, and more if matching has waiting tasks.
+/// Advises the worker to use fewer pollers if this poll waited long for its task, and more if tasks are still waiting.
 fn scaling(waited: Duration, more_pollers: bool) -> Option<PollerScalingDecision> {
     let delta = match (waited >= IDLE_WAIT, more_pollers) {
         (true, _) => -1,
@@ -231,8 +240,8 @@ fn scaling(waited: Duration, more_pollers: bool) -> Option<PollerScalingDecision
     Some(PollerScalingDecision { poll_request_delta_suggestion: delta })
 }
 
-/// Returns an empty response. While this node stops, polls end at once, so the response is delayed a little: workers that poll
-/// again over the same connection would otherwise do so in a tight loop.
+/// Returns an empty poll response. On a node that is shutting down, polls end immediately, so the response is delayed a
+/// little. Otherwise a worker would poll again over the same connection in a tight loop.
 async fn empty<T: Default>(frontend: &Frontend, begun: Instant) -> T {
     if frontend.router.draining().is_set() && begun.elapsed() < DRAINING_POLL_MIN {
         tokio::time::sleep(DRAINING_POLL_MIN).await;
@@ -255,7 +264,7 @@ struct Times {
 
 impl Times {
     fn of<T>(call: &Call<T>, timeout: Duration) -> Result<Self, Reject> {
-        // A node that is starting may have let the call wait.
+        // A starting node may have kept the request waiting already. That time counts towards the poll's timeout.
         let waited = call.received.elapsed();
         let timeout = timeout.mul_f64(rand::random_range(IDLE_TIMEOUT_SHARE)).saturating_sub(waited);
         let wait = match call.remaining() {
@@ -271,7 +280,8 @@ impl Times {
     }
 }
 
-/// Handles a failed start: returns `None` if the poll may continue, and an error if the client must get one.
+/// Decides whether a failure to start a task ends the poll. Returns `None` if the poll should go on waiting, and an
+/// error if the client must see it.
 async fn settle<T>(answered: Result<Option<T>, ApiError>, deadline: Instant) -> Result<Option<T>, ApiError> {
     match answered {
         Ok(answer) => Ok(answer),
@@ -329,8 +339,9 @@ async fn activity_task(
     Ok(Some(response))
 }
 
-/// Starts a task for this poller. If the outcome is unknown, the task returns to matching. A proposal cannot be cancelled, so it
-/// is awaited even if the client leaves; the started task then returns to matching too.
+/// Proposes `StartTask` for this poller. If the outcome is unknown, the task returns to matching. A proposal cannot be
+/// cancelled, so a spawned tokio task awaits it even if the worker disconnects, and then returns the started task to
+/// matching too.
 async fn start(
     frontend: &Frontend,
     unstarted: UnstartedTask,
@@ -391,7 +402,7 @@ mod tests {
     fn idle_polls_end_before_a_proxy_cuts_them() {
         let mut call = Call::new(tonic::Request::new(()));
         for number in 0..1000 {
-            // Half of them had to wait for the start of the node.
+            // Half of the polls have already waited ten seconds for the node to start.
             call.received = Instant::now() - Duration::from_secs(10 * (number % 2));
             let times = Times::of(&call, Duration::from_secs(60)).expect("no deadline");
             let waits = times.poll - call.received;

@@ -1,5 +1,8 @@
-//! Queries. A worker answers them with the next workflow task if there is one, otherwise in a task of their own. A query sees
-//! every change acknowledged before it, and writes nothing.
+//! Workflow queries. A query sees every change that was acknowledged before it, and writes nothing.
+//!
+//! If the run has a pending workflow task, the worker may not have seen the latest events yet. The query is then
+//! buffered on the shard's leader and delivered with a workflow task. Otherwise the query goes through matching as a
+//! query task of its own.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ use crate::cluster::Buffered;
 use crate::matching::{QueryAnswer, QueryError, QueryRequest};
 use crate::reads;
 
-/// From this attempt of a workflow task on, queries fail with the message that the workflow task is failing.
+/// Once a workflow task has reached this attempt, queries fail with "Workflow Task in failed state".
 const FAILING_ATTEMPTS: i32 = 3;
 
 pub async fn query(
@@ -55,7 +58,8 @@ pub async fn query(
         if first_task_comes(&run, crate::cluster::now(), deadline.saturating_duration_since(Instant::now())) {
             run_id.clone_from(&run.run_id);
             match &mut watch {
-                // Read again after the watch began, so that no change in between is missed.
+                // Start watching the run and then read it again, so that a change just before the watch began is not
+                // missed.
                 None => watch = Some(frontend.watch(&namespace.id, &execution.workflow_id, &run_id)),
                 Some(watch) => drop(timeout_at(deadline, watch.changed()).await),
             }
@@ -65,7 +69,7 @@ pub async fn query(
         if is_idle(&run) {
             return query_directly(frontend, &namespace, &run, query, deadline).await;
         }
-        // Stay with this run, even if a newer one starts meanwhile.
+        // Keep querying this run, even if a newer run of the workflow starts meanwhile.
         run_id.clone_from(&run.run_id);
         let (workflow_id, query) = (&execution.workflow_id, query.clone());
         match frontend.router.query_buffered(&namespace.id, workflow_id, &run_id, query, deadline).await? {
@@ -74,14 +78,15 @@ pub async fn query(
                 return query_response(failed, result.answer, result.error_message, result.failure);
             }
             Buffered::Full => return Err(too_many_queries().into()),
-            // The workflow task ended without an answer: check the run again.
+            // The workflow task ended without a result for the query, so check the run again.
             Buffered::Dispatch if Instant::now() < deadline => {}
             Buffered::Dispatch => return Err(ApiError::DeadlineExceeded),
         }
     }
 }
 
-/// Returns the run's status if the caller's condition rejects it.
+/// Returns the run's status if the query must be rejected, because of its reject condition or because the run is
+/// paused.
 fn rejected_status(run: &state::Run, condition: QueryRejectCondition) -> Option<Status> {
     let status = run.status();
     let unwanted = match condition {
@@ -185,7 +190,7 @@ fn query_response(
     Ok(QueryWorkflowResponse { query_result, ..Default::default() })
 }
 
-/// Handles a worker's answer to a query that had a task of its own.
+/// Handles RespondQueryTaskCompleted: passes a worker's result to the node on which the query waits.
 pub async fn completed(
     frontend: &Frontend,
     call: Call<RespondQueryTaskCompletedRequest>,

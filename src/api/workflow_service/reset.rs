@@ -20,7 +20,7 @@ pub async fn reset(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &call.message;
     let workflow_id = validate::execution(request.workflow_execution.as_ref())?.workflow_id.clone();
-    // Unlike in other calls, the request id is required.
+    // Unlike most RPCs, a reset requires the client to send a request id.
     validate::required("RequestId", &request.request_id)?;
     validate::length("Identity", &request.identity)?;
     check_operations(&request.post_reset_operations, &frontend.config.limits)?;
@@ -33,7 +33,7 @@ pub async fn reset(
     }
 }
 
-/// Checks the operations that are applied after a reset, also of a batch operation.
+/// Validates the post-reset operations of a single reset or a batch reset.
 pub fn check_operations(operations: &[PostResetOperation], limits: &Limits) -> Result<(), Reject> {
     for operation in operations {
         match &operation.variant {
@@ -46,7 +46,7 @@ pub fn check_operations(operations: &[PostResetOperation], limits: &Limits) -> R
                 validate::blob(wanted.input.as_ref(), limits)?;
                 validate::blob(wanted.header.as_ref(), limits)?;
             }
-            None => {} // The core refuses it as an unknown operation.
+            None => {} // The state machine refuses it as an unknown operation.
         }
     }
     Ok(())

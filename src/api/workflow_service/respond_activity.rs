@@ -1,4 +1,4 @@
-//! Heartbeats and results of activities, sent with the task's token or with the activity's id. The core checks their
+//! Activity heartbeats and results, addressed by task token or by activity id. The state machine checks their payload
 //! sizes.
 
 use prost::Message;
@@ -124,7 +124,7 @@ pub async fn failed_by_id(
     let task = named(frontend, &namespace, &message.workflow_id, &message.run_id, &message.activity_id)?;
     validate::length("Identity", &message.identity)?;
     let deadline = call.until(CALL_TIMEOUT);
-    // Temporal ignores the last heartbeat's details in this call.
+    // Temporal ignores `last_heartbeat_details` when an activity is failed by id.
     let service::RespondActivityTaskFailedByIdRequest { failure, identity, .. } = call.message;
     let op = FailActivity { task: Some(task), failure, identity, ..Default::default() };
     Ok(service::RespondActivityTaskFailedByIdResponse { failures: fail(frontend, op, deadline).await? })
@@ -144,7 +144,7 @@ pub async fn canceled_by_id(
     Ok(service::RespondActivityTaskCanceledByIdResponse {})
 }
 
-// ---- both ----
+// ---- shared helpers ----
 
 async fn task_of<T: Message>(
     frontend: &Frontend,
@@ -219,7 +219,7 @@ async fn complete(frontend: &Frontend, op: CompleteActivity, deadline: Instant) 
     propose(frontend, task.as_ref(), OpKind::CompleteActivity(op), deadline).await.map(drop)
 }
 
-/// Returns the failures that the core has put in the place of oversized payloads.
+/// Commits an activity failure. Returns the failures that the state machine substituted for oversized payloads.
 async fn fail(frontend: &Frontend, op: FailActivity, deadline: Instant) -> Result<Vec<Failure>, ApiError> {
     let task = op.task.clone();
     match propose(frontend, task.as_ref(), OpKind::FailActivity(op), deadline).await? {

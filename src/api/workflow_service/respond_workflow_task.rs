@@ -26,7 +26,7 @@ use crate::api::validate;
 use crate::cluster::{NamespaceError, QueryResults};
 use crate::config::Limits;
 
-/// Paths of the calls that do the same as commands.
+/// gRPC paths of the RPCs that are equivalent to cross-namespace commands. A command needs the same role as its RPC.
 const START_WORKFLOW: &str = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution";
 const SIGNAL_WORKFLOW: &str = "/temporal.api.workflowservice.v1.WorkflowService/SignalWorkflowExecution";
 const CANCEL_WORKFLOW: &str = "/temporal.api.workflowservice.v1.WorkflowService/RequestCancelWorkflowExecution";
@@ -91,7 +91,8 @@ pub async fn completed(
     })
 }
 
-/// Sends activities through their queue if it has a rate limit, or if others have been waiting in it.
+/// Turns off eager execution for activities whose task queue has a rate limit or a backlog that is falling behind, so
+/// that they neither bypass the limit nor overtake waiting tasks.
 fn decline_eager_activities(frontend: &Frontend, namespace: &state::Namespace, commands: &mut [Command]) {
     for command in commands {
         let Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
@@ -105,7 +106,8 @@ fn decline_eager_activities(frontend: &Frontend, namespace: &state::Namespace, c
     }
 }
 
-/// Fails a task whose completion cannot be proposed, so that its history says why.
+/// Fails a workflow task whose completion is too large for a log entry, so that the workflow's history shows the
+/// reason.
 async fn fail_as_too_large(
     frontend: &Frontend,
     namespace: &state::Namespace,
@@ -127,7 +129,8 @@ async fn fail_as_too_large(
     frontend.propose(&namespace.id, &workflow_id, OpKind::FailWorkflowTask(op), deadline).await.map(drop)
 }
 
-/// Drops sticky attributes without a queue: they mean the same as none, that the run is not sticky.
+/// Validates a worker's sticky attributes. Attributes without a queue name are dropped, since they mean that the run is
+/// not sticky.
 fn with_queue(sticky: Option<StickyExecutionAttributes>) -> Result<Option<StickyExecutionAttributes>, Reject> {
     let has_queue = |sticky: &StickyExecutionAttributes| {
         sticky.worker_task_queue.as_ref().is_some_and(|queue| !queue.name.is_empty())
@@ -151,8 +154,8 @@ fn ends_run(command: &Command) -> bool {
     )
 }
 
-/// Returns the properties of the other namespaces that commands name. Unknown ones are left out. The caller needs the same role
-/// there as for the call that corresponds to the command.
+/// Returns the metadata of the other namespaces that the commands target, leaving out unknown namespaces. In each of
+/// them, the worker needs the role for the RPC that is equivalent to the command.
 async fn other_namespaces(
     frontend: &Frontend,
     call: &Call<RespondWorkflowTaskCompletedRequest>,
@@ -176,7 +179,7 @@ async fn other_namespaces(
     Ok(found)
 }
 
-/// Returns the namespace that a command names, and the path of the corresponding call.
+/// Returns the gRPC path of the RPC that is equivalent to a command, and the namespace that the command targets.
 #[expect(deprecated, reason = "the namespace fields are still sent")]
 fn named_namespace(command: &Command) -> Option<(&'static str, &str)> {
     use command::Attributes as A;
@@ -189,7 +192,7 @@ fn named_namespace(command: &Command) -> Option<(&'static str, &str)> {
     (!name.is_empty()).then_some((path, name.as_str()))
 }
 
-/// Replaces query results that are too large by failures, so that the caller gets an error.
+/// Replaces oversized query results with failures, so that the querying client gets an error.
 fn query_results(mut results: QueryResults, limits: &Limits) -> QueryResults {
     for result in results.values_mut() {
         if validate::blob_is_too_big(result.answer.as_ref(), limits) {

@@ -23,7 +23,7 @@ use crate::api::{search_attributes, validate};
 use crate::reads::visibility::{self, PageRequest};
 use crate::reads::{schedules, Decided};
 
-/// Finds the namespace of a call. Schedules need a newer format than the oldest one.
+/// Looks up the request's namespace. Fails if the cluster's data format is too old for schedules.
 async fn namespace<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
     frontend.require("schedules", Rule::Schedules)?;
@@ -107,7 +107,8 @@ pub async fn update(
     check_definition(frontend, &mut request.schedule, &metadata)?;
     if request.search_attributes.is_some() {
         search_attributes::prepare(&mut request.search_attributes, &metadata)?;
-        // An empty map removes all attributes; none at all keeps them.
+        // An empty map removes all search attributes, while an absent map keeps them. `prepare` turns an empty map into
+        // `None`, so restore it.
         request.search_attributes.get_or_insert_with(SearchAttributes::default);
     }
     validate::memo(request.memo.as_ref(), &frontend.config.limits)?;

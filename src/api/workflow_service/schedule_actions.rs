@@ -1,5 +1,9 @@
-//! Lets a schedule catch up with its workflows before a call. A client that has triggered a schedule or has seen its workflow end then
-//! finds that in the description, and the overlap policy of its next trigger meets no workflow that is already closed.
+//! Makes a schedule request wait until the schedule has caught up with its workflows.
+//!
+//! A schedule and its workflows may live on different shards, so the schedule learns of a start or a close with a
+//! delay. Without this wait, a client that has just triggered the schedule, or has seen its workflow close, could get a
+//! description that does not show it. The overlap policy could also apply the next trigger against a workflow that has
+//! already closed.
 
 use std::time::Duration;
 
@@ -13,12 +17,12 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, Namespace};
 use crate::raft::ReadView;
 
-/// Maximum delay of a call. The workflow's shard may have no leader.
+/// Maximum wait for a schedule to catch up. The wait is bounded because the workflow's shard may have no leader.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const READ_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns the rows of a schedule's shard, once they have every start that was under way and every end of a workflow that others wait
-/// for.
+/// Returns a read view of the schedule's shard once the schedule has recorded the outcome of its starts in progress,
+/// and the close of each workflow that later actions wait for. After `WAIT_MAX`, returns the latest view anyway.
 pub(super) async fn up_to_date_rows(
     frontend: &Frontend,
     namespace: &Namespace,
@@ -27,7 +31,7 @@ pub(super) async fn up_to_date_rows(
 ) -> Result<ReadView, ApiError> {
     let end = deadline.min(Instant::now() + WAIT_MAX);
     let mut rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
-    // Numbers and statuses that are about to change.
+    // The number and current status of each action whose status is about to change.
     let mut outdated = Vec::new();
     for action in &Schedule::load(&rows, &namespace.id, schedule_id)?.row.actions {
         let is_awaited = is_open(action) && !action.overlapping;
@@ -45,7 +49,7 @@ pub(super) async fn up_to_date_rows(
     Ok(rows)
 }
 
-/// Returns true if the workflow of an action has closed, with all its later runs.
+/// Returns true if the workflow that a schedule action started has closed, including all later runs of its chain.
 async fn has_closed(
     frontend: &Frontend,
     namespace: &Namespace,

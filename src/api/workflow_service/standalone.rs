@@ -1,5 +1,5 @@
-//! Standalone activities: activities that a client starts without a workflow. The four operators' commands also accept a
-//! workflow id, and then replace the older commands for a workflow's activities.
+//! Standalone activities: activities that a client starts without a workflow. The RPCs that pause, unpause, reset and
+//! update options also accept a workflow id, and then delegate to the older RPCs for a workflow's activities.
 
 use std::time::Duration;
 
@@ -34,17 +34,17 @@ use crate::raft::ReadView;
 use crate::reads;
 use crate::reads::visibility::{count as count_list, list as read_list, PageRequest};
 
-/// Time before the client's deadline at which a wait ends with an empty answer.
+/// A long poll returns an empty response this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);
 
-/// Body of a long-poll token: identifies the state that the caller has seen.
+/// Body of a long-poll token: a hash of the activity description that the client saw last.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Seen {
     #[prost(bytes = "bytes", tag = "1")]
     state: Bytes,
 }
 
-/// Finds the namespace of a call, unless the cluster's data format is too old for standalone activities.
+/// Looks up the request's namespace. Fails if the cluster's data format is too old for standalone activities.
 async fn namespace_of<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
     frontend.require("standalone activities", Rule::StandaloneActivities)?;
@@ -105,7 +105,8 @@ pub fn check_start(
     if request.on_conflict_options.is_some_and(|o| o.attach_request_id || o.attach_links) {
         return Err(Reject::invalid_argument("on_conflict_options of activities are not supported"));
     }
-    // Describe returns the attributes as they were sent, except those without a value.
+    // Store the search attributes as sent, because DescribeActivityExecution returns them that way. Only attributes
+    // without a value are dropped.
     let mut checked = request.search_attributes.clone();
     search_attributes::prepare(&mut checked, metadata)?;
     let kept = checked.unwrap_or_default().indexed_fields;
@@ -164,7 +165,7 @@ pub async fn poll(
     Ok(closed.await?.unwrap_or_default())
 }
 
-/// Result of reading an execution.
+/// Result of one read in an activity long poll: the response, or a reason to keep waiting.
 enum Step<T> {
     Done(T),
     /// The caller waits for a change of this run.
@@ -173,7 +174,8 @@ enum Step<T> {
     },
 }
 
-/// Reads an execution, and again after each change until `read` is done. Returns `None` if that takes too long.
+/// Calls `read` on the activity's shard, and again after each change to the activity, until it returns `Step::Done`.
+/// Returns `None` if the long poll times out or this node shuts down.
 async fn wait<T, M>(
     frontend: &Frontend,
     namespace: &Namespace,
@@ -193,7 +195,7 @@ async fn wait<T, M>(
     let shard =
         frontend.router.directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id: activity_id });
     loop {
-        // Read again after the watch began, so that no change in between is missed.
+        // Read only after the watch has begun, so that a change since the first read is not missed.
         let local = frontend.router.directory.local(shard);
         rows = local.ok_or_else(|| ApiError::Unavailable(format!("shard {shard} is not on this node")))?;
         if let Step::Done(done) = read(&rows, &run_id)? {
@@ -203,7 +205,7 @@ async fn wait<T, M>(
         let draining = frontend.router.draining();
         let over = tokio::select! {
             waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
-            // This node is stopping: the client retries on another one.
+            // This node is shutting down: end the long poll, so that the client retries on another node.
             () = draining.wait() => true,
         };
         if over {
@@ -297,7 +299,7 @@ pub async fn delete(
     Ok(service::DeleteActivityExecutionResponse {})
 }
 
-/// Checks the ids that a call names an execution with. An empty run id means the latest run.
+/// Validates the activity id and run id in a request. An empty run id means the latest run.
 fn ids(activity_id: &str, run_id: &str) -> Result<(), Reject> {
     if activity_id.is_empty() {
         return Err(Reject::invalid_argument("activity ID is required"));
@@ -309,7 +311,8 @@ fn ids(activity_id: &str, run_id: &str) -> Result<(), Reject> {
     Ok(())
 }
 
-/// Generates a missing request id, so that the server's own retries are recognised.
+/// Validates a request id, and generates one if it is missing, so that the op stays idempotent when the server itself
+/// retries the proposal.
 fn check_request_id(id: &mut String) -> Result<(), Reject> {
     length("request ID", id)?;
     validate::request_id(id)
@@ -324,7 +327,7 @@ fn length(what: &str, value: &str) -> Result<(), Reject> {
     Ok(())
 }
 
-/// Checks the length of a reason.
+/// Refuses a `reason` text that exceeds the payload size limit.
 pub fn reason(reason: &str, limits: &Limits) -> Result<(), Reject> {
     if reason.len() > limits.blob_bytes {
         return Err(Reject::invalid_argument("reason exceeds length limit"));
@@ -461,7 +464,7 @@ fn execution(workflow_id: String, run_id: String) -> Option<WorkflowExecution> {
     Some(WorkflowExecution { workflow_id, run_id })
 }
 
-/// Replaces the message of a call.
+/// Converts a request to another RPC's message type, keeping its deadline, headers and extensions.
 fn convert<T, U>(call: Call<T>, convert: impl FnOnce(T) -> U) -> Call<U> {
     let Call { message, received, deadline, client_name, follows_next_run, extensions } = call;
     Call { message: convert(message), received, deadline, client_name, follows_next_run, extensions }

@@ -33,7 +33,8 @@ pub async fn describe(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let enhanced_mode = call.message.api_mode() == DescribeTaskQueueMode::Enhanced;
     let name = call.message.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
-    // Tools also ask for Temporal's other partitions. Here they are always empty: only the first exists.
+    // Tools also describe Temporal's non-root task queue partitions. Everstep has no partitions, so it reports them as
+    // empty.
     let other_partition = !enhanced_mode && validate::is_partition(&name);
     if !other_partition {
         validate::task_queue(&mut call.message.task_queue)?;
@@ -97,7 +98,8 @@ async fn config(
     Ok(tables::queue_config(&rows, key)?.and_then(|row| row.config))
 }
 
-/// Builds the older response format, by version (only the unversioned one exists) and by type.
+/// Builds the response for the deprecated "enhanced" mode, grouped by build id (only the unversioned entry exists) and
+/// by task type.
 #[expect(deprecated, reason = "clients still ask in the older way")]
 async fn enhanced(
     frontend: &Frontend,
@@ -157,7 +159,8 @@ fn stats_by_priority(info: &QueueInfo) -> BTreeMap<i32, TaskQueueStats> {
     info.levels.0.iter().map(|(&priority, level)| (priority, stats(level))).collect()
 }
 
-/// Returns the rate limit in force: the one set for the queue, or else the one requested by its workers.
+/// Returns a task queue's effective rate limit: the limit set with UpdateTaskQueueConfig, or else the limit that its
+/// workers request.
 fn rate_limit(info: &QueueInfo, config: Option<&TaskQueueConfig>) -> EffectiveRateLimit {
     let limit = |rate: f32, source: RateLimitSource| EffectiveRateLimit {
         requests_per_second: rate,

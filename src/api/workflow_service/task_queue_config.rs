@@ -12,7 +12,7 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 
-/// Temporal's limit.maxIDLength.
+/// Maximum length of the reason for a rate limit change (Temporal: limit.maxIDLength).
 const REASON_CHARACTERS_MAX: usize = 1000;
 /// Temporal's maximum length of a fairness key.
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;

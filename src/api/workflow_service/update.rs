@@ -115,8 +115,9 @@ fn stage_of(policy: Option<&WaitPolicy>) -> Stage {
     policy.map(WaitPolicy::lifecycle_stage).unwrap_or_default()
 }
 
-/// End of a wait. At the server's own timeout the response holds the stage reached so far, and SDKs ask again. At the client's
-/// deadline it must be an error, or SDKs would ask again too.
+/// When the wait for an update ends, and whether the client's deadline is the cause. At the server's own timeout, the
+/// response reports the stage reached so far, and SDKs poll again. At the client's deadline the response must be an
+/// error instead, or SDKs would keep polling.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WaitEnd {
     at: Instant,
@@ -145,7 +146,7 @@ pub(super) struct UpdateWait<'w> {
     pub end: WaitEnd,
 }
 
-/// Waits for an admitted update. `rows` must include its admission.
+/// Waits until an admitted update reaches the wanted stage. `rows` must include the log entry that admitted it.
 pub(super) async fn wait_for_admitted(
     frontend: &Frontend,
     rows: ReadView,
@@ -178,13 +179,14 @@ async fn wait(
             return Ok(progress);
         }
         match &mut watch {
-            // Read again after the watch began, so that no change in between is missed.
+            // Start watching the run and then read it again, so that a change just before the watch began is not
+            // missed.
             None => watch = Some(frontend.watch(wanted.namespace_id, wanted.workflow_id, run_id)),
             Some(watch) => {
                 let draining = frontend.router.draining();
                 let over = tokio::select! {
                     waited = timeout_at(wanted.end.at, watch.changed()) => waited.is_err() || wanted.end.has_passed(),
-                    // This node is stopping: the client retries on another one.
+                    // This node is shutting down: end the long poll, so that the client retries on another node.
                     () = draining.wait() => true,
                 };
                 if over && wanted.end.by_client && wanted.end.has_passed() {

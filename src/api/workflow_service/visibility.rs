@@ -101,7 +101,8 @@ async fn list_page(
     Ok((page, next))
 }
 
-/// Reads all shards, then searches them.
+/// Checks the namespace's visibility quota, gets a linearizable read view of every data shard, and runs `search` over
+/// the views on a blocking thread.
 pub(super) async fn search_shards<T: Send + 'static>(
     frontend: &Frontend,
     namespace: &Namespace,

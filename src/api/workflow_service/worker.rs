@@ -57,7 +57,7 @@ pub async fn describe(
     Ok(DescribeWorkerResponse { worker_info: Some(WorkerInfo { worker_heartbeat: Some(found) }) })
 }
 
-/// Counts workers. There are no system workers to exclude.
+/// Counts the workers that match a query. Unlike Temporal, Everstep has no system workers to exclude.
 pub async fn count(frontend: &Frontend, call: Call<CountWorkersRequest>) -> Result<CountWorkersResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let query = WorkerQuery::parse(&call.message.query)?;

@@ -21,7 +21,7 @@ pub async fn update(
 ) -> Result<UpdateWorkflowExecutionOptionsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &call.message;
-    // Temporal treats a missing execution like one without a workflow id.
+    // Temporal reports a missing execution as a missing workflow id.
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let workflow_id = validate::execution(Some(&execution))?.workflow_id.clone();
     validate::length("Identity", &request.identity)?;
@@ -38,7 +38,7 @@ pub async fn update(
     }
 }
 
-/// Checks a change of options, as a call of its own or as an operation after a reset.
+/// Validates a workflow options update, whether it comes from its own RPC, a batch operation or a post-reset operation.
 pub fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask>) -> Result<(), Reject> {
     let mask = mask.ok_or_else(|| Reject::invalid_argument("UpdateMask is required"))?;
     let options = options.ok_or_else(|| Reject::invalid_argument("WorkflowExecutionOptions is required"))?;

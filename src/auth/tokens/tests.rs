@@ -1,4 +1,5 @@
-//! Tokens that are accepted and refused. The ones for ES256 and EdDSA are signed here; ring creates no keys for RS256.
+//! Tests which JWTs are accepted and refused. ES256 and EdDSA tokens are signed during the test; the RS256 token is a
+//! constant, because ring cannot generate RSA keys.
 
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
@@ -9,13 +10,13 @@ use serde_json::json;
 
 use super::*;
 
-/// Modulus of the key `rsa`, whose private part is gone.
+/// Modulus of the RSA test key with the id `rsa`. Its private key was discarded.
 const RSA_MODULUS: &str = "\
     mVq8iZT2S-8vPCnl1feQM8YLb9e-4n9QHZlkzaREahwhuIK-584_JiY_yKUWi17FOkNHMch79grdo5fo634xdKTgJcoGd5I-1RfQ\
     FMRiKyGFe1UZOXSpLnNc-a3liRxl1U2DK0elkmXDRoNGCcJakStoraKu8G8zXFD-nIfigJ3fyQtrfafEbhDQac13rsR-Xeg4fSah\
     LYmt12KpWOIhI-eP_6RgYMBLHLw0Vou-jUoaWUwiX7ngDwtxPrjqenwVhf3qRmLRD4XxIHeFF_SLd4w6NIIfNVJK-dObNjVlsI13\
     dObuEeu9GuFc7RNiU4QBdlTwshKLIn-bhkH2n82NRw";
-/// Signed with it: `{"sub":"joe","exp":4102444800,"permissions":["orders:write"]}`.
+/// A token signed with the RSA test key: `{"sub":"joe","exp":4102444800,"permissions":["orders:write"]}`.
 const RSA_TOKEN: &str = "\
     eyJhbGciOiJSUzI1NiIsInR5cCI6IkpXVCIsImtpZCI6InJzYSJ9.eyJzdWIiOiJqb2UiLCJleHAiOjQxMDI0NDQ4MDAsInBlcm1\
     pc3Npb25zIjpbIm9yZGVyczp3cml0ZSJdfQ.mNcg3CeEaDCRyShB7o2I_MMsrew1CENU_U6iaBapJ7FQ654kRU4crk555Bt5yzT2\
@@ -26,7 +27,7 @@ const RSA_TOKEN: &str = "\
 const LATER: i64 = 4_102_444_800;
 const NOW: i64 = 1_800_000_000;
 
-/// The signer of the test, with a key for each algorithm.
+/// Signs test tokens, with one key for ES256 and one for EdDSA.
 struct Signer {
     random: SystemRandom,
     ecdsa: EcdsaKeyPair,

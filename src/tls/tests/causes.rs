@@ -1,4 +1,4 @@
-//! The explanation of a failed call names what is wrong, on whichever side.
+//! Tests that the explanation of a failed connection names the TLS mistake, whichever side made it.
 
 use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::HealthCheckRequest;
@@ -7,7 +7,8 @@ use tonic::transport::Endpoint;
 use super::*;
 use crate::client::TlsFlags;
 
-/// Calls a port as a command does, with a connection at once and with one at the first use.
+/// Calls a port as a CLI command does, once with an eager and once with a lazy connection. Returns both error
+/// explanations.
 async fn explanations(address: &Uri, flags: &TlsFlags) -> [String; 2] {
     let (connector, endpoint) = (flags.connector(Some(PEER_NAME)).expect("usable"), Endpoint::from(address.clone()));
     let call = async |channel| {

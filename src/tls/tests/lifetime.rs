@@ -1,4 +1,4 @@
-//! Certificates over the years: renewal, further holders, another CA, and what a node says about their end.
+//! Tests certificates over the years: renewal, added nodes and clients, CA rotation, and expiry warnings.
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
@@ -34,7 +34,8 @@ fn snapshot(folder: &TempDir) -> TempDir {
     kept
 }
 
-/// Writes a CA that ends on a day, and a certificate `node-1` for 825 days without a CA key identifier.
+/// Writes a CA that expires on day `end`, and a certificate `node-1` that lasts 825 days and has no authority key
+/// identifier.
 fn short_ca(name: &str, end: i64, usages: Vec<ExtendedKeyUsagePurpose>) -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     let write = |name: &str, text: String| fs_err::write(folder.path().join(name), text).expect("written");
@@ -53,7 +54,7 @@ fn short_ca(name: &str, end: i64, usages: Vec<ExtendedKeyUsagePurpose>) -> TempD
 }
 
 #[test]
-fn renewing_at_each_warning_gains_the_full_time_for_twenty_years() {
+fn each_renewal_gives_full_validity_for_twenty_years() {
     let folder = ca();
     assert!(on_day(&folder, 0).cas().expect("readable")[0].1 > day(3650));
     for number in (812..7300).step_by(812) {
@@ -68,7 +69,7 @@ fn renewing_at_each_warning_gains_the_full_time_for_twenty_years() {
 }
 
 #[test]
-fn an_ca_of_825_days_is_extended_and_its_old_copies_still_fit() {
+fn a_ca_of_825_days_is_extended_and_its_old_copies_still_verify() {
     let folder = short_ca("Everstep authority", 825, Vec::new());
     let old = snapshot(&folder);
     assert!(on_day(&folder, 812).renew().expect("renewed"));
@@ -90,7 +91,7 @@ fn no_certificate_outlives_a_foreign_ca() {
 }
 
 #[test]
-fn the_metrics_have_the_end_of_the_certificate_and_of_the_ca() {
+fn metrics_report_certificate_and_ca_expiry() {
     let folder = short_ca("Our company", 100, Vec::new());
     let (section, recorder) = (section(&folder, "node-1", &folder), PrometheusBuilder::new().build_recorder());
     metrics::with_local_recorder(&recorder, || crate::tls::reload::record_expiry(&section));
