@@ -1,4 +1,6 @@
-//! A task is made and started by one log entry when a worker waits for it (DESIGN §6, half the commits).
+//! Tests poll reservations, which halve the number of Raft commits. If a worker is already polling, the log entry that
+//! creates a task also starts it, and no separate `StartTask` entry is needed
+//! (docs/internals/adr/0006-expected-polls.md).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -28,15 +30,16 @@ use tonic::transport::Channel;
 type Client = WorkflowServiceClient<Channel>;
 
 const PARKED: Duration = Duration::from_millis(300);
-/// Namespace of the polls that come and go.
+/// Namespace for the test whose polls are cancelled shortly after they are sent.
 const LEAVERS: &str = "leavers";
 const STARTS: usize = 50;
-/// A workflow task that nobody answers times out after 10 s.
+/// Just under the workflow task timeout of 10 s, after which a lost task would be dispatched again anyway.
 const BEFORE_TIMEOUTS: Duration = Duration::from_secs(9);
-/// Workflows of a backlog, and polls of the worker that works it off.
+/// Number of workflows in a backlog, and number of concurrent pollers that drain it.
 const BACKLOG: usize = 200;
 const POLLERS: usize = 8;
-/// The server needs a moment to see that a worker is busy, more on a slow machine.
+/// The backlog test is repeated up to this many times, because the server needs a moment to detect a busy worker,
+/// especially on a slow machine.
 const ROUNDS_MAX: usize = 20;
 
 fn queue() -> Option<TaskQueue> {
@@ -105,7 +108,7 @@ async fn events(client: &mut Client, workflow_id: &str) -> Vec<EventType> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workflow_with_one_activity_is_four_log_entries() {
+async fn a_workflow_with_one_activity_needs_four_log_entries() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, mut client) = node(directory.path()).await;
     let first = poll(&client, "default");
@@ -147,7 +150,7 @@ async fn a_workflow_with_one_activity_is_four_log_entries() {
     node.shutdown().await;
 }
 
-/// Polls and closes workflows until none is open. Then cancels the polls that still wait.
+/// Polls for workflow tasks and completes their workflows until none is open. Then cancels the remaining polls.
 async fn work_off(client: &Client, open: usize) {
     let open = Arc::new(AtomicUsize::new(open));
     let mut pollers = JoinSet::new();
@@ -168,7 +171,7 @@ async fn work_off(client: &Client, open: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn most_tasks_of_a_backlog_start_with_the_answer_to_another() {
+async fn most_backlog_tasks_start_in_the_log_entry_that_completes_another_task() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, mut client) = node(directory.path()).await;
     let mut seen = Vec::new();
@@ -179,7 +182,7 @@ async fn most_tasks_of_a_backlog_start_with_the_answer_to_another() {
         let before = entries(&node).await;
         work_off(&client, BACKLOG).await;
         seen.push(entries(&node).await - before);
-        // An entry for each start and each answer would be twice the number of tasks.
+        // Without reservations, each task would need two log entries: one to start it and one to complete it.
         if seen.last().is_some_and(|&entries| entries < BACKLOG as u64 * 3 / 2) {
             return node.shutdown().await;
         }
@@ -195,8 +198,8 @@ async fn come_and_go(client: Client, stop: CancellationToken) {
     }
 }
 
-/// Workflow tasks that the server has answered polls with. What was on its way when its poll went away is lost, as with
-/// any server, so it cannot be counted where it arrives.
+/// Returns the number of workflow tasks that the server has sent to pollers, from its metrics. The client cannot count
+/// them, because a response that is in flight when its poll is cancelled is lost, as with any server.
 fn answered(metrics: &PrometheusHandle) -> usize {
     let text = metrics.render();
     let counts = text.lines().filter(|line| line.starts_with("poll_success{") && line.contains(LEAVERS));
@@ -208,7 +211,7 @@ async fn a_task_started_for_a_poller_that_has_gone_does_not_wait_for_its_timeout
     let directory = tempfile::tempdir().expect("a directory");
     let metrics = PrometheusBuilder::new().install_recorder().expect("the first recorder");
     let (node, mut client) = node(directory.path()).await;
-    // Polls come and go all the time while workflows start.
+    // Keep sending and cancelling polls while the workflows start.
     let stop = CancellationToken::new();
     let leaving = tokio::spawn(come_and_go(client.clone(), stop.clone()));
     let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! A batch operation that signals the idle workflows.
+//! `everstep bench --batch`: runs a batch operation that signals the idle workflows.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use super::load::Bench;
 use super::scenario;
 
 const DESCRIBE_INTERVAL: Duration = Duration::from_millis(200);
-/// Time without a new result after which the operation counts as failed.
+/// The batch operation counts as failed if it makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Signals every idle workflow once. Returns a line about the results.
+/// Signals every idle workflow once. Returns a one-line summary for the report.
 pub(super) async fn signal_idle_workflows(bench: &Bench) -> anyhow::Result<String> {
     let job_id = uuid::Uuid::new_v4().to_string();
     let signal = BatchOperationSignal {

@@ -1,4 +1,4 @@
-//! Connections to the servers.
+//! Opens the benchmark's gRPC connections to the servers.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ pub(super) type Client = WorkflowServiceClient<ApiChannel>;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Connections for starting workflows and for workers. An SDK uses the same for both.
+/// Clients that start workflows, and clients that workers use. With `--style sdk` both share their connections, as in
+/// an SDK.
 pub(super) struct Clients {
     pub(super) starters: Vec<Client>,
     pub(super) workers: Vec<Client>,
@@ -30,7 +31,7 @@ impl Clients {
     }
 }
 
-/// Opens the connections to all addresses, in turn.
+/// Opens `--connections` connections to each address. Neighbors in the result go to different addresses.
 async fn clients(options: &Options) -> anyhow::Result<Vec<Client>> {
     let connector = ApiConnector::new(&options.tls, &options.key)?;
     let mut clients = Vec::new();

@@ -21,7 +21,7 @@ impl Histogram {
         self.0 += &other.0;
     }
 
-    /// Returns 0 without values.
+    /// Returns the latency in milliseconds at a quantile between 0 and 1, or 0 if the histogram is empty.
     pub(super) fn percentile(&self, share: f64) -> f64 {
         self.0.value_at_quantile(share) as f64 / 1000.0
     }

@@ -56,7 +56,7 @@ fn table(page: &mut String, report: &Report) {
 
 fn timeline(level: &Level) -> Option<Line> {
     let counts = &level.windows.first()?.counts;
-    // The last second is incomplete.
+    // Leave the last, incomplete second out of the plot.
     let whole = counts.timeline.len().min(counts.seconds as usize);
     let points = counts.timeline[..whole].iter().enumerate().map(|(second, &count)| (second as f64, count as f64));
     Some(Line { name: level.name.clone(), points: points.collect() })
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plot_without_points_is_still_a_picture() {
+    fn an_empty_plot_is_still_an_svg() {
         let svg = plot(&[Line { name: "<a>".into(), points: Vec::new() }]);
         assert!(svg.starts_with("<svg") && svg.ends_with("</svg>") && svg.contains("&lt;a&gt;"));
     }

@@ -1,4 +1,8 @@
-//! Starts workflows and measures their latency from the time at which each was due.
+//! Starts the benchmark's workflows and measures their latency.
+//!
+//! A closed loop keeps a fixed number of workflows running. An open loop starts workflows at a fixed rate, however slow
+//! the server is. Latency counts from the time at which a start was due, not from the time at which it was sent, so a
+//! start that is sent late does not look fast.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -23,7 +27,7 @@ use super::recorder::Recorder;
 use super::scenario::{self, Plan, Scenario};
 use super::updates;
 
-/// Time after which a workflow counts as failed.
+/// A workflow that has not completed after this long counts as failed.
 const WORKFLOW_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a failed start, so that a server that refuses starts is not flooded.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -55,7 +59,7 @@ pub(super) struct Bench {
     clients: Vec<Client>,
     worker_clients: Vec<Client>,
     next: AtomicU64,
-    /// Number of idle workflows that have completed their first task and now wait forever.
+    /// Number of `--idle` workflows that have completed their first task, after which they wait forever.
     idle: AtomicUsize,
     running: Mutex<HashMap<String, Running>>,
     pub(super) histories: Histories,
@@ -88,13 +92,14 @@ impl Bench {
         self.clients[turn % self.clients.len()].clone()
     }
 
-    /// Returns the number and client of a poller's connection. The pollers of each queue are spread over all connections.
+    /// Returns the index and the client of the connection that a poller uses. Each task queue's pollers are spread over
+    /// all connections.
     pub(super) fn worker_client(&self, poller: usize) -> (usize, Client) {
         let connection = (poller + poller / self.options.task_queues) % self.worker_clients.len();
         (connection, self.worker_clients[connection].clone())
     }
 
-    /// Returns the task queue of a workflow or poller.
+    /// Returns the task queue for the workflow or poller with this number, round robin.
     pub(super) fn queue(&self, number: usize) -> String {
         match self.options.task_queues {
             1 => self.plan.queue.clone(),
@@ -107,7 +112,8 @@ impl Bench {
         self.idle.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits until `count` idle workflows have completed their first task, or until there is no more progress.
+    /// Waits until `count` idle workflows have completed their first task, or until progress stalls. Returns how many
+    /// have.
     pub(super) async fn wait_until_idle(&self, count: usize) -> usize {
         let mut seen = (self.idle.load(Ordering::Relaxed), Instant::now());
         while seen.0 < count && seen.1.elapsed() < WORKFLOW_TIMEOUT {
@@ -124,9 +130,10 @@ impl Bench {
     pub(super) fn completed(&self, workflow_id: &str) {
         let known = self.running.lock().remove(workflow_id);
         self.recorder.completed(known.as_ref().map(|known| known.due));
-        // No starter waits for the workflows of the backlog.
+        // Only workflows of the measured load have a starter that waits for them; `--backlog` workflows, for example,
+        // do not.
         let Some(known) = known else { return };
-        // Fails if the starter has timed out.
+        // The send fails if the starter has already timed out.
         known.completed.send(()).ok();
     }
 
@@ -147,7 +154,8 @@ impl Bench {
         done
     }
 
-    /// Returns whether the client that has started this workflow asks the server for its result, and records it then.
+    /// Returns true if the workflow's starter long-polls for the result. The starter then records the completion, so
+    /// the worker must not.
     pub(super) fn awaits_result(&self, workflow_id: &str) -> bool {
         self.options.is_like_sdk() && self.running.lock().contains_key(workflow_id)
     }

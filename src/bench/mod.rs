@@ -6,9 +6,10 @@
 //!    └ open loop: starts workflows at fixed times; latency counts from the time at which a start was due ◄─────────────┘
 //! ```
 //!
-//! A workflow counts as completed once its client has the result; with `--style raw`, once the server has acknowledged its last workflow
-//! task. The generator uses only the server's public API; for the cost it reads /proc,
-//! data directories and metrics, if they are given.
+//! A workflow counts as completed once its client has the result. With `--style raw` no client waits for results, and a
+//! workflow counts once the server has acknowledged its last workflow task. The load uses only the server's public API.
+//! To report the server's cost, the benchmark also reads /proc, data directories and metrics, if `--pid`, `--data-dir`
+//! and `--metrics` name them.
 
 mod batch;
 mod connect;
@@ -86,7 +87,7 @@ async fn workflows(options: Options, output: Output) -> anyhow::Result<()> {
     report.finish(&options)
 }
 
-/// Creates what has to exist before the measurement, and starts the workers.
+/// Creates the backlog, the idle workflows and the schedules that the options ask for, and starts the workers.
 async fn prepare(bench: &Arc<load::Bench>, output: Output, stop: &CancellationToken) -> anyhow::Result<JoinHandle<()>> {
     let options = &bench.options;
     let begun = Instant::now();
@@ -115,7 +116,7 @@ async fn prepare(bench: &Arc<load::Bench>, output: Output, stop: &CancellationTo
     Ok(workers)
 }
 
-/// Measures the load until `period` ends. Returns its output too.
+/// Measures the load while the future `period` runs. Returns the measurement and the future's output.
 async fn measure<T>(bench: &load::Bench, period: impl Future<Output = T>) -> anyhow::Result<(Window, T)> {
     let before = process::Usage::of(&bench.options)?;
     bench.recorder.take();

@@ -31,9 +31,11 @@ pub(super) enum What {
 
 #[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// As the SDKs at their defaults: one connection, gzip, two pollers of each kind, sticky queues, eager activities, waiting for results
+    /// Like the SDKs with their defaults: one connection, gzip, two pollers of each kind, sticky queues, eager
+    /// activities, waiting for results
     Sdk,
-    /// As fast as the API allows: eight connections, sixteen pollers of each kind, whole histories, no waiting for results
+    /// As fast as the API allows: eight connections, sixteen pollers of each kind, full histories, no waiting for
+    /// results
     Raw,
 }
 
@@ -41,17 +43,18 @@ pub enum Style {
 pub enum Shape {
     /// One activity; 32 in flight
     Hello,
-    /// Five activities with 1 KB, one after the other; 32 in flight
+    /// Five sequential activities with 1 KB payloads; 32 in flight
     Order,
     /// A hundred activities at the same time; 2 in flight
     Fanout,
-    /// Ten children at the same time, with one activity each; 4 in flight
+    /// Ten parallel child workflows with one activity each; 4 in flight
     Children,
     /// Twenty updates, one after the other; 8 in flight
     Updates,
 }
 
-/// Returns the defaults of a flag for hello, order, fanout, children and updates.
+/// Pairs each `--shape` with the default that it gives a flag. `values` is in the order hello, order, fanout, children,
+/// updates.
 fn by_shape(values: [&'static str; 5]) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let shapes = ["hello", "order", "fanout", "children", "updates"];
     shapes.into_iter().zip(values).map(|(shape, value)| ("shape", shape, value))
@@ -72,7 +75,7 @@ pub struct Options {
     pub tls: TlsFlags,
     #[command(flatten)]
     pub key: KeyFlag,
-    /// An existing namespace.
+    /// Namespace in which the workflows run. It must exist.
     #[arg(long, default_value = "default")]
     pub namespace: String,
     /// How clients and workers behave.
@@ -88,13 +91,13 @@ pub struct Options {
     /// Number of activities, timers, signals, updates, children or markers per workflow; with 0, workflows complete at once.
     #[arg(long, default_value_t = 1, default_value_ifs = by_shape(["1", "5", "100", "10", "20"]))]
     pub steps: usize,
-    /// Closed loop: number of workflows running at the same time. Several values, separated by commas, are measured one after the other.
-    /// With 0, there are only those that schedules start.
+    /// Closed loop: number of workflows running at the same time. Several values, separated by commas, are measured one
+    /// after the other. With 0, only schedules start workflows.
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "64")]
     #[arg(default_value_ifs = by_shape(["32", "32", "2", "4", "8"]))]
     pub in_flight: Vec<usize>,
-    /// Open loop instead: starts per second, at fixed times. Latency is counted from the time at which a start was due. Several values are
-    /// separated by commas.
+    /// Use an open loop instead, with this many workflow starts per second. Latency is counted from the time at which a
+    /// start was due. Several values, separated by commas, are measured one after the other.
     #[arg(long, value_name = "PER-SECOND", value_delimiter = ',')]
     pub rate: Vec<f64>,
     /// Duration of one measurement.
@@ -116,31 +119,36 @@ pub struct Options {
     /// Number of task queues over which workflows and polls are spread.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub task_queues: usize,
-    /// Number of HTTP/2 connections to each address. With `--style raw`, the default is 4, and workers have as many of their own.
+    /// Number of HTTP/2 connections to each address. With `--style raw` the default is 4, and the workers open the same
+    /// number again.
     #[arg(long, value_name = "N", default_value_t = 1, default_value_if("style", "raw", "4"))]
     pub connections: usize,
     /// Size of each input, result and signal in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 64, default_value_ifs = by_shape(["16", "1024", "64", "64", "64"]))]
     pub payload: usize,
-    /// Compress requests and accept compressed responses, also with `--style raw`. Payloads are random, like encrypted ones.
+    /// Compress requests and accept compressed responses, even with `--style raw`. Payloads are random bytes, so they
+    /// compress as badly as encrypted data.
     #[arg(long)]
     pub gzip: bool,
-    /// Number of workflows to open before the measurement that then wait forever.
+    /// Number of idle workflows to start before the measurement. They stay open and wait forever.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub idle: usize,
-    /// Number of workflows to start before there are workers. They complete during the measurement and are counted.
+    /// Number of workflows to start before any worker polls. They complete during the measurement and are counted.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub backlog: usize,
-    /// After the measurements, signal the idle workflows with a batch operation, and measure the same load meanwhile.
+    /// After the measurements, signal the idle workflows with a batch operation, and measure the load again while it
+    /// runs.
     #[arg(long, requires = "idle")]
     pub batch: bool,
-    /// Number of schedules to create before the measurement. Their times are spread evenly, and they are deleted at the end.
+    /// Number of schedules to create before the measurement. Their start times are spread evenly over
+    /// --schedule-interval, and they are deleted at the end.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub schedules: usize,
-    /// Time between two workflows of a schedule.
+    /// Interval at which each schedule starts a workflow.
     #[arg(long, value_name = "TIME", default_value = "100m", value_parser = duration::parse_argument)]
     pub schedule_interval: Duration,
-    /// Prometheus addresses of the servers, to count fsyncs of the log (Everstep only). Repeatable, or separated by commas.
+    /// Prometheus addresses of the servers, to count Raft log fsyncs (Everstep only). Repeatable, or separated by
+    /// commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub metrics: Vec<String>,
     /// Server processes on this machine, to measure CPU, memory and disk writes. Repeatable, or separated by commas.

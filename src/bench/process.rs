@@ -1,4 +1,5 @@
-//! Measures the resources that the servers' processes use, from /proc.
+//! Measures the servers' resource usage: CPU, memory and disk writes from /proc, disk space from their data
+//! directories, and fsyncs from their metrics.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,11 +18,11 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Usage {
     pub(super) cpu: Duration,
-    /// Current memory, not a difference.
+    /// Resident memory at the end of a measurement. The other figures are differences between its start and its end.
     pub(super) memory_bytes: u64,
     pub(super) written_bytes: u64,
     pub(super) disk_bytes: u64,
-    /// Number of fsyncs of the log.
+    /// Number of Raft log fsyncs.
     pub(super) fsyncs: u64,
     known: bool,
     disk_known: bool,
@@ -53,7 +54,7 @@ impl Usage {
         let statm = fs_err::read_to_string(format!("/proc/{pid}/statm"))?;
         let pages: u64 = statm.split_whitespace().nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default();
         self.memory_bytes += pages * PAGE;
-        // Readable only by the same user.
+        // Only the process's owner can read /proc/PID/io. For other users, the written bytes count as 0.
         let io = fs_err::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
         let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
         self.written_bytes += written.unwrap_or_default();
@@ -95,7 +96,8 @@ pub(super) fn cpu(pid: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND))
 }
 
-/// Returns the number of fsyncs, from the count of the histogram of their durations.
+/// Scrapes a node's metrics and returns its number of Raft log fsyncs, which is the sample count of the fsync latency
+/// histogram.
 fn fsyncs(address: &str) -> anyhow::Result<u64> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(SCRAPE_TIMEOUT))?;

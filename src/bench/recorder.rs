@@ -1,4 +1,4 @@
-//! Records what the benchmark measures, in consecutive periods.
+//! Collects the benchmark's counters and latency histograms, one measurement period at a time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,12 +13,14 @@ pub(super) struct Counts {
     since: Instant,
     pub(super) seconds: f64,
     pub(super) completed: u64,
-    /// State changes of the server that clients have seen: starts, tasks received and answered, signals, updates.
+    /// Number of state transitions that clients have seen: workflow starts, tasks received, tasks completed, signals
+    /// and updates.
     pub(super) transitions: u64,
     pub(super) start: Histogram,
     pub(super) schedule_to_start: Histogram,
     pub(super) end_to_end: Histogram,
-    /// Time from a schedule's nominal time until a worker has the workflow's first task.
+    /// Delay between the time at which a schedule was due and the time at which a worker received the workflow's first
+    /// task.
     pub(super) lateness: Histogram,
     pub(super) errors: BTreeMap<String, u64>,
     last_completion: Instant,
@@ -114,13 +116,13 @@ impl Recorder {
         self.with(|counts| *counts.errors.entry(name).or_default() += 1);
     }
 
-    /// Returns the completions and errors of the current period.
+    /// Returns the numbers of completed workflows and of errors so far in the current measurement period.
     pub(super) fn peek(&self) -> (u64, u64) {
         let counts = self.counts.lock();
         (counts.completed, counts.errors_total())
     }
 
-    /// Ends the current period and starts the next. Returns the results of the one that ended.
+    /// Ends the current measurement period, returns its results, and starts a new period.
     pub(super) fn take(&self) -> Counts {
         let mut counts = self.counts.lock();
         let mut taken = std::mem::replace(&mut *counts, Counts::new());

@@ -1,4 +1,4 @@
-//! Results as text, JSON and HTML.
+//! Reports benchmark results as text, JSON and HTML.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ pub(super) struct Window {
     pub(super) usage: Usage,
 }
 
-/// All measurements of one load.
+/// All measurements at one load level, such as 64 workflows in flight.
 pub(super) struct Level {
     pub(super) name: String,
     pub(super) windows: Vec<Window>,
@@ -30,7 +30,8 @@ pub(super) struct Report {
     output: Output,
 }
 
-/// A number computed from a measurement, or `None` if it was not measured. The names are also keys of the JSON file.
+/// A figure in the report. `of` computes it from a measurement, and returns `None` if it was not measured. Metric names
+/// are also the keys in the JSON report.
 pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
@@ -104,7 +105,7 @@ const SHOWN_IF_KNOWN: &[&str] = &[
     "disk a workflow",
 ];
 
-/// Lateness of the workflows that schedules have started.
+/// Returns a quantile of the delay with which schedules started their workflows, or `None` if they started none.
 fn lateness(window: &Window, share: f64) -> Option<f64> {
     (!window.counts.lateness.is_empty()).then(|| window.counts.lateness.percentile(share))
 }
@@ -114,7 +115,7 @@ fn per_workflow(window: &Window, total: f64) -> Option<f64> {
 }
 
 impl Level {
-    /// Returns the median of all measurements.
+    /// Returns a metric's median over all measurements at this load level.
     pub(super) fn median(&self, metric: &Metric) -> Option<f64> {
         let mut values: Vec<f64> = self.windows.iter().filter_map(metric.of).collect();
         values.sort_by(f64::total_cmp);
@@ -162,7 +163,7 @@ impl Report {
         line
     }
 
-    /// Adds a level and prints its medians.
+    /// Adds a load level's results to the report and prints their medians.
     pub(super) fn add(&mut self, level: Level) -> anyhow::Result<()> {
         self.output.step(&self.line(&level))?;
         self.levels.push(level);

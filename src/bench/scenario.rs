@@ -1,4 +1,4 @@
-//! Workflows of the benchmark. They decide their next commands from the history alone.
+//! The benchmark's workflows. They keep no state: each workflow task computes its commands from the history alone.
 
 use prost_types::Duration;
 use proto::temporal::api::command::v1::command::Attributes;
@@ -22,21 +22,21 @@ pub enum Scenario {
     Timers,
     /// Signals from the client
     Signals,
-    /// Updates, each of which the client waits for
+    /// Updates, one after the other; the client waits for each result
     Updates,
     /// Child workflows, one after the other
     Children,
-    /// Child workflows of one activity, all at the same time
+    /// Parallel child workflows with one activity each
     ParallelChildren,
     /// Long histories: all markers in one workflow task, then an activity
     Long,
 }
 
-/// Type of workflows that complete at once.
+/// Workflow type of children that complete at once.
 const CHILD: &str = "bench-child";
-/// Type of workflows with one activity.
+/// Workflow type of children that run one activity.
 const WORKING_CHILD: &str = "bench-working-child";
-/// Type of workflows that wait forever.
+/// Workflow type of the `--idle` workflows, which wait forever.
 pub(super) const IDLE: &str = "bench-idle";
 pub(super) const WORKFLOW: &str = "bench";
 
@@ -44,7 +44,7 @@ pub(super) const WORKFLOW: &str = "bench";
 const TIMER: Duration = Duration { seconds: 0, nanos: 1_000_000 };
 const ACTIVITY_TIMEOUT: Duration = Duration { seconds: 60, nanos: 0 };
 
-/// Scenario of the workflows, with its settings.
+/// What each benchmark workflow does: the scenario, its number of steps, the task queue and the payloads.
 pub(super) struct Plan {
     pub(super) scenario: Scenario,
     pub(super) steps: usize,
@@ -146,7 +146,7 @@ impl Plan {
         )
     }
 
-    /// Returns true if a task contains the last updates of its workflow.
+    /// Returns true if the updates that have `arrived` with a workflow task are the last that the workflow expects.
     pub(super) fn is_last_update(&self, events: &[HistoryEvent], arrived: &[Message]) -> bool {
         let completed = EventType::WorkflowExecutionUpdateCompleted as i32;
         events.iter().filter(|event| event.event_type == completed).count() + arrived.len() >= self.steps
@@ -173,7 +173,7 @@ pub(super) fn task_queue(name: &str) -> TaskQueue {
 
 pub(super) fn payloads(bytes: usize) -> Payloads {
     let metadata = [("encoding".to_owned(), bytes::Bytes::from_static(b"binary/plain"))].into_iter().collect();
-    // Random, because compression would otherwise distort the results.
+    // Use random bytes, because compressible payloads would distort the results.
     let data: Vec<u8> = (0..bytes).map(|_| rand::random()).collect();
     Payloads { payloads: vec![Payload { metadata, data: data.into(), ..Default::default() }] }
 }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn each_scenario_ends() {
+    fn every_scenario_completes_its_workflow() {
         let plan = |scenario, steps| Plan { scenario, steps, queue: "q".into(), payloads: payloads(3) };
         use EventType::{ActivityTaskCompleted as Done, ActivityTaskScheduled as Scheduled};
         let plan = |scenario, steps| {

@@ -1,4 +1,4 @@
-//! Schedules that start workflows of the benchmark.
+//! `everstep bench --schedules`: creates and deletes schedules that start benchmark workflows.
 
 use std::future::Future;
 use std::time::{Duration, SystemTime};
@@ -18,12 +18,12 @@ use tonic::Status;
 use super::load::Bench;
 use super::scenario::{self, task_queue};
 
-/// Number of calls at the same time.
+/// Number of concurrent requests that create or delete schedules.
 const PARALLEL_CALLS: usize = 64;
-/// Time after which schedules end that an interrupted benchmark has left behind.
+/// Schedules expire after this long, so that an interrupted benchmark does not leave them running forever.
 const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Creates the schedules, with their times spread evenly over the interval. Returns the number of successes.
+/// Creates the schedules, with their start times spread evenly over the interval. Returns how many were created.
 pub(super) async fn create(bench: &Bench) -> usize {
     let interval = bench.options.schedule_interval.as_secs();
     let end = SystemTime::now() + LIFETIME;
@@ -75,7 +75,7 @@ pub(super) async fn delete(bench: &Bench) {
     .await;
 }
 
-/// Calls the server for every schedule. Returns the number of successes.
+/// Sends one request per schedule, and records failures under `name`. Returns how many requests succeeded.
 async fn each<F: Future<Output = Result<(), Status>>>(bench: &Bench, name: &str, call: impl Fn(usize) -> F) -> usize {
     let results = futures::stream::iter(0..bench.options.schedules).map(call).buffer_unordered(PARALLEL_CALLS);
     let count = |successes, result: Result<(), Status>| async move {
@@ -90,7 +90,8 @@ async fn each<F: Future<Output = Result<(), Status>>>(bench: &Bench, name: &str,
     results.fold(0, count).await
 }
 
-/// Returns the time at which a schedule had to start this workflow.
+/// Returns the time at which a schedule was due to start the workflow with this history, or `None` if no schedule
+/// started it.
 pub(super) fn nominal_time(events: &[HistoryEvent]) -> Option<SystemTime> {
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &events.first()?.attributes else {
         return None;

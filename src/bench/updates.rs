@@ -1,4 +1,4 @@
-//! Workflow updates: the client's request, and the worker's answer.
+//! Workflow updates in the benchmark: the client's request and the worker's response.
 
 use prost::{Message as _, Name};
 use proto::temporal::api::command::v1::command::Attributes;
@@ -9,7 +9,8 @@ use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
 use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
-/// Accepts and completes an update. Returns the commands in order, and adds the messages that they refer to.
+/// Accepts and completes an update. Appends both protocol messages to `messages`, and returns the commands that refer
+/// to them.
 pub(super) fn handle(update: &Message, payloads: &Payloads, messages: &mut Vec<Message>) -> Vec<Command> {
     let body = update.body.as_ref().map(|body| body.value.as_slice()).unwrap_or_default();
     let Ok(request) = Request::decode(body) else { return Vec::new() };

@@ -1,4 +1,5 @@
-//! The workers. Like the SDKs, they keep a fixed number of polls waiting and answer tasks in the background.
+//! The benchmark's workers. Like SDK workers, they keep a fixed number of polls open and process tasks in the
+//! background.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -27,12 +28,12 @@ use super::updates;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Defaults of the Go SDK.
+/// This constant and the next two are the Go SDK's defaults.
 const STICKY_TIMEOUT: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
 const EAGER_ACTIVITIES_MAX: usize = 3;
 const ACTIVITIES_PER_SECOND: f64 = 100_000.0;
 
-/// One loop of polls. Like an SDK's worker, it answers over the same connection.
+/// A poll loop. Like an SDK worker, it completes each task over the connection on which it polled.
 #[derive(Clone)]
 struct Poller {
     bench: Arc<Bench>,
@@ -42,7 +43,7 @@ struct Poller {
     identity: String,
 }
 
-/// Runs until `stop`.
+/// Starts the workflow and activity pollers, which run until `stop` is cancelled.
 pub(super) fn start(bench: &Arc<Bench>, stop: &CancellationToken) -> JoinHandle<()> {
     let polls = TaskTracker::new();
     let options = &bench.options;
@@ -109,7 +110,8 @@ impl Poller {
         }
     }
 
-    /// Returns the next task of the run, if it comes with the response.
+    /// Processes and completes a workflow task. Returns the run's next workflow task if the server's response includes
+    /// it.
     async fn answer_workflow_task(&self, task: PollWorkflowTaskQueueResponse) -> Option<PollWorkflowTaskQueueResponse> {
         let received = SystemTime::now();
         let WorkflowExecution { workflow_id, run_id } = task.workflow_execution.clone().unwrap_or_default();
@@ -258,7 +260,8 @@ fn with_timeout<T>(message: T) -> Request<T> {
     request
 }
 
-/// Returns the time since then. Exact only if the server's and this machine's clocks agree.
+/// Returns the time elapsed since a server timestamp. It is exact only if the server's clock agrees with this
+/// machine's.
 fn since(time: Option<Timestamp>) -> Duration {
     let time = time.and_then(|time| SystemTime::try_from(time).ok());
     time.and_then(|time| time.elapsed().ok()).unwrap_or_default()

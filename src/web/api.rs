@@ -1,4 +1,8 @@
-//! Temporal's API and the operators' service as the user of a page may call them: the functions that serve gRPC clients too.
+//! Lets page handlers call Temporal's API and the admin service with the logged-in user's permissions.
+//!
+//! The requests go, within the process, to the same handlers that serve gRPC clients, so the web UI shares their
+//! validation, RBAC and audit log. `Api` attaches the user's `Grant` to each request, and refuses the request if the
+//! user has no role that could allow it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -26,38 +30,38 @@ const WORKFLOWS: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATORS: &str = "temporal.api.operatorservice.v1.OperatorService";
 const ADMIN: &str = "everstep.admin.v1.Admin";
 
-/// Shorter than the time for a page, so that the error of a call is shown.
+/// Timeout of each RPC. It is shorter than the page timeout, so that the user sees the RPC's own error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Services of this node.
+/// This node's services, which the web UI calls within the process.
 pub struct Services {
     pub workflows: Arc<dyn WorkflowService>,
     pub operators: Arc<dyn OperatorService>,
     pub admin: Arc<dyn Admin>,
     pub inspect: Arc<dyn Inspect>,
     pub caches: Caches,
-    /// Absent: every user may do everything.
+    /// `None` if authentication is off, so that every user may do everything.
     pub authenticator: Option<Arc<Authenticator>>,
-    /// Absent: changes are not recorded.
+    /// `None` if no audit log is configured.
     pub audit: Option<Arc<AuditLog>>,
 }
 
-/// The API for one user.
+/// A handle that sends requests on behalf of one web UI user.
 #[derive(Clone)]
 pub(super) struct Api {
     pub(super) services: Arc<Services>,
-    /// `None` if nobody needs a login.
+    /// The logged-in user, or `None` if authentication is off.
     caller: Option<Arc<Caller>>,
     client: Option<Client>,
 }
 
 impl Api {
-    /// Returns the API for a user without a login, if that is enough.
+    /// Returns the API for an anonymous user, or `None` if the server requires a login.
     pub(super) fn open(services: &Arc<Services>, client: Option<Client>) -> Option<Self> {
         services.authenticator.is_none().then(|| Self { services: services.clone(), caller: None, client })
     }
 
-    /// Returns the API for the user with this API key, token or session.
+    /// Authenticates an API key, token or session, and returns the API for its user.
     pub(super) async fn log_in(
         services: &Arc<Services>,
         client: Option<Client>,
@@ -70,13 +74,13 @@ impl Api {
         Ok(Self { services: services.clone(), caller: Some(caller), client })
     }
 
-    /// Returns the name under which changes are recorded in histories.
+    /// Returns the identity, such as `joe@web`, that workflow histories record for this user's changes.
     pub(super) fn identity(&self) -> String {
         let name = self.caller.as_ref().map(|caller| caller.name.as_str()).filter(|name| !name.is_empty());
         format!("{}@web", name.unwrap_or("someone"))
     }
 
-    /// Returns true if the user may make this call of Temporal's API in the namespace.
+    /// Returns true if the user's roles allow this `WorkflowService` method in the namespace.
     pub(super) fn may(&self, method: &str, namespace: &str) -> bool {
         self.is_granted(&format!("/{WORKFLOWS}/{method}"), |grant| grant.allows(namespace))
     }
@@ -97,12 +101,13 @@ impl Api {
         }
     }
 
-    /// Creates the user's request for a call of the workflow service.
+    /// Wraps a `WorkflowService` message in a request that carries the user's permissions.
     pub(super) fn workflow_request<T: Message + Name>(&self, message: T) -> Result<Request<T>, Status> {
         self.request(&format!("/{WORKFLOWS}/{}", method_of::<T>()), message)
     }
 
-    /// Creates a request of the user that ends before the page's time is over.
+    /// Wraps a message in a request with a timeout, the user's grant and the client's address. Fails if the user has no
+    /// role for the method at `path`.
     fn request<T: Message + Name>(&self, path: &str, message: T) -> Result<Request<T>, Status> {
         let mut request = Request::new(message);
         request.set_timeout(CALL_TIMEOUT);
@@ -117,7 +122,8 @@ impl Api {
         Ok(request)
     }
 
-    /// Returns the error for a call for which the user has no role. A change is recorded in the audit log.
+    /// Returns PermissionDenied for a request that the user has no role for. If the request would have changed
+    /// something, records the attempt in the audit log.
     fn refuse<T: Message + Name>(&self, path: &str, message: &T) -> Status {
         if let (Some(log), Some(caller), true) = (&self.services.audit, &self.caller, Access::of(path).is_change()) {
             log.begin(message, &caller.name, self.client.as_ref()).end(Code::PermissionDenied);
@@ -125,7 +131,7 @@ impl Api {
         Status::permission_denied("Request unauthorized.")
     }
 
-    /// Returns the events of a run from one on, up to another one.
+    /// Returns a run's history events whose ids are in `range`, reading as many pages as needed.
     pub(super) async fn events(
         &self,
         namespace: &str,
@@ -141,7 +147,7 @@ impl Api {
                 ..Default::default()
             };
             let mut request = self.workflow_request(message)?;
-            // Without the events of a workflow task that is only being tried.
+            // Identify as Temporal's UI, so that the history omits the unstored events of a transient workflow task.
             request.metadata_mut().insert("client-name", MetadataValue::from_static("temporal-ui"));
             request.extensions_mut().insert(FromEvent(next));
             let page = self.services.workflows.get_workflow_execution_history(request).await?.into_inner();
@@ -155,13 +161,13 @@ impl Api {
         Ok(events)
     }
 
-    /// Returns the state of the cluster, for every user who may read all of it.
+    /// Returns the cluster's status. The user needs the cluster-wide read role, as for `GetClusterInfo`.
     pub(super) async fn cluster_status(&self) -> Result<admin::ClusterStatusResponse, Status> {
         let request = self.request(&format!("/{WORKFLOWS}/GetClusterInfo"), admin::ClusterStatusRequest {})?;
         Ok(self.services.admin.cluster_status(request).await?.into_inner())
     }
 
-    /// Returns what is quarantined under an id, for every user who may read the namespace.
+    /// Returns the quarantine records for an id, such as a workflow id. Users who may not read the namespace get none.
     pub(super) async fn quarantined(&self, namespace: &str, id: &str) -> Result<Vec<admin::Quarantined>, Status> {
         if !self.may("DescribeWorkflowExecution", namespace) {
             return Ok(Vec::new());
@@ -172,7 +178,7 @@ impl Api {
     }
 }
 
-/// Defines a method for each call.
+/// Defines an `Api` method for each listed RPC, which sends the request with the user's permissions.
 macro_rules! calls {
     ($services:ident, $service:ident, $module:ident { $($method:ident($request:ident) -> $response:ident;)* }) => {
         impl Api {

@@ -1,4 +1,5 @@
-//! Style and scripts of the pages. Their paths contain a hash of all of them, so browsers can keep them for ever.
+//! Serves the web UI's stylesheet, icon and scripts, which are compiled into the binary. Their URLs contain a hash of
+//! all assets, so browsers can cache them forever.
 
 use std::sync::LazyLock;
 

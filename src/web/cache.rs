@@ -1,5 +1,8 @@
-//! Keeps results that may take longer than a page can wait, such as the count of a million workflows. The page then shows the last
-//! result, and its next update has the new one.
+//! Caches results that may take longer to compute than a page can wait, such as the count of a million workflows.
+//!
+//! An expired result is recomputed in a background task, and concurrent requests for the same key share that task. A
+//! page waits for it briefly and otherwise shows the previous result. The task runs on, so a later live update of the
+//! page gets the new result.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -10,16 +13,16 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 
-/// A result is kept for this many times as long as it took, so that open pages cost little.
+/// A result stays valid for this many times as long as it took to compute, so that pages left open cause little load.
 const VALID_FACTOR: u32 = 20;
 
-/// `None`: the first result is not there yet.
+/// The latest result for a key, or `None` while its first result is still being computed.
 pub(super) type Cached<V> = Option<Result<Arc<V>, Status>>;
 
 pub(super) struct Cache<V> {
     entries: Arc<Mutex<HashMap<String, Entry<V>>>>,
     entries_max: usize,
-    /// Least and most time for which a result is kept.
+    /// Minimum and maximum time for which a result stays valid.
     valid: (Duration, Duration),
 }
 
@@ -34,7 +37,8 @@ impl<V: Send + Sync + 'static> Cache<V> {
         Self { entries: Arc::default(), entries_max, valid }
     }
 
-    /// Returns the result for a key. If it is outdated, `load` gets a new one, for which the caller waits at most `wait`.
+    /// Returns the latest result for a key. If it has expired, runs `load` in the background and waits at most `wait`
+    /// for the new result.
     pub(super) async fn get(
         &self,
         key: &str,
@@ -82,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_result_is_shown_until_a_slow_one_has_come() {
+    async fn the_previous_result_is_returned_while_a_slow_load_runs() {
         let (cache, long) = (Cache::new(1, (Duration::ZERO, Duration::ZERO)), Duration::from_secs(60));
         let value = |cached: Cached<u8>| cached.map(|result| *result.expect("no error"));
         assert_eq!(value(cache.get("a", long, async { Ok(1) }).await), Some(1));

@@ -1,5 +1,5 @@
-//! Converts messages of Temporal's API to readable text. Payloads with JSON keep their exact text. Others are described by encoding
-//! and size; a codec server can decode them in the browser.
+//! Converts Temporal API messages to readable text. JSON payloads keep their exact text. Other payloads are shown as
+//! their encoding and size, and the browser can have a codec server decode them.
 
 use std::fmt::Write;
 
@@ -14,9 +14,9 @@ use super::format::bytes;
 use super::frame::is_hidden;
 use crate::effects::json;
 
-/// Key of the object that stands for a payload, whose value is the payload as protobuf JSON.
+/// Marks a payload in a JSON tree: the payload's protobuf JSON is wrapped in an object with this single key.
 const PAYLOAD: &str = "\u{0}payload";
-/// Maximum size of a payload in one line.
+/// Maximum number of payload bytes shown in a one-line summary.
 const LINE_BYTES_MAX: usize = 200;
 
 /// Converts a message for [`lines`] and [`one_line`]. A type missing in the descriptor pool becomes `null`.
@@ -28,7 +28,8 @@ fn encoding(payload: &Payload) -> &[u8] {
     payload.metadata.get("encoding").map_or(&[], |encoding| encoding)
 }
 
-/// Returns the text of a payload with JSON. Characters that a page cannot show are escaped, which keeps their meaning.
+/// Returns a JSON payload's text, or `None` for other encodings. Control and text direction characters become `\uXXXX`
+/// escapes, which mean the same in JSON.
 pub(super) fn json_text(payload: &Payload) -> Option<String> {
     let text = match encoding(payload) {
         b"binary/null" => "null",
@@ -45,7 +46,7 @@ pub(super) fn json_text(payload: &Payload) -> Option<String> {
     Some(shown)
 }
 
-/// Returns the value of a payload with JSON, such as a search attribute; otherwise `null`. Large numbers lose digits.
+/// Parses a JSON payload, such as a search attribute. Returns `null` for other encodings. Large numbers lose precision.
 pub(super) fn value(payload: &Payload) -> Value {
     json_text(payload).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
 }
@@ -55,7 +56,7 @@ fn description(payload: &Payload) -> String {
     format!("({}, {})", truncate(&encoding, LINE_BYTES_MAX), bytes(payload.data.len() as i64))
 }
 
-/// Shows a payload, or only its beginning if it is larger than `bytes_max`. The script adds a button that copies a whole one.
+/// Renders a payload, truncated to `bytes_max`. The browser adds a copy button only to payloads that are not truncated.
 pub(super) fn show(payload: &Payload, bytes_max: usize) -> Markup {
     html! {
         @match json_text(payload) {
@@ -67,7 +68,7 @@ pub(super) fn show(payload: &Payload, bytes_max: usize) -> Markup {
     }
 }
 
-/// Marks each Payload, and leaves out empty messages.
+/// Wraps each payload in a JSON tree under the `PAYLOAD` key, and removes empty messages.
 fn readable(value: Value) -> Value {
     match value {
         Value::Object(fields) if fields.get("metadata").is_some_and(|metadata| metadata["encoding"].is_string()) => {
@@ -82,7 +83,8 @@ fn readable(value: Value) -> Value {
     }
 }
 
-/// Returns true for a message without fields. (A payload with the content `{}` has metadata.)
+/// Returns true for a protobuf message without fields. A payload whose content is `{}` does not count, because it has
+/// metadata.
 fn is_empty_message(value: &Value) -> bool {
     value.as_object().is_some_and(Map::is_empty)
 }
@@ -99,12 +101,13 @@ fn unwrap_payloads(mut fields: Map<String, Value>) -> Value {
     Value::Object(fields)
 }
 
-/// A field of a memo may have the same name as the key.
+/// Returns true for a wrapped payload. Checking for the `PAYLOAD` key is not enough, because a memo field may have that
+/// name.
 fn is_payload(value: &Value) -> bool {
     value[PAYLOAD]["metadata"].is_object()
 }
 
-/// Returns the payload for which a value stands.
+/// Unwraps and decodes a payload that `readable` has marked. Returns `None` for any other JSON value.
 fn payload(value: &Value) -> Option<Payload> {
     let fields = value.get(PAYLOAD).filter(|_| is_payload(value))?;
     let decoded = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default().into();
@@ -112,7 +115,7 @@ fn payload(value: &Value) -> Option<Payload> {
     Some(Payload { metadata: metadata.collect(), data: decoded(&fields["data"]), ..Payload::default() })
 }
 
-/// Formats a value as one line of JSON, without markup. Of a large payload it has only the beginning.
+/// Formats a value as one line of plain-text JSON. Large payloads are truncated.
 pub fn one_line(value: &Value) -> String {
     if let Some(payload) = payload(value) {
         return json_text(&payload)
@@ -129,7 +132,8 @@ pub fn one_line(value: &Value) -> String {
     }
 }
 
-/// Formats a value as indented `name: value` lines, with at most `bytes_max` of each payload and text. Null becomes an empty text.
+/// Formats a value as indented `name: value` lines. Each payload and string is truncated to `bytes_max`, and null
+/// becomes an empty string.
 pub fn lines(value: &Value, bytes_max: usize) -> Markup {
     let mut lines = Lines { text: String::new(), bytes_max };
     if !value.is_null() {

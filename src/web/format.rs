@@ -1,4 +1,4 @@
-//! Formats values for people.
+//! Formats times, durations, sizes and names for display.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,7 @@
-//! Puts pages into their common frame: navigation, the health of the cluster, style and scripts.
+//! Middleware that wraps each page in the common layout, the frame: navigation, cluster health, stylesheet and scripts.
+//!
+//! Handlers do not write the response body themselves. They return a `Page`, or a `Done` after a successful change, in
+//! the response's extensions, and this middleware renders it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,10 +22,12 @@ use super::{assets, cookie, live, public_path};
 use crate::config::{Theme, Web};
 
 const THEME: &str = "everstep-theme";
-/// Field for the id by which a change is recognised when it is sent again. The script sets it; for other browsers the frame does.
+/// Hidden form field for the request id, by which the server deduplicates a resubmitted change. JavaScript fills it in
+/// when it submits the form; for browsers without JavaScript, `with_request_ids` does.
 pub(super) const REQUEST_ID_FIELD: &str = r#"<input type="hidden" name="request_id" value="">"#;
 
-/// Adds the frame to a page, and answers a change that is done. Leaves other responses as they are.
+/// Renders a handler's `Page` inside the frame, or its `Done` as a success notice. Other responses pass through
+/// unchanged.
 pub(super) async fn add(State(settings): State<Arc<Web>>, request: Request, next: Next) -> Response {
     let mut frame = Frame::new(request.headers().clone(), &settings);
     frame.notice = notice::take(request.headers(), &public_path::of(request.uri().path()));
@@ -36,7 +41,7 @@ pub(super) async fn add(State(settings): State<Arc<Web>>, request: Request, next
     frame.around(response)
 }
 
-/// Adds the frame to a page that answers a request before it has reached [`add`].
+/// Renders a page inside the frame, for outer middleware that rejects a request before it reaches [`add`].
 pub(super) fn around(page: Response, headers: &HeaderMap, settings: &Web) -> Response {
     Frame::new(headers.clone(), settings).around(page)
 }
@@ -44,9 +49,9 @@ pub(super) fn around(page: Response, headers: &HeaderMap, settings: &Web) -> Res
 struct Frame<'s> {
     request: HeaderMap,
     begun: Instant,
-    /// The notice of the last change, and the cookie that removes it.
+    /// Success message of the user's last change, and the `Set-Cookie` value that clears it.
     notice: Option<(String, String)>,
-    /// Problems of the cluster.
+    /// The cluster's health problems, which the page header shows.
     problems: Vec<String>,
     settings: &'s Web,
 }
@@ -137,7 +142,7 @@ impl<'s> Frame<'s> {
     }
 }
 
-/// Gives each form an id of its own.
+/// Fills in a unique request id for each form on a page.
 fn with_request_ids(page: &str) -> String {
     let mut pieces = page.split(REQUEST_ID_FIELD);
     let first = pieces.next().unwrap_or_default().to_owned();
@@ -145,7 +150,8 @@ fn with_request_ids(page: &str) -> String {
     pieces.fold(first, |page, piece| page + &field() + piece)
 }
 
-/// Makes characters visible that would change other text: control characters, and those that reorder it.
+/// Replaces control characters and text direction overrides with U+FFFD, so that user data cannot alter how the text
+/// around it is displayed.
 pub(super) fn visible(markup: &str) -> String {
     markup.chars().map(|character| if is_hidden(character) { char::REPLACEMENT_CHARACTER } else { character }).collect()
 }

@@ -1,4 +1,13 @@
-//! Headers that protect users: what browsers may load, and where a change may come from.
+//! Middleware that protects web UI users from other websites.
+//!
+//! Every response gets security headers, including a content security policy. Requests other than GET and HEAD must
+//! also pass two checks:
+//!
+//! * Against cross-site request forgery, the browser's `Sec-Fetch-Site` or `Origin` header must not name another site.
+//! * Against DNS rebinding, a server without logins accepts changes only under a local host name, an IP address or a
+//!   name in `web.hosts`. In that attack a website points its own DNS name at this server, so that its requests look
+//!   same-origin. With logins the check is not needed, because the browser does not send the session cookie to the
+//!   attacker's name.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,7 +29,7 @@ const FIXED: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("cache-control", "no-store"),
 ];
-/// Ends of names that nobody can register on the Internet.
+/// Domain suffixes that nobody can register on the Internet, so a DNS rebinding attack cannot use them.
 const PRIVATE_NAMES: [&str; 6] = [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
 #[derive(Clone)]
@@ -29,7 +38,7 @@ pub struct Guard {
     pub needs_login: bool,
 }
 
-/// Refuses changes that another site asks for, and adds the headers to every response.
+/// Refuses changes that fail the cross-site or host name check, and adds the security headers to every response.
 pub(super) async fn protect(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     // HTTP/2 has `:authority` instead of `Host`.
     if let Some(host) = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
@@ -49,7 +58,7 @@ pub(super) async fn protect(State(guard): State<Guard>, mut request: Request, ne
 }
 
 impl Guard {
-    /// Returns the reason for which a request may change nothing.
+    /// Returns the error message if a request with these headers is not allowed to make changes.
     fn objection(&self, headers: &HeaderMap) -> Option<&'static str> {
         if is_from_another_site(headers) {
             Some("Another site has sent this request, or a proxy has changed its header `Host`. Without JavaScript and TLS, a proxy must pass that on.")
@@ -60,9 +69,10 @@ impl Guard {
         }
     }
 
-    /// Returns the rules for the browser: no foreign content, no frames, and no scripts but ours.
+    /// Returns the content security policy: only this server's own scripts, styles and images, no framing, and
+    /// connections only to this server and the codec server.
     fn content_policy(&self) -> String {
-        // Only a path that ends with a slash allows those below it.
+        // In a content security policy, a URL covers the paths below it only if it ends with a slash.
         let codec =
             self.settings.codec.as_ref().map(|url| format!("{}/", url.trim_end_matches('/'))).unwrap_or_default();
         format!(
@@ -71,10 +81,10 @@ impl Guard {
         )
     }
 
-    /// Returns true if no foreign site can have the name by which the browser found this server. Otherwise a page of such a site could
-    /// lead its own name here and act as the user.
+    /// Returns true if the request's host name is safe from DNS rebinding, in which a website points its own name at
+    /// this server in order to act as the user.
     pub fn knows_host(&self, headers: &HeaderMap) -> bool {
-        // Behind a proxy that changes `Host`, only `Origin` has that name.
+        // Check `Origin` too: behind a proxy that rewrites `Host`, only `Origin` has the name that the browser used.
         let origin = text(headers, ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
         text(headers, HOST.as_str()).into_iter().chain(origin.map(|(_, host)| host)).all(|host| self.knows(host))
     }
@@ -99,7 +109,8 @@ pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
-/// Returns true if the browser says that another site sent a request. Without TLS, browsers send only `Origin`; old ones say nothing.
+/// Returns true if the browser reports a request as cross-site. Without TLS, browsers send no `Sec-Fetch-Site`, so
+/// `Origin` is compared with `Host`. Requests with neither header, as from old browsers, pass.
 pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     match text(headers, "sec-fetch-site") {
         Some("same-origin") => false,
@@ -113,8 +124,8 @@ pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     }
 }
 
-/// Returns true if the script of the pages sent a request. A browser lets another site set its header only if the server agrees
-/// beforehand, which this one never does.
+/// Returns true if the web UI's JavaScript sent the request. Another site cannot forge its `X-Requested-With` header:
+/// that needs a CORS preflight, which this server never approves.
 pub(super) fn is_from_script(headers: &HeaderMap) -> bool {
     text(headers, "x-requested-with") == Some("everstep")
 }
@@ -128,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_without_a_login_need_a_name_that_others_cannot_have() {
+    fn changes_without_a_login_need_a_local_or_configured_host_name() {
         let settings = Arc::new(Web { hosts: vec!["flows.example.com".into()], ..Web::default() });
         let knows = |host: &'static str, needs_login| {
             let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static(host))]);

@@ -1,4 +1,4 @@
-//! Formats history events for people: name, one-line summary, and all attributes.
+//! Formats history events for display: a name, a one-line summary, and all attributes.
 
 use maud::Markup;
 use proto::temporal::api::enums::v1::EventType;
@@ -9,7 +9,8 @@ use super::decode;
 use super::format::{pascal, shortened};
 
 const SUMMARY_LENGTH: usize = 160;
-/// Attributes shown in the summary, in this order: path, and the label before the value.
+/// Event attributes that a summary shows, in order. Each entry is a JSON pointer and the label to print before the
+/// value.
 const SUMMARY: &[(&str, &str)] = &[
     ("/workflowType/name", ""),
     ("/activityType/name", ""),
@@ -47,12 +48,12 @@ pub struct EventText {
     /// Name as in Temporal's UI, such as `ActivityTaskScheduled`.
     pub name: String,
     pub summary: String,
-    /// All attributes, with the metadata that the SDK added.
+    /// All of the event's attributes, and its user metadata.
     details: Value,
 }
 
 impl EventText {
-    /// Returns all attributes, one per line, with at most `bytes_max` of each.
+    /// Returns all attributes, one per line, each truncated to `bytes_max`.
     pub fn details(&self, bytes_max: usize) -> Markup {
         decode::lines(&self.details, bytes_max)
     }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_matters_comes_first() {
+    fn a_summary_starts_with_the_activity_type_and_id() {
         let scheduled = HistoryEvent {
             event_id: 5,
             event_type: EventType::ActivityTaskScheduled.into(),
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_told() {
+    fn a_summary_shows_the_failure_message() {
         let info =
             TimeoutFailureInfo { timeout_type: TimeoutType::StartToClose.into(), ..TimeoutFailureInfo::default() };
         let failure = Failure {
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_update_tells_its_outcome() {
+    fn a_completed_update_shows_its_outcome() {
         let failure = Failure { message: "too late".into(), ..Failure::default() };
         let attributes = WorkflowExecutionUpdateCompletedEventAttributes {
             accepted_event_id: 14,

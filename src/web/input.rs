@@ -1,4 +1,8 @@
-//! Reads what users enter in forms.
+//! Parses submitted forms.
+//!
+//! Edit forms must not alter values that the user did not touch, although a form field cannot represent every value
+//! exactly. So a prefilled field `NAME` comes with a hidden field `NAME_was`, which holds a fingerprint of the text
+//! that was shown. A handler replaces the stored value only if the submitted text has another fingerprint.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +24,18 @@ pub struct Fields(Vec<(String, String)>);
 
 impl Fields {
     pub fn parse(body: &str) -> Self {
-        // Browsers send each line end of a field as CRLF.
+        // Browsers submit line breaks as CRLF.
         let fields = form_urlencoded::parse(body.as_bytes());
         Self(fields.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n"))).collect())
     }
 
-    /// Returns the text of a field without spaces around it; empty if it is missing.
+    /// Returns a field's trimmed text, or an empty string if the field is missing.
     pub fn get(&self, name: &str) -> &str {
         self.0.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value.trim())
     }
 
-    /// Returns the values of hidden fields and check boxes, which are percent-encoded so that browsers leave them as they are.
+    /// Returns the decoded values of the hidden fields or check boxes with this name. Pages percent-encode such values
+    /// so that browsers send them back unchanged.
     pub(super) fn values<'f>(&'f self, name: &'f str) -> impl Iterator<Item = String> + 'f {
         let found = self.0.iter().filter(move |(found, _)| found == name);
         found.map(|(_, value)| percent_decode_str(value).decode_utf8_lossy().into_owned())
@@ -44,18 +49,19 @@ impl Fields {
         !self.get(name).is_empty()
     }
 
-    /// Returns the field, or an error that names it.
+    /// Returns a field's text, or an error that names `label` if the field is empty.
     pub(super) fn require(&self, name: &str, label: &str) -> Result<&str, Status> {
         required(self.get(name), label)
     }
 
-    /// Returns the text of a field if the user has changed it. The field `NAME_was` has the [`fingerprint`] of what it showed.
+    /// Returns a field's text if the user has edited it, that is, if its [`fingerprint`] differs from the hidden field
+    /// `NAME_was`.
     pub(super) fn edited(&self, name: &str) -> Option<&str> {
         let text = self.get(name);
         (fingerprint(text) != self.get(&format!("{name}_was"))).then_some(text)
     }
 
-    /// Replaces a value by what the user has entered, unless its field is unchanged.
+    /// If the user has edited a field, parses its text with `read` and stores the result in `value`.
     pub(super) fn update<T>(
         &self,
         name: &str,
@@ -68,8 +74,9 @@ impl Fields {
         Ok(())
     }
 
-    /// Returns the arguments in a field: JSON values, one after the other. If it is empty, those in the field `NAME_encoded`, which the
-    /// script makes with the codec server. `None` means no arguments.
+    /// Parses a field of consecutive JSON values into argument payloads. If the field is empty, uses the field
+    /// `NAME_encoded` instead, in which the browser sends payloads that a codec server has encoded. Returns `None` if
+    /// there are no arguments.
     pub fn payloads(&self, name: &str) -> Result<Option<Payloads>, Status> {
         match (self.get(name), self.get(&format!("{name}_encoded"))) {
             ("", "") => Ok(None),
@@ -80,7 +87,8 @@ impl Fields {
         }
     }
 
-    /// Replaces earlier arguments by those in a field, if it is changed. An argument whose text is the same stays as it is.
+    /// Replaces the `earlier` arguments if the user has edited their field. An argument whose JSON text is unchanged
+    /// keeps its original payload, including its metadata.
     pub(super) fn update_payloads(&self, name: &str, earlier: &mut Option<Payloads>) -> Result<(), Status> {
         if self.edited(name).is_none() && !self.is_set(&format!("{name}_encoded")) {
             return Ok(());
@@ -97,7 +105,7 @@ impl Fields {
         Ok(())
     }
 
-    /// Returns the id by which a repeated request is recognised.
+    /// Returns the form's request id, by which the server deduplicates retries, or a new id if the form has none.
     pub(super) fn request_id(&self) -> String {
         match self.get("request_id") {
             "" => Self::new_request_id(),
@@ -105,17 +113,19 @@ impl Fields {
         }
     }
 
-    /// Returns an id for a pause or its end. That may be repeated, and must not be taken for an earlier one.
+    /// Returns a fresh request id. Pause and resume requests always use a fresh id: they are safe to repeat, and must
+    /// not be deduplicated against an earlier request.
     pub(super) fn new_request_id() -> String {
         uuid::Uuid::new_v4().to_string()
     }
 
-    /// Returns true if the form was sent before, and got no answer.
+    /// Returns true if this submission retries an earlier one that got no response.
     pub(super) fn is_repeated(&self) -> bool {
         self.is_set("repeated")
     }
 
-    /// Takes an error for a success if it means that an earlier try has made the change. For calls that have no request id.
+    /// Treats the error `code` as success if the form is a retry, because the earlier attempt has then made the change.
+    /// This makes RPCs without a request id idempotent: a retried deletion, for example, ignores NotFound.
     pub(super) fn unless_done_before<T>(&self, code: Code, result: Result<T, Status>) -> Result<(), Status> {
         match result {
             Err(status) if status.code() != code || !self.is_repeated() => Err(status),
@@ -128,7 +138,7 @@ pub(super) fn required<'t>(text: &'t str, label: &str) -> Result<&'t str, Status
     Some(text).filter(|text| !text.is_empty()).ok_or_else(|| Status::invalid_argument(format!("{label}: missing")))
 }
 
-/// Identifies the text of a field as a browser sends it back. That of an empty text is empty.
+/// Hashes a field's text in the form in which a browser will send it back. An empty text has an empty fingerprint.
 pub(super) fn fingerprint(text: &str) -> String {
     match visible(text).trim() {
         "" => String::new(),
@@ -136,7 +146,7 @@ pub(super) fn fingerprint(text: &str) -> String {
     }
 }
 
-/// Checks that the text consists of JSON values, and passes on their bytes.
+/// Splits consecutive JSON values into one payload each. The values are validated but not reformatted.
 fn payloads(text: &str) -> Result<Option<Payloads>, Status> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let (mut payloads, mut start) = (Vec::new(), 0);
@@ -165,7 +175,7 @@ pub fn duration(name: &str, text: &str) -> Result<Option<Duration>, Status> {
     Ok(Duration::try_from(read).ok())
 }
 
-/// Formats a duration exactly, as [`duration`] reads it.
+/// Formats a duration without rounding, in a syntax that [`duration`] can parse.
 pub fn duration_text(duration: Option<&Duration>) -> String {
     match duration {
         None => String::new(),
@@ -240,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_kept() {
+    fn durations_round_trip_through_their_text() {
         for text in ["", "2d", "5h", "90m", "90s", "1s500ns"] {
             assert_eq!(duration_text(duration("Jitter", text).expect("a duration").as_ref()), text);
         }

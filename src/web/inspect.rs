@@ -1,4 +1,5 @@
-//! Reads that Temporal's API has no call for, and those whose results are kept for all users.
+//! Reads for the web UI that Temporal's API does not offer, and caches for expensive reads. All users share the caches,
+//! so permissions are checked before a cached result is returned.
 
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use crate::reads::attention::Attention;
 use crate::reads::pending::Pending;
 use crate::reads::trend::Trend;
 
-/// Time for which a page waits for what it can do without, and for what it is about.
+/// How long a page waits for a cached result: briefly for optional content, and long for its main content.
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(150);
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(10);
-/// Time for which every page waits for the health of the cluster.
+/// How long every page waits for the cluster's health status.
 const HEALTH_WAIT: Duration = Duration::from_millis(30);
 
-/// Each read takes the request of the most similar call, and needs its role.
+/// Reads that only the web UI needs. Each method takes the request type of the most similar public RPC, and requires
+/// the same role.
 #[tonic::async_trait]
 pub trait Inspect: Send + Sync {
     async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status>;
@@ -35,7 +37,7 @@ pub trait Inspect: Send + Sync {
         request: Request<service::DescribeBatchOperationRequest>,
     ) -> Result<service::StartBatchOperationRequest, Status>;
 
-    /// Returns the canonical form and the next times of a schedule, without creating it.
+    /// Returns a schedule's canonical spec and next start times, without creating the schedule.
     async fn preview(
         &self,
         request: Request<service::CreateScheduleRequest>,
@@ -83,7 +85,7 @@ impl Api {
         self.services.inspect.preview(self.workflow_request(request)?).await
     }
 
-    /// Returns the workflows that need attention at this moment.
+    /// Finds the workflows that need attention, bypassing the cache.
     pub(super) async fn find_attention(self, namespace: String) -> Result<Attention, Status> {
         let request = service::ListWorkflowExecutionsRequest { namespace, ..Default::default() };
         self.services.inspect.attention(self.workflow_request(request)?).await
@@ -101,7 +103,7 @@ impl Api {
         self.in_namespace(namespace, self.services.caches.trends.get(namespace, SHORT_WAIT, load)).await
     }
 
-    /// Returns the numbers of workflows by status that match a condition.
+    /// Counts the workflows that match a query condition, grouped by status.
     pub(super) async fn counts(
         &self,
         namespace: &str,
@@ -115,7 +117,8 @@ impl Api {
         self.in_namespace(namespace, self.services.caches.counts.get(&key, SHORT_WAIT, load)).await
     }
 
-    /// Gives a result that another user may have loaded only to those who may read the namespace.
+    /// Returns a cached result only if the user may list the namespace's workflows. The check is needed because another
+    /// user may have filled the cache.
     async fn in_namespace<V>(
         &self,
         namespace: &str,
@@ -127,7 +130,7 @@ impl Api {
         }
     }
 
-    /// Returns the problems of the cluster, as far as they are known. Users without a role in the cluster learn only that it has some.
+    /// Returns the cluster's known health problems. Users without a cluster-wide role learn only whether there are any.
     pub(super) async fn cluster_problems(&self) -> Vec<String> {
         let admin = self.services.admin.clone();
         let load =

@@ -1,10 +1,10 @@
-//! Paths on this server.
+//! Builds the URLs of web UI pages.
 
 use std::fmt;
 
 use super::public_path;
 
-/// Path with encoded segments and parameters.
+/// A URL path and query whose segments and parameters are percent-encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Link {
     path: String,
@@ -19,18 +19,20 @@ impl Link {
         Self::to(&[""])
     }
 
-    /// Adds one more segment.
+    /// Appends a path segment, percent-encoded.
     pub(super) fn then(mut self, segment: &str) -> Self {
         self.path.push('/');
         match segment {
-            // Browsers resolve these even if they are encoded.
+            // Browsers resolve `.` and `..` as relative paths even if they are percent-encoded. Hide them behind a `+`,
+            // which `public_path` removes.
             "." | ".." => self.path.extend(["+", segment]),
             _ => encode(segment, &mut self.path),
         }
         self
     }
 
-    /// Adds the name of a page that stands beside named things. Their names are encoded and never contain a plus sign.
+    /// Appends a fixed page name with a `+` prefix, as in `/workflows/+start`. It cannot collide with a user's id in
+    /// the same position, because a `+` in an id is percent-encoded.
     pub(super) fn page(mut self, name: &'static str) -> Self {
         self.path.push_str("/+");
         self.path.push_str(name);
@@ -48,14 +50,14 @@ impl Link {
         self
     }
 
-    /// Adds the id of an element on the page.
+    /// Appends a URL fragment that points to the element with this id.
     pub(super) fn with_fragment(mut self, id: &str) -> Self {
         self.path.push('#');
         encode(id, &mut self.path);
         self
     }
 
-    /// Adds an encoded query, with its `?`.
+    /// Appends a query string that is already encoded and includes its `?`.
     pub(super) fn with_query(mut self, query: &str) -> Self {
         self.path.extend(query.chars().filter(|character| character.is_ascii_graphic()));
         self
@@ -72,8 +74,8 @@ impl fmt::Display for Link {
     }
 }
 
-/// Percent-encodes everything except letters, digits and `-_~`. Dots are encoded too, because a segment `..` would leave its
-/// folder.
+/// Percent-encodes everything except letters, digits and `-_~`. Dots are encoded too, so that an id never yields a
+/// literal `..` path segment.
 pub fn encode(text: &str, into: &mut String) {
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'~') {

@@ -1,5 +1,6 @@
-//! Makes it cheap to keep a page up to date. The script asks for it again and again; a page that has not changed is not sent, and
-//! the answer says how long to wait.
+//! The server side of live updates. The browser polls each live page. To keep that cheap, an unchanged page gets 304
+//! Not Modified by its ETag, and each response says how long to wait before the next poll: longer for pages that are
+//! slow to render.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
@@ -11,16 +12,16 @@ use axum::response::{IntoResponse, Response};
 use flate2::write::GzEncoder;
 use flate2::Compression;
 
-/// Header with the milliseconds after which the script asks again.
+/// Response header with the number of milliseconds that the browser waits before it polls the page again.
 const PAUSE: &str = "everstep-pause";
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The pause is this many times as long as it took to build the page.
+/// The browser's polling interval is this many times the page's rendering time.
 const PAUSE_FACTOR: u32 = 5;
-/// Smaller pages are not compressed.
+/// Pages smaller than this are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 1400;
 
-/// Returns the answer with a page that was begun at `begun`.
+/// Builds the HTTP response for a rendered page, with its ETag and polling interval. `begun` is when rendering began.
 pub(super) fn answer(status: StatusCode, page: String, request: &HeaderMap, begun: Instant) -> Response {
     let mut hasher = DefaultHasher::new();
     page.hash(&mut hasher);

@@ -1,6 +1,8 @@
-//! Login with an API key or a token, or at an identity provider, which leads to a session. The browser keeps either in a cookie that
-//! scripts cannot read, and every page checks it, so a revoked key logs its user out. Links from other sites carry the cookie;
-//! their forms do not.
+//! Web UI login: with an API key or a token, or by SSO at an identity provider, which creates a session.
+//!
+//! The browser keeps the key, token or session in an HttpOnly cookie. Every request authenticates that cookie again, so
+//! revoking a key logs its user out. The cookie is `SameSite=Lax`: browsers send it when a user follows a link from
+//! another site, but not when another site posts a form.
 
 pub(super) mod at_provider;
 mod destination;
@@ -27,9 +29,9 @@ use crate::auth::{is_session, LoginProvider, Refusal};
 use crate::listener::Client;
 
 pub(super) const COOKIE_NAME: &str = "everstep-session";
-/// Cookie with the access token of the identity provider, for a codec server.
+/// Cookie that holds the identity provider's access token, which the browser passes to a codec server.
 const TOKEN_COOKIE: &str = "everstep-token";
-/// Browsers keep no larger cookies, attributes included.
+/// Maximum size of a cookie value. It leaves space for the name and attributes within the size that browsers accept.
 const COOKIE_BYTES_MAX: usize = 3900;
 /// Duration of a login with a key or a token.
 const KEY_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
@@ -38,11 +40,11 @@ const UNAVAILABLE: &str = "The login cannot be checked now. Try again in a momen
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) services: Arc<Services>,
-    /// Absent: users need an API key or a token.
+    /// The SSO identity provider. Without one, users log in with an API key or a token.
     pub(super) provider: Option<Arc<LoginProvider>>,
-    /// True if the port takes only connections with TLS.
+    /// True if the web UI's port accepts only TLS connections.
     pub(super) is_encrypted: bool,
-    /// True if the script may have the user's token, for a codec server.
+    /// True if the web UI's JavaScript may fetch the user's token, to send it to a codec server.
     pub(super) passes_token: bool,
 }
 
@@ -53,14 +55,15 @@ pub(super) struct Entered {
     next: Destination,
 }
 
-/// Query of the pages that begin a login.
+/// Query parameters of the pages that begin a login: where to go afterwards.
 #[derive(Deserialize)]
 pub(super) struct Wanted {
     #[serde(default)]
     next: Destination,
 }
 
-/// Gives a page the API for its user. Without a login, leads to the form.
+/// Middleware that authenticates the user and gives the page handler an `Api` with that user's permissions. Redirects
+/// to the login form if the user is not logged in.
 pub(super) async fn require(State(login): State<Login>, mut request: Request, next: Next) -> Response {
     let user = match Api::open(&login.services, client_of(&request)) {
         Some(open) => Ok(open),
@@ -77,12 +80,13 @@ pub(super) async fn require(State(login): State<Login>, mut request: Request, ne
     };
     request.extensions_mut().insert(user.clone());
     let mut response = next.run(request).await;
-    // The frame shows the health of the cluster only to users.
+    // Pass the user on to the `frame` middleware, which shows cluster health only to logged-in users.
     response.extensions_mut().insert(user);
     response
 }
 
-/// Gives the script the token for a codec server: that of the identity provider, or what the user has logged in with.
+/// Returns the token that the browser sends to a codec server: the identity provider's access token, or the key or
+/// token that the user logged in with.
 pub(super) async fn codec_token(State(login): State<Login>, headers: HeaderMap) -> Response {
     let entered = || cookie(&headers, COOKIE_NAME).filter(|secret| !is_session(secret));
     match entered().or_else(|| cookie(&headers, TOKEN_COOKIE)) {
@@ -110,7 +114,7 @@ pub(super) async fn log_in(State(login): State<Login>, headers: HeaderMap, Form(
     let (key, next) = (entered.key.trim(), &entered.next);
     let (status, mistake) = match Api::log_in(&login.services, None, key).await {
         Ok(_) if is_cookie_value(key) => {
-            // A proxy may have ended TLS.
+            // The browser may use HTTPS although this port does not, if a proxy terminates TLS.
             let is_https = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
             let login = Login { is_encrypted: login.is_encrypted || is_https, ..login };
             return ([(SET_COOKIE, login.cookie(COOKIE_NAME, key, KEY_LIFETIME))], Redirect::to(next.path()))
@@ -133,7 +137,7 @@ impl Login {
         pages::login::form(mistake, self.provider.is_some(), next)
     }
 
-    /// Returns the API for the user whom the cookie names.
+    /// Authenticates the session cookie and returns the API for its user.
     async fn user(&self, client: Option<Client>, headers: HeaderMap) -> Result<Api, Refusal> {
         let secret = cookie(&headers, COOKIE_NAME).ok_or_else(|| Refusal::Denied("there is no cookie".into()))?;
         Api::log_in(&self.services, client, secret).await
@@ -150,7 +154,7 @@ impl Login {
     }
 }
 
-/// Returns true for keys, tokens and sessions, which need no quotes in a cookie.
+/// Returns true if a key, token or session fits into a cookie and needs no quoting there.
 fn is_cookie_value(key: &str) -> bool {
     (1..=COOKIE_BYTES_MAX).contains(&key.len())
         && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte))

@@ -1,28 +1,29 @@
-//! Renders the Markdown in users' metadata. Raw HTML stays text, links lead only to web and mail addresses, and images are not loaded.
+//! Renders the Markdown in user metadata safely: raw HTML is shown as text, only HTTP(S) and mailto links are kept, and
+//! images become links instead of being loaded.
 
 use maud::{Markup, PreEscaped};
 use pulldown_cmark::{html, Alignment, CodeBlockKind, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 use statemachine::text::truncate;
 
-/// Maximum size of the rendered part of a text: Temporal's limit for details.
+/// Markdown beyond this size is not rendered. It is Temporal's limit for the details in user metadata.
 const BYTES_MAX: usize = 20 << 10;
-/// Maximum size of the result. References and tables can make it far larger than the text.
+/// Maximum size of the generated HTML. Link references and tables can make it far larger than its Markdown source.
 const MARKUP_BYTES_MAX: usize = 64 << 10;
 const SCHEMES: [&str; 3] = ["https://", "http://", "mailto:"];
 
-/// Renders a text with paragraphs, lists and tables.
+/// Renders Markdown as block content, with paragraphs, lists and tables.
 pub fn block(text: &str) -> Markup {
     render(text, |_| true)
 }
 
-/// Renders a text as a part of a line.
+/// Renders Markdown as inline content, keeping only emphasis and links.
 pub fn inline(text: &str) -> Markup {
     render(text, |tag| matches!(tag, TagEnd::Emphasis | TagEnd::Strong | TagEnd::Strikethrough | TagEnd::Link))
 }
 
 fn render(text: &str, is_kept: fn(TagEnd) -> bool) -> Markup {
     let text = truncate(text, BYTES_MAX);
-    // The ends of the open elements; `None` for one that is left out.
+    // Stack with the end tag of each open element, or `None` if the element was dropped.
     let mut open = Vec::new();
     let events =
         Parser::new_ext(text, Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH).map(|event| match event {
@@ -49,12 +50,12 @@ fn harmless(tag: Tag<'_>) -> Option<Tag<'_>> {
             let is_allowed = SCHEMES.iter().any(|scheme| dest_url.starts_with(scheme));
             is_allowed.then_some(Tag::Link { link_type, dest_url, title, id })?
         }
-        // The page has the higher headings.
+        // Render every heading as `h3`, because the page itself uses `h1` and `h2`.
         Tag::Heading { .. } => {
             Tag::Heading { level: HeadingLevel::H3, id: None, classes: Vec::new(), attrs: Vec::new() }
         }
         Tag::HtmlBlock => Tag::Paragraph,
-        // These would become classes and styles.
+        // Drop code block languages and column alignments, which would become `class` and `style` attributes.
         Tag::CodeBlock(_) => Tag::CodeBlock(CodeBlockKind::Indented),
         Tag::Table(columns) => Tag::Table(vec![Alignment::None; columns.len()]),
         other => other,

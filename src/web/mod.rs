@@ -1,5 +1,8 @@
-//! Web pages: rendered on the server, kept up to date and made comfortable by a small script, and usable without it. They call the same
-//! functions as gRPC clients, with the permissions of their user.
+//! The web UI. Pages are rendered on the server and work without JavaScript. The scripts in `assets` add live updates,
+//! dialogs and safe retries of forms. Page handlers call the same functions as gRPC clients, with the logged-in user's
+//! permissions.
+//!
+//! A request passes through these layers:
 //!
 //! ```text
 //! browser ─► public_path ─► headers ─► frame ─────► login ─► routes ─► pages/* ─► Api ─► the services of gRPC clients, Inspect
@@ -53,10 +56,10 @@ pub use inspect::Inspect;
 /// Time allowed to build a page; after it the browser gets an error page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The API for the user of a page.
+/// Extractor that gives a page handler the API with its user's permissions.
 type User = Extension<Api>;
 
-/// Serves the pages until `stop`.
+/// Serves the web UI in the background until `stop` is cancelled.
 pub fn serve(
     listener: Listener,
     services: Services,
@@ -70,7 +73,8 @@ pub fn serve(
     run(listener, router(login, Arc::new(settings)), stop);
 }
 
-/// Serves the port of the HTTP API, and answers every request with Unimplemented.
+/// Listens on the port of Temporal's HTTP API, which is not implemented, and responds to every request with
+/// Unimplemented.
 pub fn serve_http_placeholder(listener: Listener, stop: CancellationToken) {
     let app = Router::new().fallback(async || {
         // JSON form of google.rpc.Status; 12 is UNIMPLEMENTED.
@@ -110,11 +114,12 @@ fn router(login: Login, settings: Arc<Web>) -> Router {
         .route("/assets/{hash}/{name}", get(assets::serve))
         .layer(middleware::from_fn_with_state(guard, headers::protect))
         .with_state(login);
-    // A router's own layers run after it has chosen the route.
+    // The public path prefix must be removed before routing, but a router's own layers run after it. Hence the outer
+    // router.
     Router::new().fallback_service(routes).layer(middleware::from_fn_with_state(settings, public_path::remove))
 }
 
-/// Answers with an error page if the handler takes too long or panics.
+/// Responds with an error page if the page handler times out or panics.
 async fn guard_handler(request: Request, next: Next) -> Response {
     match tokio::time::timeout(PAGE_TIMEOUT, crate::panics::catch(next.run(request))).await {
         Ok(Ok(response)) => response,

@@ -1,5 +1,8 @@
-//! Tells a user that a change is done, and leads to the next page. The script gets both as JSON, and shows the notice until it is
-//! dismissed. A browser without it gets a redirect, and a cookie that only that page receives, once.
+//! Reports a successful change to the user, and sends the browser to the next page.
+//!
+//! A form submitted by JavaScript gets the message and the next URL as JSON. A plain form submission gets a redirect,
+//! with the message in a short-lived cookie whose path is the next page. That page shows the message and clears the
+//! cookie.
 
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, StatusCode};
@@ -13,13 +16,13 @@ use super::headers::{cookie, is_from_script};
 use super::link::{encode, Link};
 
 const COOKIE: &str = "everstep-notice";
-/// Encoded, this fits into a cookie.
+/// Maximum size of a message in the notice cookie. It still fits after percent-encoding, which can triple its size.
 const TEXT_BYTES_MAX: usize = 1200;
 
 #[derive(Clone)]
 pub(super) struct Done {
     text: String,
-    /// Shown below the text, by the script only.
+    /// Extra content below the message, such as an update's result. Browsers without JavaScript do not show it.
     result: Markup,
     to: Link,
 }
@@ -48,7 +51,7 @@ impl Done {
     }
 }
 
-/// Returns the notice in a request for a page, and the cookie that removes it.
+/// Returns the message in a request's notice cookie, and the `Set-Cookie` value that clears that cookie.
 pub(super) fn take(request: &HeaderMap, page: &str) -> Option<(String, String)> {
     let text = percent_decode_str(cookie(request, COOKIE)?).decode_utf8_lossy().into_owned();
     Some((text, cookie_for(page, "", 0)))

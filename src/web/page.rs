@@ -1,4 +1,4 @@
-//! A page without its frame, and its place in the navigation.
+//! What a page handler returns: the page's content and its place in the navigation. `frame` adds the common layout.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -6,7 +6,7 @@ use maud::Markup;
 
 use super::link::Link;
 
-/// Views of a namespace.
+/// A namespace's navigation tabs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tab {
     Overview,
@@ -21,7 +21,7 @@ pub(super) enum Tab {
 }
 
 impl Tab {
-    /// All views in the order of the navigation, each with its name and the last segment of its path.
+    /// All tabs in navigation order, each with its label and the last segment of its URL.
     pub(super) const ALL: [(Self, &str, Option<&str>); 9] = [
         (Self::Overview, "Overview", None),
         (Self::Attention, "Needs attention", Some("attention")),
@@ -44,11 +44,11 @@ impl Tab {
 pub(super) struct Page {
     pub(super) status: StatusCode,
     pub(super) title: String,
-    /// The namespace to which the page belongs, and its view.
+    /// The namespace and the navigation tab to which the page belongs.
     pub(super) place: Option<(String, Tab)>,
     pub(super) body: Markup,
     pub(super) is_live: bool,
-    /// True if it is a piece for the script, which gets no frame.
+    /// True for an HTML fragment that JavaScript inserts into another page. It is sent without the common layout.
     pub(super) is_fragment: bool,
 }
 
@@ -57,7 +57,7 @@ impl Page {
         Self { status: StatusCode::OK, title: title.into(), place: None, body, is_live: false, is_fragment: false }
     }
 
-    /// Creates a page of a namespace.
+    /// Creates a page under one of a namespace's tabs.
     pub(super) fn of(namespace: &str, tab: Tab, title: &str, body: Markup) -> Self {
         Self { place: Some((namespace.into(), tab)), ..Self::new(title, body) }
     }
@@ -66,7 +66,7 @@ impl Page {
         Self { is_fragment: true, ..Self::new("", body) }
     }
 
-    /// Keeps the page up to date in the browser.
+    /// Makes the browser poll the page and keep it up to date.
     pub(super) fn live(self) -> Self {
         Self { is_live: true, ..self }
     }

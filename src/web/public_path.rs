@@ -1,4 +1,5 @@
-//! Serves the pages under a prefix (`web.public_path`). A proxy may pass it on or remove it; links always have it.
+//! Serves the web UI under a path prefix (`web.public_path`). A reverse proxy may forward the prefix or strip it;
+//! generated links always include it.
 
 use std::sync::Arc;
 
@@ -13,17 +14,18 @@ tokio::task_local! {
     static PREFIX: String;
 }
 
-/// Returns a path of the pages as browsers see it.
+/// Prepends the public prefix to a route's path, which gives the path that browsers use.
 pub(super) fn of(path: &str) -> String {
     PREFIX.try_with(|prefix| format!("{prefix}{path}")).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Returns the `Path` of a cookie for all pages.
+/// Returns the `Path` attribute for a cookie that applies to the entire web UI.
 pub(super) fn of_cookies() -> String {
     Some(of("")).filter(|prefix| !prefix.is_empty()).unwrap_or_else(|| "/".into())
 }
 
-/// Gives a request the path that the routes know, and its links the prefix.
+/// Middleware that strips the public prefix from a request's path before routing, and makes the prefix available for
+/// building links.
 pub(super) async fn remove(State(settings): State<Arc<Web>>, mut request: Request, next: Next) -> Response {
     let mut parts = request.uri().clone().into_parts();
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -35,7 +37,8 @@ pub(super) async fn remove(State(settings): State<Arc<Web>>, mut request: Reques
     PREFIX.scope(settings.prefix().to_owned(), next.run(request)).await
 }
 
-/// Also removes a final slash, and the sign that keeps browsers from resolving the ids `.` and `..` (see `Link`).
+/// Returns the path to route by. Strips the prefix, a trailing slash, and the `+` with which `Link` hides the ids `.`
+/// and `..` from browsers.
 fn routed(path: &str, prefix: &str) -> String {
     let own = path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/')).unwrap_or(path);
     let segments = own.trim_end_matches('/').split('/').skip(1).map(|segment| match segment {

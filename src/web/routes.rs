@@ -1,4 +1,4 @@
-//! Paths of the pages.
+//! Maps the web UI's URLs to page handlers.
 
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
@@ -10,12 +10,12 @@ use super::pages::{
     workflow, workflows,
 };
 
-/// Maximum size of an exported history.
+/// Maximum size of an uploaded history file.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum size of a form: the largest payload, encoded.
+/// Maximum size of a submitted form. It leaves space for the largest payload after URL encoding.
 const FORM_BYTES_MAX: usize = 8 << 20;
-/// Views of a run in Temporal's UI whose content is on the first page here.
+/// Tabs of a run in Temporal's UI whose content is on the run's overview page here. Their URLs show that page.
 const OTHER_VIEWS: [&str; 6] =
     ["/pending-activities", "/workers", "/relationships", "/user-metadata", "/search-attributes", "/memo"];
 
@@ -52,7 +52,7 @@ pub(super) fn pages() -> Router<Login> {
         .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(FILE_BYTES_MAX)))
 }
 
-/// Pages of one run.
+/// Routes below the URL of a workflow run.
 fn run() -> Router<Login> {
     OTHER_VIEWS
         .into_iter()

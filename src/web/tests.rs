@@ -1,4 +1,4 @@
-//! The pages, with services that answer from memory.
+//! Tests of the web UI's pages against mock services.
 
 mod guards;
 
@@ -38,7 +38,7 @@ use statemachine::quarantine::{Quarantine, Subject};
 
 const HOSTILE: &str = "<script>alert('x')</script>\"\u{202e}";
 
-/// Services whose texts all contain HTML.
+/// Mock services that put HTML into every string they return, to test escaping.
 struct Hostile;
 
 fn info() -> WorkflowExecutionInfo {
@@ -64,7 +64,7 @@ fn history() -> Option<History> {
     Some(History::from(vec![event]))
 }
 
-/// Answers each call with a function of its request.
+/// Implements each listed RPC of the mock with a closure from request to response.
 macro_rules! answers {
     ($($method:ident($request:ident) -> $response:ident = $answer:expr;)*) => {
         #[tonic::async_trait]
@@ -276,7 +276,7 @@ async fn text(path: &str) -> (StatusCode, String) {
 }
 
 #[tokio::test]
-async fn foreign_text_is_escaped() {
+async fn user_data_is_escaped_on_every_page() {
     let pages = [
         ("/", StatusCode::OK),
         ("/namespaces/a", StatusCode::OK),
@@ -319,7 +319,7 @@ async fn foreign_text_is_escaped() {
 }
 
 #[tokio::test]
-async fn pages_lead_to_each_other() {
+async fn pages_link_to_each_other() {
     let (_, namespaces) = text("/").await;
     assert!(namespaces.contains("href=\"/namespaces/%3Cscript%3E"), "{namespaces}");
     assert!(namespaces.contains("href=\"/?page=0102\""), "{namespaces}");
@@ -341,7 +341,7 @@ async fn pages_lead_to_each_other() {
 }
 
 #[tokio::test]
-async fn every_answer_has_the_headers() {
+async fn every_response_has_the_security_headers() {
     for path in ["/", "/nothing", "/namespaces/a/workflows?query=gone+%3D+1"] {
         let (_, response) = get_page(path).await;
         let header = |name: &str| response.headers()[name].to_str().expect("text").to_owned();
@@ -386,7 +386,7 @@ async fn every_link_has_the_prefix() {
     }
 }
 
-/// Sends a request to the pages. Returns the status, and the headers `location` and `set-cookie`.
+/// Sends a request to a web UI that requires a login. Returns the status and the `location` and `set-cookie` headers.
 async fn ask(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String, String) {
     ask_pages(login(true), method, path, headers, body).await
 }

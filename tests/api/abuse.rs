@@ -1,21 +1,22 @@
-//! Requests that are meant to do harm. Each kind of abuse has a test, here or next to the code that withstands it:
+//! Tests that a node withstands malicious requests. Each kind of abuse has a test, here or next to the code that guards
+//! against it:
 //!
 //! | abuse | test |
 //! |---|---|
-//! | token of another namespace, kind or cluster; a changed token | `api::token::tests`, `a_task_is_completed_in_its_own_namespace` |
-//! | another namespace inside a multi-operation | `operations_stay_in_the_namespace_of_their_call` |
+//! | token of another namespace, kind or cluster; a changed token | `api::token::tests`, `a_task_token_is_refused_in_another_namespace` |
+//! | another namespace inside a multi-operation | `a_multi_operation_cannot_reach_another_namespace` |
 //! | commands to a namespace without a role there | `permissions::commands_need_a_role_in_the_namespace_that_they_name` |
-//! | streaming calls without an identity | `streams_need_an_identity` |
+//! | streaming RPCs without an identity | `streams_need_an_identity` |
 //! | any method without a role; missing and forbidden namespaces | `permissions::roles_permit_what_temporal_permits` |
-//! | a client's certificate on a peer port; another authority; no TLS | `tls::tests::only_nodes_open_a_peer_port` |
+//! | a client certificate on a peer port; another CA; no TLS | `tls::tests::only_nodes_open_a_peer_port` |
 //! | tokens (JWT) without signature, expired, of another issuer | `auth::tokens::tests::refusals_name_their_reason` |
-//! | compressed requests that grow | `a_compressed_request_may_not_grow` |
-//! | floods of resets, headers and pings; half requests | `floods_of_frames_leave_other_clients_alone` |
+//! | decompression bombs | `the_request_size_limit_applies_after_decompression` |
+//! | floods of resets, headers and pings; incomplete requests | `http2_frame_floods_do_not_affect_other_clients` |
 //! | too many connections | `listener::tests::more_connections_than_the_limit_are_closed_until_one_is_free` |
 //! | a namespace that floods the others | `limits` |
-//! | deep failures | `deep_failures` |
+//! | failures with very long chains of causes | `deep_failures` |
 //! | callbacks to addresses that are not allowed | `config::callbacks::tests::only_allowed_addresses_pass` |
-//! | HTML in ids and payloads; forms of other sites; paths out of the pages | `web::tests` |
+//! | HTML in ids and payloads; cross-site forms; path traversal | `web::tests` |
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -40,7 +41,7 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use crate::support::{node, queue, start, start_request, Client};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_is_completed_in_its_own_namespace() {
+async fn a_task_token_is_refused_in_another_namespace() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -61,7 +62,7 @@ async fn a_task_is_completed_in_its_own_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operations_stay_in_the_namespace_of_their_call() {
+async fn a_multi_operation_cannot_reach_another_namespace() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let update = UpdateWorkflowExecutionRequest {
@@ -103,7 +104,7 @@ async fn streams_need_an_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compressed_request_may_not_grow() {
+async fn the_request_size_limit_applies_after_decompression() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel).send_compressed(CompressionEncoding::Gzip);
@@ -122,13 +123,14 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Returns the headers of a call, as HPACK.
+/// Returns the HPACK-encoded headers of a `GetSystemInfo` request.
 fn headers() -> Vec<u8> {
     let path = b"/temporal.api.workflowservice.v1.WorkflowService/GetSystemInfo";
     [&[0x83, 0x86, 0x44, path.len() as u8], path.as_slice(), &[0x41, 1], b"x"].concat()
 }
 
-/// Sends frames until the server closes the connection, all are sent, or two seconds have passed. Returns true if it closed.
+/// Sends `first` and then floods the connection with `repeated` frames. Returns true if the server closes the
+/// connection within two seconds.
 async fn send(address: SocketAddr, first: Vec<u8>, repeated: impl Fn(u32) -> Vec<u8>) -> bool {
     let mut connection = TcpStream::connect(address).await.expect("it listens");
     let opening = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &frame(4, 0, 0, &[]), &first].concat();
@@ -144,7 +146,7 @@ async fn send(address: SocketAddr, first: Vec<u8>, repeated: impl Fn(u32) -> Vec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn floods_of_frames_leave_other_clients_alone() {
+async fn http2_frame_floods_do_not_affect_other_clients() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let (address, mut client) = (node.api_address(), Client::new(channel));
@@ -152,7 +154,7 @@ async fn floods_of_frames_leave_other_clients_alone() {
         let stream = 2 * number + 1;
         [frame(1, 4, stream, &headers()), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
     };
-    // A header that never ends, each part of it literal.
+    // Literal header fields for an endless series of CONTINUATION frames.
     let part = [vec![0, 1, b'a', 100], vec![b'b'; 100]].concat().repeat(100);
     let continued = |_| frame(9, 0, 1, &part);
     let ping = |_| frame(6, 0, 0, &[0; 8]);

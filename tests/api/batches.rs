@@ -13,7 +13,8 @@ use tonic::Code;
 
 use crate::support::{node, queue, start, start_request, terminate, until, Client};
 
-/// Jobs slow down to a fiftieth of this rate while the machine is busy, for example with other tests.
+/// Raises the batch rate limit, because jobs slow down to a fiftieth of it while the machine is busy, for example with
+/// other tests.
 fn unthrottled(config: &mut Config) {
     config.batches.operations_per_second = 50_000;
 }
@@ -38,7 +39,7 @@ async fn describe(client: &mut Client, job_id: &str) -> DescribeBatchOperationRe
     client.describe_batch_operation(request).await.expect("there is a job").into_inner()
 }
 
-/// Runs a job to its end and returns the numbers of workflows changed and failed.
+/// Runs a batch operation to completion, and returns its numbers of successful and failed targets.
 async fn run(client: &mut Client, request: StartBatchOperationRequest) -> (i64, i64) {
     let job_id = request.job_id.clone();
     client.start_batch_operation(request).await.expect("it starts");
@@ -95,7 +96,7 @@ async fn a_reset_by_query_takes_the_latest_run_of_each_workflow() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
-    // Each has an ended run and an open one, both with a completed task.
+    // Give each workflow a terminated run and an open run, both with a completed workflow task.
     for workflow_id in ["w1", "w2"] {
         for run in ["ended", "open"] {
             let request = start_request("default", workflow_id);
@@ -171,7 +172,7 @@ async fn count_activities(client: &mut Client, query: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_keeps_to_its_rate_and_stops_at_once() {
+async fn a_job_obeys_its_rate_limit_and_stops_at_once() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |config| config.batches.running_per_namespace = 1).await;
     let mut client = Client::new(channel);

@@ -1,4 +1,4 @@
-//! The commands for certificates, keys and configurations, and what a node's process logs about them.
+//! Tests the `tls`, `key` and `config` commands, and what a server process logs about certificates, logins and traces.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ fn everstep(folder: &Path, line: &str) -> Command {
     command
 }
 
-/// Returns whether a command succeeds, its output and its errors.
+/// Runs a command, and returns whether it succeeded, its stdout and its stderr.
 fn run(command: &mut Command) -> (bool, String, String) {
     let done = command.output().expect("it runs");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
@@ -170,7 +170,8 @@ async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
     certificates(folder.path(), "certs", 830);
     let first = Server::start(folder.path(), 1, PEER_TLS);
     first.logs(" serving ").await;
-    // Probes of the port, clients that leave after the first byte of a handshake, and one with another mistake.
+    // Connect like two port probes, two clients that leave after the first byte of the TLS handshake, and a plain HTTP
+    // client.
     for greeting in ["", "", "\x16", "\x16", "GET /"] {
         TcpStream::connect(first.peer).and_then(|mut probe| probe.write_all(greeting.as_bytes())).expect("sent");
     }
@@ -187,7 +188,7 @@ async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_traces_and_refused_logins_are_logged_within_limits() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    // A server that speaks no OTLP.
+    // A trace collector that speaks HTTP but not OTLP, so every export fails.
     let collector = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = format!("http://{}", collector.local_addr().expect("bound"));
     tokio::spawn(async move { axum::serve(collector, axum::Router::new()).await });

@@ -1,4 +1,4 @@
-//! Answers are compressed for clients that compress their requests.
+//! Tests that responses are compressed only for clients that compress their requests.
 
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
@@ -7,10 +7,10 @@ use tonic::codec::CompressionEncoding;
 use crate::support::{node, start_request, Client};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_are_gzipped_for_who_sends_so_and_say_the_same() {
+async fn responses_are_gzipped_only_for_clients_that_send_gzip() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
-    // Java's clients accept gzip without being asked to.
+    // Like a Java client, this client advertises that it accepts gzip although it does not compress its own requests.
     let mut plain = Client::new(channel).accept_compressed(CompressionEncoding::Gzip);
     let mut gzip = plain.clone().send_compressed(CompressionEncoding::Gzip);
     let mut request = start_request("default", "large");

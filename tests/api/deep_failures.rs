@@ -1,4 +1,4 @@
-//! A failure with a long chain of causes gets through, cut, wherever it comes in, and the shard goes on.
+//! Tests that every RPC that accepts a failure truncates a very long chain of causes, and that the shard keeps working.
 
 use prost::{Message as _, Name};
 use proto::failure::CAUSES_KEPT;
@@ -99,7 +99,7 @@ async fn history(client: &mut Client) -> Vec<Event> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_chain_of_causes_is_cut_and_the_shard_goes_on() {
+async fn a_long_chain_of_causes_is_truncated_and_the_shard_keeps_working() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -163,7 +163,7 @@ fn message(id: &str, name: String, value: Vec<u8>) -> Message {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_that_failed_deeply_can_be_reset() {
+async fn a_workflow_can_be_reset_after_an_update_failed_with_a_long_chain_of_causes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

@@ -1,4 +1,4 @@
-//! grpc.health.v1: who watches is told at once, and again when it changes.
+//! Tests the gRPC health service (`grpc.health.v1`). A watcher gets the status at once, and again whenever it changes.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ async fn next(stream: &mut Streaming<HealthCheckResponse>) -> Option<ServingStat
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_watches_is_told_of_the_end() {
+async fn a_health_watch_reports_not_serving_at_shutdown() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = HealthClient::new(channel);
     let service = "temporal.api.workflowservice.v1.WorkflowService".to_owned();
     let mut known = client.watch(HealthCheckRequest { service }).await.expect("a stream").into_inner();
-    // A node that has just started may say so first.
+    // A node that has just started may report NOT_SERVING first.
     let mut first = next(&mut known).await;
     if first == Some(ServingStatus::NotServing) {
         first = next(&mut known).await;
@@ -41,11 +41,11 @@ async fn who_watches_is_told_of_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_answers_for_the_services_it_knows() {
+async fn a_health_check_succeeds_only_for_known_services() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = HealthClient::new(channel);
-    // A node that has just started may watch first: the stream tells when it serves.
+    // A node that has just started may not serve yet, so watch its status until it does.
     let mut watched = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
     while next(&mut watched).await != Some(ServingStatus::Serving) {}
     for known in ["", "temporal.api.workflowservice.v1.WorkflowService"] {

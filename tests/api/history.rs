@@ -1,4 +1,4 @@
-//! Histories as encoded batches, for clients that take them apart themselves.
+//! Tests raw histories: encoded event batches that the client decodes itself.
 
 use everstep::config::{dynamic, Config};
 use everstep::node::Node;
@@ -26,7 +26,7 @@ fn request(workflow_id: &str) -> GetWorkflowExecutionHistoryRequest {
     GetWorkflowExecutionHistoryRequest { namespace: "default".into(), execution, ..Default::default() }
 }
 
-/// The ids of the events of each batch.
+/// Returns the event ids in each batch of a raw history response.
 fn batches(response: &GetWorkflowExecutionHistoryResponse) -> Vec<Vec<i64>> {
     assert_eq!(response.history, Some(History::default()), "in place of the history");
     let ids = |data: &[u8]| History::decode(data).expect("a history").events.iter().map(|e| e.event_id).collect();

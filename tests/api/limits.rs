@@ -1,4 +1,5 @@
-//! A namespace at its limit is told so, in words that clients know, and others do not notice.
+//! Tests namespace quotas. A namespace at its limit gets the ResourceExhausted errors that Temporal's clients know, and
+//! other namespaces are unaffected.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tonic::{Code, Status};
 
 use crate::support::{node, queue, start, start_request, terminate, Client};
 
-/// What a refusal names, in its detail and in its headers.
+/// Returns the cause and scope in a ResourceExhausted error's details, and the cause in its metadata.
 fn cause(status: &Status) -> (i32, i32, Option<String>) {
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     let detail = rpc::Status::decode(status.details()).expect("a status").details.remove(0);
@@ -30,7 +31,7 @@ fn cause(status: &Status) -> (i32, i32, Option<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_namespace_at_its_rate_does_not_slow_another() {
+async fn a_namespace_at_its_rate_limit_does_not_slow_another() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |config| config.frontend.namespace_requests_per_second = 5).await;
     let mut client = Client::new(channel);
@@ -67,7 +68,7 @@ async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
     };
     let waiting = [poll("other"), poll("other")];
     let refused = loop {
-        // Those two may still be on their way.
+        // The first two polls may not have reached the server yet, so retry until a third poll is refused.
         let third = poll("other");
         match tokio::time::timeout(Duration::from_millis(300), third).await {
             Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
@@ -90,7 +91,7 @@ async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waits_for_updates_are_long_polls() {
+async fn waiting_for_an_update_counts_against_the_long_poll_limit() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |config| config.frontend.namespace_long_polls = 1).await;
     let client = Client::new(channel);
@@ -110,7 +111,7 @@ async fn waits_for_updates_are_long_polls() {
     let soon = Duration::from_millis(300);
     let waiting = update();
     let refused = loop {
-        // The first may still be on its way.
+        // The first update may not have reached the server yet, so retry until a second request is refused.
         match tokio::time::timeout(soon, update()).await {
             Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
             Err(_) => continue,
@@ -126,7 +127,7 @@ async fn waits_for_updates_are_long_polls() {
     let other_kind = loop {
         let mut client = client.clone();
         match tokio::time::timeout(soon, client.poll_workflow_execution_update(poll.clone())).await {
-            // The first was counted, and may not have been taken in yet.
+            // The first update already counts against the limit, but the workflow may not have admitted it yet.
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => continue,
             ended => break ended,
         }
@@ -154,7 +155,7 @@ async fn pollers_and_queues_of_a_namespace_have_limits_that_can_be_set() {
     let soon = Duration::from_millis(300);
     let waiting = [poll("other", "a"), poll("other", "a")];
     let refused = loop {
-        // Those two may still be on their way.
+        // The first two polls may not have reached the server yet, so retry until a third poll is refused.
         match tokio::time::timeout(soon, poll("other", "a")).await {
             Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
             Err(_) => continue,
@@ -168,7 +169,7 @@ async fn pollers_and_queues_of_a_namespace_have_limits_that_can_be_set() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_changes_the_limits_of_a_namespace_while_it_works() {
+async fn an_operator_changes_namespace_quotas_at_runtime() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

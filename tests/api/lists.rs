@@ -1,4 +1,4 @@
-//! Lists of workflows as clients see them.
+//! Tests listing and counting workflows through the API.
 
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
 use statemachine::tables::postings_made;
@@ -13,7 +13,7 @@ async fn listed(client: &mut Client, query: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_index_is_there_from_the_start_and_follows_the_runs() {
+async fn a_new_cluster_has_a_list_index_that_tracks_status_changes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

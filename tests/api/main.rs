@@ -1,4 +1,4 @@
-//! One node in this process, called as clients call it.
+//! Tests of the gRPC API. Most start a single node in this process and call it over gRPC, as clients do.
 
 mod abuse;
 mod batches;

@@ -1,4 +1,4 @@
-//! What a namespace orders for all its runs.
+//! Tests namespace changes, including those that affect all of a namespace's runs: retention and deletion.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::support::{node, queue, start, start_request, terminate, until, Client
 
 const HOUR: i64 = 3600 * 1_000_000_000;
 
-/// The runs of a namespace that are stored on any shard.
+/// Returns all of a namespace's stored runs, from every shard.
 async fn runs(node: &Node, namespace_id: &str) -> Vec<Run> {
     let mut runs = Vec::new();
     for shard in node.router().directory.data_shards() {
@@ -38,7 +38,7 @@ async fn runs(node: &Node, namespace_id: &str) -> Vec<Run> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_changed_retention_reaches_the_runs_that_are_closed() {
+async fn a_retention_change_applies_to_closed_runs() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -71,7 +71,7 @@ async fn a_changed_retention_reaches_the_runs_that_are_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_namespace_goes_with_its_runs_and_its_name_is_free() {
+async fn deleting_a_namespace_removes_its_runs_and_frees_its_name() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel.clone());
@@ -107,7 +107,7 @@ fn by_id(id: &str) -> DescribeNamespaceRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_namespace_is_told_by_its_id_until_it_is_reclaimed() {
+async fn a_deleted_namespace_can_be_described_by_id_until_it_is_reclaimed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let id = node.namespaces().by_name("other").await.expect("it is there").id.clone();
@@ -132,7 +132,7 @@ fn to_state(state: NamespaceState) -> UpdateNamespaceRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_only_comes_closer_to_its_end() {
+async fn a_namespace_state_only_moves_from_registered_towards_deleted() {
     use NamespaceState::{Deleted, Deprecated, Registered};
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
@@ -158,7 +158,7 @@ async fn a_namespace_only_comes_closer_to_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_of_a_namespace_keeps_to_the_configuration() {
+async fn namespace_updates_are_validated_against_the_server_configuration() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |config| {
         config.limits.retention_min = Duration::from_secs(60);

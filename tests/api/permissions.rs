@@ -1,4 +1,4 @@
-//! Every method of the API, called with each role.
+//! Tests RBAC by calling every API method with each role.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ use crate::support::{node, queue, start_request, Client};
 
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
-/// Methods that Temporal's table (common/api/metadata.go) calls read-only, and two that only later versions have. All others of the
-/// WorkflowService need a writer, except for those below.
+/// Methods that Temporal's table (common/api/metadata.go) marks as read-only, and two that exist only in later Temporal
+/// versions. All other WorkflowService methods need the `write` role, unless a list below names them.
 const READ_ONLY: &str = "\
     CountActivityExecutions CountNexusOperationExecutions CountSchedules CountWorkers CountWorkflowExecutions \
     DescribeActivityExecution DescribeBatchOperation DescribeDeployment DescribeNamespace \
@@ -41,12 +41,13 @@ const READ_ONLY: &str = "\
     PollWorkflowExecutionUpdate QueryWorkflow ScanWorkflowExecutions ValidateWorkerDeploymentVersionComputeConfig";
 const ADMINISTRATIVE: &str = "AddSearchAttributes DeleteNamespace DeprecateNamespace RegisterNamespace \
     RemoveSearchAttributes UpdateNamespace";
-/// These concern the whole cluster. Those of the OperatorService that are in no list do too, and want an administrator.
+/// Read-only methods that need a cluster-wide role. OperatorService methods that are in no list need the cluster-wide
+/// `admin` role.
 const CLUSTER_READ_ONLY: &str = "GetClusterInfo GetSearchAttributes";
-/// Open to everybody, or to everybody with a role.
+/// `OPEN` methods need no credentials. `OPEN_TO_CALLERS` methods need a role, but any role will do.
 const OPEN: &str = "GetSystemInfo";
 const OPEN_TO_CALLERS: &str = "ListNamespaces";
-/// Methods that the role `worker` permits; in Temporal it permits nothing.
+/// Methods that the `worker` role permits. In Temporal, that role permits nothing.
 const WORKERS: &str = "DescribeNamespace GetWorkflowExecutionHistory PollActivityTaskQueue PollNexusTaskQueue \
     PollWorkflowTaskQueue RecordActivityTaskHeartbeat RecordActivityTaskHeartbeatById RecordWorkerHeartbeat \
     ResetStickyTaskQueue RespondActivityTaskCanceled RespondActivityTaskCanceledById RespondActivityTaskCompleted \
@@ -57,7 +58,8 @@ fn is_in(list: &str, method: &MethodDescriptor) -> bool {
     list.split_whitespace().any(|name| name == method.name())
 }
 
-/// Returns whether a caller with this role, in the namespace or in the whole cluster, may call a method in the namespace.
+/// The expected permissions: returns whether `role` allows a method. `in_cluster` says whether the role is cluster-wide
+/// or only for the namespace.
 fn may(role: &str, in_cluster: bool, method: &MethodDescriptor) -> bool {
     if is_in(OPEN, method) {
         return true;
@@ -122,7 +124,8 @@ pub(crate) async fn create_key(node: &Node, permissions: &[&str]) -> ApiKey {
     key
 }
 
-/// Returns the methods of both services. The deletion of the namespace comes last.
+/// Returns all WorkflowService and OperatorService methods, with `DeleteNamespace` last so that the others still find
+/// the namespace.
 fn methods() -> Vec<MethodDescriptor> {
     let pool = DescriptorPool::decode(proto::PUBLIC_DESCRIPTORS).expect("the API's descriptors");
     let services = ["workflowservice.v1.WorkflowService", "operatorservice.v1.OperatorService"];
@@ -165,7 +168,7 @@ async fn roles_permit_what_temporal_permits() {
     node.shutdown().await;
 }
 
-/// Returns true for the calls of old versioning, which nobody may make.
+/// Returns true if the error says that an RPC is disabled for everybody, as the old worker versioning RPCs are.
 fn is_switched_off(result: &Result<(), Status>) -> bool {
     matches!(result, Err(status) if status.message().contains("is disabled on this namespace"))
 }
@@ -221,7 +224,7 @@ async fn commands_need_a_role_in_the_namespace_that_they_name() {
         attributes: Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(signal)),
         ..Default::default()
     };
-    // Without a namespace, the token names it.
+    // This request names no namespace, so the server takes it from the task token.
     let answer = RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token,
         commands: vec![command],

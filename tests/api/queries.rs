@@ -1,4 +1,4 @@
-//! Queries of workflows that have not begun.
+//! Tests queries to workflows whose first task is delayed.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::QueryResultType;
@@ -25,7 +25,7 @@ fn query(workflow_id: &str) -> QueryWorkflowRequest {
     }
 }
 
-/// Takes workflow tasks until one had a query, and answers it.
+/// Acts as a worker: completes workflow tasks until one carries a query, and responds to that query.
 async fn answer_a_query(client: &mut Client) {
     let answered = QueryResultType::Answered as i32;
     loop {
@@ -62,7 +62,7 @@ async fn answer_a_query(client: &mut Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_query_waits_for_a_first_task_that_comes_soon() {
+async fn a_query_waits_for_a_short_start_delay_but_not_for_a_long_one() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

@@ -1,4 +1,4 @@
-//! Task queues: what is told of them, and the order and speed in which they are served.
+//! Tests task queues: their statistics, dispatch order and rate limits.
 
 use std::time::Instant;
 
@@ -30,7 +30,7 @@ async fn poll(client: &mut Client) -> (String, i32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backlog_is_told_by_priority_and_served_by_priority_and_fairness() {
+async fn a_backlog_is_reported_by_priority_and_dispatched_by_priority_and_fairness() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -60,7 +60,7 @@ async fn a_backlog_is_told_by_priority_and_served_by_priority_and_fairness() {
     let workflow = by_type[&(TaskQueueType::Workflow as i32)].stats.expect("asked for");
     assert_eq!((workflow.approximate_backlog_count, by_type.len()), (34, 2), "no Nexus unless asked for");
 
-    // Everything waits for longer than advice is held back for.
+    // Let the backlog age: the server advises workers to add pollers only when tasks have waited for over 200 ms.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     let mut order = Vec::new();
     for _ in 0..6 {
@@ -74,7 +74,7 @@ async fn a_backlog_is_told_by_priority_and_served_by_priority_and_fairness() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rate_that_was_set_holds_and_goes_before_that_of_workers() {
+async fn a_rate_limit_set_through_the_api_is_enforced_and_reported() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -123,7 +123,7 @@ async fn a_rate_that_was_set_holds_and_goes_before_that_of_workers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn eager_activities_do_not_pass_a_rate_limit() {
+async fn eager_activities_do_not_bypass_a_rate_limit() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -168,7 +168,7 @@ async fn eager_activities_do_not_pass_a_rate_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rate_that_is_told_is_the_one_that_holds() {
+async fn the_reported_rate_limit_follows_the_latest_poll() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let soon = std::time::Duration::from_millis(50);
     let (node, channel) = node(directory.path(), |config| config.frontend.poll_timeout = soon).await;
@@ -199,7 +199,7 @@ async fn the_rate_that_is_told_is_the_one_that_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_are_listed_page_by_page_and_a_queue_is_its_only_partition() {
+async fn workers_are_listed_page_by_page_and_a_queue_has_one_partition() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

@@ -1,4 +1,4 @@
-//! Server reflection, in both versions that tools ask for.
+//! Tests gRPC server reflection, in both versions that tools use: v1 and v1alpha.
 
 use futures::stream;
 use prost::Message;
@@ -8,7 +8,7 @@ use crate::support::node;
 
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 
-/// The services that are listed, and the file that one of them comes with.
+/// Returns the service names and the WorkflowService's method names, as reported by one version of the reflection API.
 macro_rules! asked {
     ($version:ident, $channel:expr) => {{
         use tonic_reflection::pb::$version::server_reflection_client::ServerReflectionClient;
@@ -39,7 +39,7 @@ macro_rules! asked {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tools_find_the_services_and_their_methods() {
+async fn reflection_lists_the_services_and_their_methods() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     for told in [asked!(v1, channel.clone()), asked!(v1alpha, channel.clone())] {

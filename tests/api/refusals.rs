@@ -1,4 +1,4 @@
-//! What refused callers get, and what is recorded about them.
+//! Tests the errors that unauthorized callers get, and what the audit log records about them.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tonic::Code;
 use crate::permissions::{change, create_key, with_key};
 use crate::support::{node, queue, start_request, until, Client};
 
-/// `{"alg":"RS256","kid":"1"}`, `{}` and no real signature.
+/// A JWT with the header `{"alg":"RS256","kid":"1"}`, no claims and an invalid signature.
 const TOKEN: &str = "eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.e30.AAAA";
 
 fn execution() -> Option<WorkflowExecution> {
@@ -67,7 +67,7 @@ async fn changes_that_readers_and_workers_try_are_in_the_audit_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_that_wait_when_their_key_is_revoked_get_nothing() {
+async fn long_polls_return_no_data_after_their_key_is_revoked() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let mut client = Client::new(channel);
@@ -98,7 +98,7 @@ async fn calls_that_wait_when_their_key_is_revoked_get_nothing() {
     );
     assert!(task.expect("it was admitted").into_inner().task_token.is_empty());
     assert_eq!(result.expect_err("withheld").code(), Code::Unavailable);
-    // Sooner than the task would time out.
+    // Poll for less than the workflow task timeout, to show that the task is dispatched again without timing out first.
     let mut again = with_key(poll, &kept.text);
     again.set_timeout(Duration::from_secs(8));
     let task = client.poll_workflow_task_queue(again).await.expect("an answer").into_inner();
@@ -110,7 +110,7 @@ async fn calls_that_wait_when_their_key_is_revoked_get_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_that_cannot_be_checked_get_unavailable() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    // It stands for a cluster and a provider that never answer.
+    // A listener that never responds. It plays both the cluster to join and the identity provider.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let silent = listener.local_addr().expect("bound");
     let mut config =

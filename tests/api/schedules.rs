@@ -1,4 +1,4 @@
-//! Schedules as clients see them. The golden scenarios of the family `schedule` show what Temporal answers.
+//! Tests schedules through the API. The `schedule` family of golden scenarios records Temporal's own responses.
 
 use proto::temporal::api::common::v1::{Memo, Payload, WorkflowType};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -118,7 +118,7 @@ async fn an_update_with_an_old_conflict_token_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_schedule_knows_what_its_caller_has_seen_of_its_workflows() {
+async fn a_trigger_right_after_a_termination_is_not_skipped_as_an_overlap() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

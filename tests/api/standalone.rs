@@ -1,4 +1,4 @@
-//! Standalone activities: what the golden scenarios do not show, because Temporal 1.31 does not have it.
+//! Tests the standalone activity features that the golden scenarios cannot cover, because Temporal 1.31 lacks them.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn a_waiting_worker_gets_the_activity_and_a_waiting_caller_its_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_pause_activities_with_and_without_a_workflow_by_the_same_call() {
+async fn the_same_rpc_pauses_workflow_activities_and_standalone_activities() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -126,7 +126,7 @@ async fn schedule_activity(client: &mut Client, activity_id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_start_cannot_have_is_refused() {
+async fn a_start_with_a_negative_delay_or_with_callbacks_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

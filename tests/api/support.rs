@@ -1,4 +1,4 @@
-//! A node to call, and short ways to call it.
+//! Helpers that start a test node and send common requests to it.
 
 use std::future::Future;
 use std::path::Path;
@@ -18,7 +18,7 @@ pub(crate) type Client = WorkflowServiceClient<Channel>;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A node of its own, with the namespaces `default` and `other`.
+/// Starts a single-node cluster with the namespaces `default` and `other`, and connects to it.
 pub(crate) async fn node(directory: &Path, change: impl FnOnce(&mut Config)) -> (Node, Channel) {
     let mut config = Config { data_dir: directory.to_owned(), ..Config::default() };
     config.listen.api = "127.0.0.1:0".parse().expect("an address");
@@ -34,7 +34,7 @@ pub(crate) async fn node(directory: &Path, change: impl FnOnce(&mut Config)) -> 
     (node, channel)
 }
 
-/// Waits until something holds.
+/// Polls a condition until it is true. Panics after `TIMEOUT`.
 pub(crate) async fn until<F: Future<Output = bool>>(mut holds: impl FnMut() -> F) {
     let end = Instant::now() + TIMEOUT;
     while !holds().await {

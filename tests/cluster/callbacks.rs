@@ -1,4 +1,5 @@
-//! Completion callbacks reach their address although the node that was to call is killed between close and delivery.
+//! Tests that completion callbacks are delivered even if the shard's leader is killed between a workflow's close and
+//! the delivery.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +24,13 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::dev::Cluster;
 
-/// Enough for every shard to have some.
+/// Enough workflows to put some on every shard.
 const WORKFLOWS: usize = 12;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Who is called: it refuses until it is open, and remembers by workflow what it took.
+/// The HTTP endpoint that receives the callbacks. It responds with 503 until `open` is set, and records the requests by
+/// workflow id.
 #[derive(Default)]
 struct Receiver {
     open: AtomicBool,
@@ -60,7 +62,7 @@ async fn listen(receiver: Arc<Receiver>) -> String {
 
 type Client = WorkflowServiceClient<Channel>;
 
-/// Tries until it works: nodes die meanwhile.
+/// Retries an RPC until it succeeds, because the test kills nodes meanwhile.
 async fn until_done<T, F: std::future::Future<Output = Result<T, tonic::Status>>>(mut call: impl FnMut() -> F) -> T {
     let end = Instant::now() + TIMEOUT;
     loop {
@@ -116,7 +118,7 @@ async fn state_of(client: &Client, workflow: &str) -> (CallbackState, i32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callbacks_are_delivered_although_the_leader_is_killed_before() {
+async fn callbacks_are_delivered_after_the_leader_is_killed() {
     let receiver = Arc::new(Receiver::default());
     let url = listen(receiver.clone()).await;
     let mut cluster = Cluster::start().await;

@@ -1,4 +1,4 @@
-//! The processes of `everstep dev --nodes 3`, with their data in a temporary directory.
+//! Runs `everstep dev --nodes 3` for a test, with its data in a temporary directory, and kills its nodes on request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -27,7 +27,7 @@ struct State {
 #[derive(Deserialize)]
 struct Node {
     id: u64,
-    /// Absent while it is down.
+    /// The node's process id, or `None` while the node is down.
     pid: Option<u32>,
     api: SocketAddr,
     peer: SocketAddr,
@@ -64,7 +64,7 @@ impl Cluster {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
 
-    /// The API of every node itself, not through the supervisor.
+    /// Returns each node's own API address by node id, which bypasses the supervisor's shared address.
     pub fn nodes(&self) -> BTreeMap<u64, String> {
         self.state()
             .expect("dev.json while the cluster runs")
@@ -74,7 +74,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Where the load goes.
+    /// Returns the address, namespace and task queue that the load generator uses for this cluster.
     pub fn site(&self) -> Arc<Site> {
         Arc::new(Site {
             addresses: vec![self.address().to_string()],
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// kill -9 of the node that leads most shards.
+    /// Sends SIGKILL to the node that leads the most shards.
     pub async fn kill_busiest(&mut self) {
         let status = self.status().await.expect("a node answers: all were up a moment ago");
         let mut led = BTreeMap::<u64, usize>::new();
@@ -119,7 +119,7 @@ impl Cluster {
         self.kills += 1;
     }
 
-    /// The node dies and cannot start again: its configuration is gone.
+    /// Kills a node and moves its configuration file away, so that the supervisor cannot restart it.
     pub fn kill_for_ever(&mut self, node: u64) {
         let config = self.database().join(format!("node-{node}.toml"));
         fs_err::rename(&config, config.with_extension("gone")).expect("the supervisor wrote it");
@@ -129,12 +129,12 @@ impl Cluster {
         self.kills += 1;
     }
 
-    /// The peer port of every node that the supervisor started, for `everstep cluster --address`.
+    /// Returns the peer addresses of the supervisor's nodes, for `everstep cluster --address`.
     pub fn peers(&self) -> Vec<SocketAddr> {
         self.state().expect("dev.json while the cluster runs").nodes.iter().map(|node| node.peer).collect()
     }
 
-    /// A configuration of the supervisor's, to make another one from.
+    /// Returns the configuration file that the supervisor wrote for a node, as a template for an additional node.
     pub fn configuration(&self, node: u64) -> String {
         fs_err::read_to_string(self.database().join(format!("node-{node}.toml"))).expect("the supervisor wrote it")
     }
@@ -172,14 +172,14 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// The nodes end with their supervisor.
+    /// Kills the supervisor. Its nodes exit with it.
     fn drop(&mut self) {
         let _gone_already = self.supervisor.kill();
         let _reaped = self.supervisor.wait();
     }
 }
 
-/// One a line.
+/// Formats violations, one per line.
 pub fn lines(violations: &[Violation]) -> String {
     violations.iter().map(|violation| format!("{}: {}\n", violation.workflow_id, violation.what)).collect()
 }
@@ -189,7 +189,8 @@ pub fn kill(pid: u32) {
     assert!(killed.is_ok_and(|status| status.success()), "process {pid} was not there to be killed");
 }
 
-/// Nobody listens on it, and no outgoing connection will take it before the server does. No port is returned twice.
+/// Returns an unused port below the ephemeral range, so that no outgoing connection takes it before the server binds
+/// it. No port is returned twice.
 pub fn free_port() -> u16 {
     static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut returned = RETURNED.lock();

@@ -1,4 +1,4 @@
-//! A running cluster changes over to TLS, node by node, while clients start workflows.
+//! Tests a rolling switch of a running cluster to TLS, while clients start workflows.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tonic::transport::Endpoint;
 
 use super::in_process::{configs, starts};
 
-/// Returns the configuration of a node with both sections for TLS.
+/// Returns a node's configuration with TLS for both the API and the peer port.
 fn encrypted(config: &Config, files: &CreatedFiles, required: bool) -> Config {
     let mut config = config.clone();
     let (certificate, key) = files.nodes[config.node_id as usize - 1].clone();
@@ -28,7 +28,7 @@ fn encrypted(config: &Config, files: &CreatedFiles, required: bool) -> Config {
     config
 }
 
-/// Restarts each node with TLS, while the two others start workflows. Returns the new configurations.
+/// Restarts each node in turn with TLS, while the other two start workflows. Returns the new configurations.
 async fn change_over(nodes: &mut Vec<Node>, configs: &[Config], files: &CreatedFiles, required: bool) -> Vec<Config> {
     let mut changed = Vec::new();
     for (index, config) in configs.iter().enumerate() {
@@ -53,7 +53,7 @@ async fn change_over(nodes: &mut Vec<Node>, configs: &[Config], files: &CreatedF
     changed
 }
 
-/// Returns the flags for a client with this certificate.
+/// Returns the command-line TLS flags for a client with this certificate and key.
 fn flags(files: &CreatedFiles, (certificate, key): &(std::path::PathBuf, std::path::PathBuf)) -> TlsFlags {
     TlsFlags {
         tls_ca: Some(files.authority.clone()),
@@ -64,7 +64,7 @@ fn flags(files: &CreatedFiles, (certificate, key): &(std::path::PathBuf, std::pa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_changes_over_to_tls_without_a_failed_call() {
+async fn a_cluster_switches_to_tls_without_a_failed_request() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| folder.path().join(name);
     let files = create_files(&path("certificates"), 3, &[], "everstep-node").expect("created");

@@ -1,4 +1,5 @@
-//! A disk that is full, fails or is damaged, on one node of four: the others go on, and it is replaced under load.
+//! Tests a full, failing and corrupted disk on one of four nodes. The other nodes keep working, and the node is
+//! replaced under load.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -12,25 +13,25 @@ use super::dev::{self, Cluster};
 use super::process::{everstep, Process};
 use super::LANES;
 
-/// Of the small file system: less than this and the reserve of 64 MiB is not there.
+/// Mount option for the small test file system. It must hold a node's data and the free space reserve of 64 MiB.
 const DISK: &str = "size=400m";
 const FENCED: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// What a node says once, before it ends itself.
+/// The line that a node logs once before it exits on a storage failure.
 const LAST_WORDS: &str = "storage failed; this node stops without acknowledging";
 
-/// A file system in memory with little room, for as long as it lives.
+/// A small tmpfs, which is unmounted on drop.
 struct SmallDisk<'d>(&'d Path);
 
 impl<'d> SmallDisk<'d> {
-    /// `None` where mounting is not allowed: then there is no disk to fill.
+    /// Mounts the tmpfs. Returns `None` if the test is not allowed to mount file systems.
     fn mount(at: &'d Path) -> Option<Self> {
         fs_err::create_dir_all(at).expect("a directory");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", DISK, "everstep-test"]).arg(at).status();
         mounted.is_ok_and(|status| status.success()).then_some(Self(at))
     }
 
-    /// Leaves so much room. Measures again if the node has written in between.
+    /// Fills the disk until `room` bytes are free. Retries if the node's own writes have used up space in the meantime.
     fn fill(&self, room: u64) {
         let file = fs_err::File::create(self.0.join("filler")).expect("there is room for a name");
         loop {
@@ -50,7 +51,7 @@ impl<'d> SmallDisk<'d> {
 
 impl Drop for SmallDisk<'_> {
     fn drop(&mut self) {
-        // Lazily: a node may still be ending.
+        // Unmount lazily, because a node that is still exiting may have files open.
         let _left_behind = Command::new("umount").arg("-l").arg(self.0).status();
     }
 }
@@ -71,7 +72,7 @@ async fn until(
     }
 }
 
-/// A full disk: leaderships go, the others work on, and with room it catches up.
+/// Nearly fills a node's disk. The node must give up its leaderships, and catch up once space is freed.
 async fn full(cluster: &Cluster, disk: &SmallDisk<'_>, node: &Process) {
     let status = cluster.status().await.expect("a node answers");
     let voted = status.shards.iter().find(|shard| shard.shard > 0 && shard.voters.contains(&node.id));
@@ -94,7 +95,8 @@ async fn full(cluster: &Cluster, disk: &SmallDisk<'_>, node: &Process) {
     .await;
 }
 
-/// No byte left: the node works on or ends itself, and comes back with all it had once there is room.
+/// Fills a node's disk to the last byte. The node may keep running or exit, but must recover and catch up once space is
+/// freed.
 async fn truly_full(cluster: &Cluster, disk: &SmallDisk<'_>, node: &mut Process) {
     let node_id = node.id;
     disk.fill(0);
@@ -111,14 +113,14 @@ async fn truly_full(cluster: &Cluster, disk: &SmallDisk<'_>, node: &mut Process)
             () = &mut there => return,
             () = tokio::time::sleep(Duration::from_millis(100)) => {}
         }
-        // It may end itself a while after the disk was full.
+        // The node may exit some time after its disk was full, so keep checking whether it needs a restart.
         if node.ended() {
             node.restart(&[]);
         }
     }
 }
 
-/// fsync fails: the node ends itself at once, with one line.
+/// Makes a node's fsync fail. The node must exit with code 70, and log the reason once.
 async fn failing_disk(node: &mut Process) {
     let said = |node: &Process| node.log().matches(LAST_WORDS).count();
     let before = said(node);
@@ -129,7 +131,7 @@ async fn failing_disk(node: &mut Process) {
     assert_eq!(said(node), before + 1, "{}", node.log());
 }
 
-/// Damaged files: the node does not come up, and says so in one line.
+/// Corrupts a node's data files. The node must fail to start.
 async fn damaged(node: &mut Process) {
     let mut damaged = 0;
     for folder in ["log", "state/1", "state/2", "state/3"] {
@@ -143,7 +145,7 @@ async fn damaged(node: &mut Process) {
     println!("{damaged} damaged files: ended after {:?}: {}", begun.elapsed(), node.log().lines().last().unwrap_or(""));
 }
 
-/// Overwrites the middle of every table and log file below the folder.
+/// Corrupts the middle of every RocksDB table, blob and WAL file below a folder. Returns the number of corrupted files.
 fn damage(folder: &Path) -> usize {
     let mut count = 0;
     for entry in fs_err::read_dir(folder).into_iter().flatten().flatten() {
@@ -162,7 +164,7 @@ fn damage(folder: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_fails_is_out_of_the_way_and_can_be_replaced() {
+async fn a_node_whose_disk_fails_does_not_block_the_cluster_and_can_be_replaced() {
     let cluster = Cluster::start().await;
     let (site, journal) = (cluster.site(), Arc::new(Journal::default()));
     let worker = Worker::start(&site, &journal).expect("an address");
@@ -194,7 +196,7 @@ async fn a_node_whose_disk_fails_is_out_of_the_way_and_can_be_replaced() {
     assert!(faults.is_empty(), "{} faults:\n{}\n{}", faults.len(), dev::lines(&faults), cluster.last_log_lines());
 }
 
-/// Its log takes nothing any more, so it cannot learn from it that it is removed.
+/// A node with a full disk cannot append to its Raft log, so it must learn of its removal in another way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_whose_disk_is_full_stops() {
     let cluster = Cluster::start().await;

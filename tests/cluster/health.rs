@@ -1,4 +1,4 @@
-//! A node that cannot do its work does not look as if it could.
+//! Tests that a node that cannot do its work does not report itself as healthy.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::process::Process;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_quorum_names_no_leader_and_does_not_serve() {
+async fn a_node_without_a_quorum_reports_no_leader_and_does_not_serve() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = try_join_all(configs(directory.path()).into_iter().map(Node::start)).await.expect("they start");
     let left = nodes.pop().expect("there are three");
@@ -40,9 +40,10 @@ async fn a_node_without_a_quorum_names_no_leader_and_does_not_serve() {
     left.shutdown().await;
 }
 
-/// openraft ends a group for good over any failed read. The node would refuse that shard's calls for ever.
+/// openraft stops a Raft group permanently after any failed log read. If the node kept running, it would refuse that
+/// shard's requests forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_cannot_read_its_log_ends() {
+async fn a_node_that_cannot_read_its_log_exits() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut node = Process::alone(directory.path(), &[("EVERSTEP_FAILPOINTS", "log.before_read=eio(12)")]);
     let code = node.wait(TIMEOUT).await;

@@ -1,4 +1,5 @@
-//! Tasks that wait at the home of their queue reach a worker as soon as another node is the home.
+//! Tests that a waiting task reaches a worker promptly after its task queue's home moves. The home is the node that
+//! matches the queue's tasks with polls.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,13 +14,15 @@ use tokio::time::{sleep, Instant};
 
 use crate::in_process::{configs, soon, start};
 
-/// The regular scans of the ready table offer no younger task.
+/// The periodic scan of ready tasks offers only tasks that are at least this old. A task that arrives sooner did not
+/// depend on that scan.
 const SCANNED_AGE: Duration = Duration::from_secs(1);
-/// On a busy machine, the move itself may take that long.
+/// The test is repeated up to this many times, because on a busy machine moving the home can take longer than
+/// `SCANNED_AGE`.
 const ROUNDS_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_whose_home_leaves_does_not_wait_for_a_regular_scan() {
+async fn a_task_is_dispatched_before_the_periodic_scan_when_its_queue_moves() {
     let mut ages = Vec::new();
     while ages.last().is_none_or(|age| *age >= SCANNED_AGE) {
         assert!(ages.len() < ROUNDS_MAX, "the task came after {ages:?}");
@@ -38,7 +41,8 @@ async fn age_of_task_after_move() -> Duration {
     }
     let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Workflow, name: "orders".into() };
     let home = QueueHomes::new(directory.clone()).home(&queue).expect("every shard has a leader");
-    // The workflow's shard must keep its leader, because a new one offers all tasks anyway.
+    // Pick a workflow whose shard is not led by the leaving node: a new leader would offer all ready tasks anyway, and
+    // the test would prove nothing.
     let is_led_elsewhere = |workflow_id: &String| {
         let shard = directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id });
         directory.leader_of(shard) != Some(home)

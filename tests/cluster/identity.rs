@@ -1,5 +1,5 @@
-//! Which nodes belong together: clusters of one name that meet, a data directory that runs twice, a node that has moved, and one
-//! that is all that is left.
+//! Tests node and cluster identity: two clusters with the same name, a copied data directory, a node that changes its
+//! address, and recovery from a single surviving node.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,7 +31,7 @@ async fn has_kept(node: &Node) -> bool {
     tables::current(&rows, &namespace.id, KEPT).expect("readable").is_some()
 }
 
-/// The node without others in its configuration.
+/// Returns a node's configuration without its peers, so that it forms a single-node cluster.
 fn alone(config: &Config) -> Config {
     Config { peers: Vec::new(), ..config.clone() }
 }
@@ -40,9 +40,10 @@ async fn refusal(config: Config) -> String {
     Node::start(config).await.map(|_| ()).expect_err("it is refused").to_string()
 }
 
-/// A node that ran alone is given the same `peers` as two new ones, and starts last.
+/// A node that has run as a single-node cluster gets the same `peers` as two new nodes, and starts after they have
+/// formed their own cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_clusters_of_one_name_do_not_mix() {
+async fn two_clusters_with_the_same_name_do_not_mix() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
     let first = Node::start(alone(&configs[0])).await.expect("it starts");
@@ -58,7 +59,7 @@ async fn two_clusters_of_one_name_do_not_mix() {
     join_all(others.into_iter().chain([first]).map(Node::shutdown)).await;
 }
 
-/// Returns a stopped node with a copy of its data and another address.
+/// Copies a stopped node's data directory, and returns a configuration that runs the copy at a new peer address.
 fn elsewhere(config: &Config, data_dir: &Path) -> Config {
     assert!(Command::new("cp").arg("-r").args([&config.data_dir, data_dir]).status().expect("cp runs").success());
     let mut config = Config { data_dir: data_dir.to_owned(), ..config.clone() };
@@ -68,7 +69,7 @@ fn elsewhere(config: &Config, data_dir: &Path) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_a_node_is_refused_and_the_node_is_found_where_it_moved() {
+async fn a_copy_of_a_running_node_is_refused_but_a_node_may_change_its_address() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
@@ -90,7 +91,7 @@ async fn a_copy_of_a_node_is_refused_and_the_node_is_found_where_it_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_that_is_left_becomes_a_cluster_again() {
+async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
     let nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
@@ -111,7 +112,8 @@ async fn one_node_that_is_left_becomes_a_cluster_again() {
     until(&left, "node 4 votes", |now| now.shards.iter().all(|shard| shard.settled && shard.voters == [2, 4])).await;
     assert!(has_kept(&fourth).await);
 
-    // The others were not lost after all: they are a majority of the cluster that was, and have no part in the new one.
+    // The nodes that were thought lost come back. They are a majority of the old cluster, and must stay separate from
+    // the recovered cluster.
     let lost = [&configs[0], &configs[2]].map(|config| Node::start(config.clone()));
     let lost = try_join_all(lost).await.expect("they start");
     let led_by = |nodes: [u64; 2]| {
@@ -124,9 +126,10 @@ async fn one_node_that_is_left_becomes_a_cluster_again() {
     join_all(lost.into_iter().chain([left, fourth]).map(Node::shutdown)).await;
 }
 
-/// Nodes 1 and 3 have a write that node 2 lacks. Then node 3 loses its data directory, and is back before node 1.
+/// Nodes 1 and 3 have a write that node 2 lacks. Node 3 then loses its data directory and restarts before node 1. If
+/// its vote made node 2 the leader, the write would be lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_lost_its_data_directory_does_not_elect_one_that_is_behind() {
+async fn a_node_that_lost_its_data_directory_does_not_elect_a_stale_leader() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
@@ -146,7 +149,8 @@ async fn a_node_that_lost_its_data_directory_does_not_elect_one_that_is_behind()
     join_all([first, behind].map(Node::shutdown)).await;
 }
 
-/// A node that ran alone is given the same `peers` as two new ones, and starts while they are down.
+/// A node that has run as a single-node cluster gets the same `peers` as two nodes of another cluster, and starts while
+/// they are down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_node_stops_when_most_of_its_peers_turn_out_to_be_another_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,5 @@
-//! Three nodes in this process, without processes and clients in between: routing, reads, handing over.
+//! Tests routing, linearizable reads and leadership handover on three nodes in this process, by calling their routers
+//! directly.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ pub(crate) fn start(namespace: &state::Namespace, workflow_id: &str) -> Op {
     Op { kind: Some(Kind::StartWorkflow(StartWorkflow { namespace: Some(metadata), request: Some(request) })) }
 }
 
-/// Starts one workflow after the other until told to stop; how many and the longest wait.
+/// Starts workflows one after the other until `stop` is cancelled. Returns their number and the longest start latency.
 pub async fn starts(
     router: Arc<Router>,
     namespace: Arc<state::Namespace>,
@@ -80,7 +81,7 @@ pub async fn starts(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_answer_alike_and_one_leaves_without_a_failed_call() {
+async fn three_nodes_return_the_same_data_and_one_stops_without_a_failed_request() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");

@@ -1,4 +1,4 @@
-//! A cluster that has grown from one node by `join`.
+//! Tests a cluster that has grown from a single node by `join`.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -29,9 +29,10 @@ async fn until_three_nodes_vote(peer: SocketAddr, nodes: &[Process]) {
     }
 }
 
-/// The nodes that joined have the cluster's record only in their logs, and node 1 cannot lead without them.
+/// After SIGKILL, the joined nodes have the cluster's record only in their Raft logs, not in their state stores. They
+/// must start nevertheless, because node 1 has no quorum without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_starts_again_after_all_nodes_were_killed() {
+async fn a_cluster_grown_by_joins_restarts_after_all_nodes_are_killed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let peers: Vec<SocketAddr> = free_addresses().take(3).collect();
     let start = |(node_id, peer): (u64, &SocketAddr)| {

@@ -1,5 +1,9 @@
-//! What comes later than its call was answered: on a connection that its sender has given up, or for a term that is over. The
-//! test is the other node.
+//! Tests that a leader rejects stale forwarded proposals.
+//!
+//! A node that forwards a proposal may give up on it, retry elsewhere and respond to its client, while the first copy
+//! is still in the network. That copy must not be applied afterwards. So the leader rejects proposals that arrive on a
+//! stream which the sender has replaced, and proposals for any term but its current one. The test plays the forwarding
+//! node.
 
 use everstep::config::{Config, NamespaceSeed, Peer};
 use everstep::node::Node;
@@ -18,7 +22,7 @@ use crate::ports::free_addresses;
 
 const SYSTEM_SHARD: u32 = 0;
 
-/// A proposal that registers a namespace, for a term.
+/// Returns a forwarded proposal that registers a namespace, addressed to the leader of `term`.
 fn proposal(name: &str, term: u64) -> ProposeRequest {
     let request = RegisterNamespaceRequest {
         namespace: name.into(),
@@ -30,7 +34,7 @@ fn proposal(name: &str, term: u64) -> ProposeRequest {
     ProposeRequest { shard: SYSTEM_SHARD, op: op.encode_to_vec().into(), op_id, term, ..Default::default() }
 }
 
-/// A cluster of one, and a way to it as if from a second node.
+/// A single-node cluster, and a peer client that poses as its node 2.
 struct Bench {
     node: Node,
     cluster: String,
@@ -73,7 +77,8 @@ impl Bench {
         request
     }
 
-    /// Opens a stream of proposals as the second node's process `b0`.
+    /// Opens a proposal stream as node 2. `b0` identifies the sending process, and a stream with a higher `number`
+    /// replaces its earlier streams.
     async fn open(&self, number: u64) -> (mpsc::Sender<ProposalFrame>, Result<Streaming<OutcomeFrame>, tonic::Status>) {
         let (send, queue) = mpsc::channel(4);
         let mut request = self.by_node_2(ReceiverStream::new(queue));
@@ -97,7 +102,7 @@ async fn outcome(answers: &mut Streaming<OutcomeFrame>) -> Option<Outcome> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_taken_on_a_stream_that_another_has_replaced() {
+async fn proposals_on_a_replaced_stream_are_rejected() {
     let bench = Bench::start().await;
     let term = bench.term();
     let (first, answers) = bench.open(1).await;
@@ -105,7 +110,7 @@ async fn nothing_is_taken_on_a_stream_that_another_has_replaced() {
     first.send(frame(proposal("in-time", term))).await.expect("open");
     assert!(matches!(outcome(&mut first_answers).await, Some(Outcome::Committed(_))));
 
-    // Its sender has given the first up, and tried again on a second, and was answered.
+    // The sender gives up on the first stream, and retries successfully on a second stream.
     let (second, answers) = bench.open(2).await;
     let mut second_answers = answers.expect("it is the newest");
     second.send(frame(proposal("tried-again", term))).await.expect("open");
@@ -124,12 +129,13 @@ async fn nothing_is_taken_on_a_stream_that_another_has_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_for_another_term_is_not_taken() {
+async fn proposals_for_another_term_are_rejected() {
     let bench = Bench::start().await;
     let term = bench.term();
     let (stream, answers) = bench.open(1).await;
     let mut answers = answers.expect("it is the newest");
-    // Its leader led before, or will lead again: it was answered elsewhere since.
+    // A proposal for another term must be rejected, because its sender may have had a response from another leader
+    // since.
     stream.send(frame(proposal("late", term + 1))).await.expect("open");
     assert!(matches!(outcome(&mut answers).await, Some(Outcome::NotLeader(_))));
     let by_itself = bench.client.clone().propose(bench.by_node_2(proposal("late", term + 1))).await;

@@ -1,12 +1,14 @@
-//! Real processes: three nodes of `everstep dev` on this machine, killed while clients start and signal workflows.
+//! Cluster tests, with nodes in this process or as real processes. The test in this file runs three nodes of
+//! `everstep dev`, and kills leaders while clients start and signal workflows.
 //!
 //! ```text
 //!   load (clients) ──► start, signal 1..n, "done" ─┐
 //!   worker (raw gRPC) ◄── tasks                    ├─► everstep dev --nodes 3 ◄── kill -9 of a leader every 10 s
 //!   verify ──► every node's own API ◄── histories ─┘
 //! ```
-//! What must hold: nothing acknowledged is missing, nothing is doubled, histories are contiguous and the same from every
-//! node, every workflow completes. `EVERSTEP_CHAOS_SECONDS` sets how long to go on (default 30; before a release 300).
+//! It checks that no acknowledged request is lost or applied twice, that histories are contiguous and the same on every
+//! node, and that every workflow completes. `EVERSTEP_CHAOS_SECONDS` sets the duration (default 30; use 300 before a
+//! release).
 
 mod backup;
 mod callbacks;
@@ -34,12 +36,12 @@ use std::time::{Duration, Instant};
 
 use everstep::chaos::{verify, Journal, Load, Worker};
 
-/// Clients that work at the same time.
+/// Number of concurrent clients that generate load.
 const LANES: usize = 6;
 const KILL_EVERY: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leaders_lose_and_double_nothing() {
+async fn killing_leaders_loses_and_duplicates_nothing() {
     let seconds = std::env::var("EVERSTEP_CHAOS_SECONDS").map_or(30, |text| text.parse().expect("a number of seconds"));
     let mut cluster = dev::Cluster::start().await;
     let (site, journal) = (cluster.site(), Arc::new(Journal::default()));

@@ -1,4 +1,5 @@
-//! Members come and go while clients start workflows; nodes in this process, wishes through the admin service.
+//! Tests membership changes: nodes join and leave while clients start workflows. The nodes run in this process, and the
+//! changes are requested through the admin service.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -39,7 +40,7 @@ pub(super) fn joining(id: u64, directory: &Path, through: SocketAddr) -> Config 
     config
 }
 
-/// Waits until the cluster looks so.
+/// Waits until the cluster status satisfies `wanted`, and returns that status.
 pub(super) async fn until(
     node: &Node,
     what: &str,
@@ -56,7 +57,7 @@ pub(super) async fn until(
     }
 }
 
-/// Waits until every node has stored which data directory each one has.
+/// Waits until every node has stored the identity of every other node's data directory.
 pub(super) async fn until_all_know_each_other(nodes: &[Node]) {
     for node in nodes {
         node.router().read(Target::System, soon()).await.expect("a barrier passes");
@@ -137,12 +138,12 @@ async fn refusals(node: &Node, peer: SocketAddr) {
     let refused = client.transfer_leader(transfer).await.expect_err("refused");
     assert_eq!(refused.message(), "node 4 is drained or leaves: leaderships are kept away from it");
     client.drain_node(DrainNodeRequest { node_id: 4, undo: true }).await.expect("undone");
-    // The wish of before holds again.
+    // With the drain undone, node 4 is again the preferred leader that the earlier transfer made it.
     until(node, "node 4 leads again", |now| now.shards.iter().any(|shard| shard.shard == 2 && shard.leader == 4)).await;
 }
 
-/// One that is not answered for a moment, after a broken connection or while it starts, is not refused for; one that is
-/// down is.
+/// Removing a node is refused if the remaining voters would have no quorum. A voter that is only briefly unreachable,
+/// after a broken connection or while it starts, must not cause that refusal; a voter that stays down must.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -154,7 +155,7 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
     let mut second = admin(peers[1]).await;
     second.transfer_leader(TransferLeaderRequest { shard: 0, node_id: 2 }).await.expect("it leads");
 
-    // With the third it is a quorum, but it does not reach the first.
+    // Cut node 2 off from node 1. Node 2 still has a quorum with node 3, but sees node 1 as down.
     second.cut_off(CutOffRequest { nodes: vec![1], millis: 60_000 }).await.expect("cut off");
     let refused = second.remove_node(RemoveNodeRequest { node_id: 3 }).await.expect_err("refused");
     assert_eq!(
@@ -167,7 +168,8 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 }
 
-/// All nodes were down, and the one with the empty directory is back first: nobody can tell it at its start.
+/// All nodes were down, and the node with the empty data directory restarts first. No peer can reject it at that point,
+/// so it must stop when the peers return.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_data_directory_is_noticed_when_the_others_come_back() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -226,7 +228,8 @@ async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_no
     let term = nodes[0].router().status().await.shards.iter().map(|shard| shard.term).max().expect("there are shards");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 
-    // Each start begins a new term.
+    // Each restart begins a new Raft term. Restart the removed nodes until their term is higher than the real
+    // cluster's.
     let mut removed = start(&copies).await.expect("nobody contradicts them");
     for _ in 0..=term {
         if removed[0].router().status().await.shards[0].term > term + 1 {

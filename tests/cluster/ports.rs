@@ -1,12 +1,13 @@
-//! Ports for nodes that are told where to listen.
+//! Picks ports for test nodes whose addresses must be known before they start.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Returns addresses at which nobody listens, below the range of ports that the system gives to outgoing connections.
-/// No address is returned twice, as the tests of a process run at the same time; processes started together have
-/// different ranges. They are not bound here: a process started by another test could inherit the socket and keep the
-/// port for a moment.
+/// Returns unused loopback addresses whose ports are below the ephemeral range of outgoing connections.
+///
+/// No address is returned twice, because the tests of a process run concurrently, and the process id selects the port
+/// range, so that test processes started together do not collide. A port is probed by connecting, not by binding: a
+/// child process of another test could inherit a bound socket and hold the port for a moment.
 pub fn free_addresses() -> impl Iterator<Item = SocketAddr> {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let first = 27_000 + (std::process::id() % 45) as u16 * 100;

@@ -1,4 +1,5 @@
-//! One more node of a cluster that `everstep dev` runs, as a process of the test's own, and the command line.
+//! Runs a node as a child process of the test, for example to join a cluster of `everstep dev`. Also runs
+//! `everstep cluster` commands.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a node that joins.
+    /// Starts a new node that joins `cluster`.
     pub fn join(cluster: &Cluster, id: u64) -> Self {
         let mut config = Config::parse(&cluster.configuration(1)).expect("the supervisor's own");
         config.node_id = id;
@@ -30,7 +31,7 @@ impl Process {
         Self::start(config, cluster.directory(), &[])
     }
 
-    /// Starts a cluster of one.
+    /// Starts a single-node cluster.
     pub fn alone(directory: &Path, environment: &[(&str, &str)]) -> Self {
         let config = Config { data_dir: directory.join("node-1-data"), ..Config::default() };
         Self::start(config, directory, environment)
@@ -41,7 +42,7 @@ impl Process {
         Self::with_peer_port(config, directory, environment)
     }
 
-    /// Starts a node at the peer address of its configuration.
+    /// Starts a node on the peer address in `config`, with a free API port.
     pub fn with_peer_port(mut config: Config, directory: &Path, environment: &[(&str, &str)]) -> Self {
         config.listen.api = SocketAddr::from(([127, 0, 0, 1], dev::free_port()));
         let path = directory.join(format!("node-{}.toml", config.node_id));
@@ -69,7 +70,8 @@ impl Process {
         self.child.try_wait().expect("it is ours").is_some()
     }
 
-    /// Its exit code, once it has ended; `None` if it runs on.
+    /// Waits for the process to exit. Returns `None` if it is still running after `patience`, and `Some(None)` if a
+    /// signal killed it.
     pub async fn wait(&mut self, patience: Duration) -> Option<Option<i32>> {
         let end = Instant::now() + patience;
         loop {
@@ -112,7 +114,7 @@ fn spawn(config: &Path, environment: &[(&str, &str)]) -> Child {
         .expect("the server was built for this test")
 }
 
-/// What `everstep cluster` printed; it must succeed.
+/// Runs an `everstep cluster` command and returns its output. Panics if the command fails.
 pub fn everstep(arguments: &[&str], cluster: &Cluster) -> String {
     let peers: Vec<String> = cluster.peers().iter().map(ToString::to_string).collect();
     let output = Command::new(env!("CARGO_BIN_EXE_everstep"))

@@ -1,5 +1,5 @@
-//! Three nodes with planted panics: an entry that fails everywhere costs only its workflow, and one that fails on one node costs
-//! only that node.
+//! Tests quarantine by injecting panics into the state machine. A log entry that fails on every replica must only
+//! quarantine its workflow, and an entry that fails on one node must only stop that node.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,7 +32,7 @@ struct Cluster {
     _directory: tempfile::TempDir,
 }
 
-/// Repeats an attempt until it gives something.
+/// Retries `attempt` until it returns `Some`. Panics after `TIMEOUT`.
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl Fn() -> F) -> T {
     let end = Instant::now() + TIMEOUT;
     loop {
@@ -45,7 +45,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl Fn() 
 }
 
 impl Cluster {
-    /// Starts three nodes with one data shard. These have the planted panics.
+    /// Starts three nodes with one data shard, and injects the panics into the nodes in `planted_in`.
     async fn start(planted_in: &[u64]) -> Self {
         Self::with_nodes(3, planted_in).await
     }
@@ -64,7 +64,7 @@ impl Cluster {
         cluster
     }
 
-    /// Runs a command. Returns its output, as an error unless it has succeeded.
+    /// Runs an `everstep` command against the cluster. Returns its output, as `Err` if the command failed.
     fn run(&self, line: &str) -> Result<String, String> {
         let mut program = Program::new(env!("CARGO_BIN_EXE_everstep"));
         let output =
@@ -122,7 +122,7 @@ async fn start(client: &Client, id: &str) {
     until("a start", async || client.clone().start_workflow_execution(request.clone()).await.ok()).await;
 }
 
-/// Starts a workflow and answers its first task with a command.
+/// Starts a workflow and completes its first workflow task with one command.
 async fn start_with(client: &Client, id: &str, kind: CommandType, attributes: Attributes) -> Result<(), Status> {
     start(client, id).await;
     let task_queue = Some(TaskQueue { name: id.into(), ..Default::default() });
@@ -155,7 +155,8 @@ async fn count_events(client: &Client, id: &str, kind: EventType) -> usize {
     answer.into_inner().history.unwrap_or_default().events.iter().filter(|event| event.event_type() == kind).count()
 }
 
-/// Makes a command, a timer and a delivery fail, and waits until their workflows are quarantined.
+/// Triggers the injected panics with a workflow command, a timer and a signal between workflows, and waits until the
+/// three workflows are quarantined.
 async fn poison(cluster: &Cluster, client: &Client, round: u32) {
     let start_to_fire_timeout = Some(prost_types::Duration { seconds: 1, nanos: 0 });
     let timer = Attributes::StartTimerCommandAttributes(StartTimerCommandAttributes {
@@ -187,7 +188,7 @@ async fn poison(cluster: &Cluster, client: &Client, round: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_that_fails_everywhere_costs_only_its_workflow() {
+async fn an_entry_that_fails_everywhere_quarantines_only_its_workflow() {
     let mut cluster = Cluster::start(&[1, 2, 3]).await;
     let apis: BTreeMap<u64, String> = cluster.nodes.iter().map(|node| (node.id, node.api.to_string())).collect();
     let site = Arc::new(Site {
@@ -233,7 +234,7 @@ async fn an_entry_that_fails_everywhere_costs_only_its_workflow() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_that_fails_on_one_node_ends_that_node() {
+async fn an_entry_that_fails_on_one_node_stops_only_that_node() {
     let mut cluster = Cluster::start(&[3]).await;
     let client = cluster.client(0);
     cluster.run("cluster transfer 1 3").expect("the faulty node leads");
@@ -249,7 +250,7 @@ async fn an_entry_that_fails_on_one_node_ends_that_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_decides_while_a_node_that_has_the_entry_cannot_be_asked() {
+async fn an_operator_can_refuse_a_failed_entry_while_a_replica_is_unreachable() {
     let mut cluster = Cluster::start(&[1, 2, 3]).await;
     let client = cluster.client(0);
     cluster.run("cluster transfer 1 1").expect("node 1 leads");
@@ -278,7 +279,7 @@ async fn an_operator_decides_while_a_node_that_has_the_entry_cannot_be_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_lists_the_workflows_of_its_tick() {
+async fn refusing_a_tick_lists_the_affected_workflows() {
     let cluster = Cluster::start(&[1, 2, 3]).await;
     let client = cluster.client(0);
     cluster.run("cluster transfer 1 1").expect("node 1 leads");
@@ -347,7 +348,7 @@ async fn nodes_that_fail_on_an_entry_wait_while_another_shard_needs_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_applied_a_refused_entry_ends() {
+async fn a_node_that_has_applied_a_refused_entry_exits() {
     let mut cluster = Cluster::start(&[1, 2]).await;
     let client = cluster.client(2);
     cluster.run("cluster transfer 1 3").expect("the healthy node leads");
@@ -360,7 +361,8 @@ async fn a_node_that_has_applied_a_refused_entry_ends() {
     until("the entry is refused", async || cluster.run(&format!("cluster refuse --yes 1 {index}")).ok()).await;
     cluster.nodes[2].signal("CONT");
     assert_eq!(cluster.nodes[2].wait(TIMEOUT).await, Some(Some(1)));
-    // A call that began before the pause may have timed out, so the node may have heard of only one refusal.
+    // A peer RPC that began before SIGSTOP may have timed out, so the node may have learned of the refusal from only
+    // one of its two peers. Accept either message.
     let reasons = ["an entry that the others have refused", "an entry that another node has refused"];
     let log = cluster.nodes[2].log();
     assert!(reasons.iter().any(|reason| log.contains(reason)), "{log}");

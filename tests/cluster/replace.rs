@@ -1,5 +1,5 @@
-//! Real processes: a node joins and dies on the way, together with a leader, and in the end takes the place of a dead one,
-//! while clients start and signal workflows.
+//! Tests node replacement with real processes, while clients start and signal workflows. A new node and a leader are
+//! killed in the middle of the join. The new node then finishes joining and replaces a dead node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

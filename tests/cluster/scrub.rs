@@ -1,4 +1,4 @@
-//! `everstep cluster scrub` compares replicas that change meanwhile.
+//! Tests that `everstep cluster scrub` can compare replicas while they are being written to.
 
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};

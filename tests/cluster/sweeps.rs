@@ -1,4 +1,5 @@
-//! What a namespace orders for all its runs is carried out although the node that drives it leaves in the middle.
+//! Tests that a retention change reaches all of a namespace's runs, even if the system shard's leader stops in the
+//! middle of applying it.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ async fn start_and_end(router: &Router, namespace: &Namespace, workflow_id: &str
     router.propose(target, Op { kind: Some(kind) }, soon()).await.expect("it is committed");
 }
 
-/// Runs with the new retention, of all shards.
+/// Counts the runs on all shards that have the new retention.
 async fn swept(router: &std::sync::Arc<Router>, namespace_id: &str) -> usize {
     let mut count = 0;
     for shard in router.directory.data_shards() {
@@ -46,7 +47,7 @@ async fn swept(router: &std::sync::Arc<Router>, namespace_id: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_changed_retention_survives_the_leader_that_brings_it_to_the_runs() {
+async fn a_retention_change_reaches_all_runs_despite_a_leader_change() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = try_join_all(configs(directory.path()).into_iter().map(Node::start)).await.expect("they start");
     let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");

@@ -1,4 +1,4 @@
-//! One node, started by hand in a terminal that is closed later.
+//! Tests that a node started in a terminal keeps running after the terminal is closed.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -24,7 +24,7 @@ fn a_node_outlives_its_terminal() {
         .spawn()
         .expect("the server was built for this test");
     let log = BufReader::new(node.stderr.take().expect("it is a pipe"));
-    // Nobody reads what it logs after this.
+    // This consumes and closes the pipe, so the node's later writes to stderr fail, as with a closed terminal.
     assert!(log.lines().any(|line| line.expect("text").contains("serving")));
     let pid = Pid::from_child(&node);
     for signal in [Signal::HUP, Signal::TERM] {

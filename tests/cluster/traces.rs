@@ -1,4 +1,4 @@
-//! A collector gets the trace of a call through the API and Raft, across nodes.
+//! Tests that an OTLP collector receives a request's trace through the API and Raft, across nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl TraceService for Collector {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trace_shows_the_steps_of_a_call_on_all_nodes() {
+async fn a_trace_shows_the_steps_of_a_request_on_all_nodes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
     let collector = Collector::default();
@@ -78,7 +78,7 @@ async fn a_trace_shows_the_steps_of_a_call_on_all_nodes() {
         *counts.entry(span.name.as_str()).or_insert(0) += 1;
         assert!(span.end_time_unix_nano - span.start_time_unix_nano < Duration::from_secs(60).as_nanos() as u64);
     }
-    // The leader of some of these shards is another node.
+    // Some of these workflows are on shards that another node leads, so their spans come from that node.
     for name in ["StartWorkflowExecution", "propose", "replicate and apply"] {
         assert!(counts.get(name).is_some_and(|count| *count >= WORKFLOWS), "{name}: {counts:?}");
     }

@@ -1,9 +1,10 @@
-// Lets a codec server decode payloads that are not JSON, and encode what users enter. Only the browser sees their content.
+// Uses a codec server to decode payloads that are not JSON, and to encode the arguments that users enter. The browser
+// talks to the codec server directly, so Everstep never sees the decoded content.
 import {call, refusal} from './server.js';
 
 const {codec, codecToken, namespace, root} = document.body.dataset;
 const TIMEOUT = 15_000;
-// Tokens of JSON: strings, signs, and everything else.
+// Matches one JSON token: a string, a punctuation character, or any other literal.
 export const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+|"/g;
 
 export const hasCodec = Boolean(codec);
@@ -32,7 +33,7 @@ const ask = async (action, payloads) => {
   return answered;
 };
 
-// Returns the texts of payloads; `undefined` for each that is still not JSON.
+// Decodes payloads at the codec server. Returns the JSON text of each, or `undefined` if it is still not JSON.
 export const decode = async payloads => (await ask('decode', payloads)).map(({metadata, data}) => {
   const encoding = atob(metadata?.encoding ?? '');
   if (encoding === 'binary/null') return 'null';
@@ -40,7 +41,7 @@ export const decode = async payloads => (await ask('decode', payloads)).map(({me
   return new TextDecoder().decode(Uint8Array.from(atob(data ?? ''), sign => sign.charCodeAt(0)));
 });
 
-// Splits JSON values that follow each other.
+// Splits a text of consecutive JSON values into one string per value. Throws if it is not valid JSON.
 const values = content => {
   const found = [];
   let depth = 0;
@@ -66,12 +67,13 @@ const payload = value => {
   return {metadata: {encoding: btoa('json/plain')}, data: btoa(data)};
 };
 
-// Replaces edited arguments in a form's fields by what the codec server makes of them.
+// Encodes a form's edited arguments at the codec server, and sends the result in place of the plain text.
 export const encodeInput = async (form, fields) => {
   const area = form.querySelector('textarea[name=input]');
   if (!hasCodec || !area) return;
   if (area.value.trim() === area.defaultValue.trim()) {
-    // The server keeps the earlier arguments, and has not seen decoded ones.
+    // The arguments are unedited. Do not send their decoded text: an empty field makes the server keep the original
+    // payloads.
     if (area.closest('[data-arguments]')) fields.set('input', '');
     return;
   }

@@ -1,23 +1,24 @@
-// Keeps dialogs out of the reach of live updates: one that has been opened moves from the page's content to a place of its own.
+// Protects dialogs from live updates. When a dialog is opened, it moves out of the page's content into a container that
+// updates do not touch, so an update cannot change it while the user types.
 import {addRefusal} from './messages.js';
 import {element, load} from './server.js';
 
 const held = document.body.appendChild(element('div', {id: 'dialogs'}));
-// The server's latest version of each dialog that has moved.
+// The server's latest markup for each dialog that was moved out of the page, by element id.
 const latest = new Map();
-// Dialogs in which something has been entered or sent.
+// Dialogs that the user has typed in or submitted. They are not replaced by newer markup.
 const used = new WeakSet();
 
 export const markUsed = dialog => used.add(dialog);
 
-// Closes the dialog of a change that is done.
+// Resets and closes a dialog after its change has succeeded.
 export const finish = dialog => {
   used.delete(dialog);
   dialog.querySelector('form').reset();
   if (dialog.isConnected) dialog.hidePopover();
 };
 
-// Takes the dialogs that have moved out of a new version of the page.
+// Removes from a freshly loaded page the dialogs that were already moved out, and remembers their new markup.
 export const withoutHeldDialogs = page => {
   for (const {id} of held.children) {
     const version = page.getElementById(id);
@@ -26,13 +27,13 @@ export const withoutHeldDialogs = page => {
 };
 
 const hold = dialog => {
-  // The fields of a dialog within a form belong to that form.
+  // A dialog inside a form stays where it is, because its fields belong to that form.
   if (!dialog?.closest('main, #dialogs') || dialog.closest('form') || dialog.matches(':popover-open')) return;
   if (dialog.parentNode !== held) held.append(dialog);
   else if (!used.has(dialog) && latest.has(dialog.id)) dialog.replaceWith(document.importNode(latest.get(dialog.id), true));
 };
 
-// Shows the question on a page as a dialog.
+// Shows the confirmation question of a loaded page as a dialog on the current page.
 export const ask = page => {
   const question = page.querySelector('.question');
   const dialog = element('div', {id: 'question', className: 'dialog', popover: 'auto', role: 'dialog', ariaLabel: question.ariaLabel});
@@ -48,7 +49,7 @@ export const listenToDialogs = () => {
   document.addEventListener('input', event => used.add(event.target.closest('.dialog') ?? event.target));
   document.addEventListener('toggle', ({target, newState}) => {
     if (newState !== 'open' || !target.matches('.dialog') || target.contains(document.activeElement)) return;
-    // Enter in a field would send the form, so a drastic one does not begin there.
+    // Pressing Enter in a field submits the form, so a dialog for a destructive change does not focus a field.
     target.tabIndex = -1;
     (!target.querySelector('.drastic') && target.querySelector('input:not([type=hidden]), textarea') || target).focus();
   }, true);

@@ -1,41 +1,47 @@
-// Sends forms, each change once, and shows a refusal beside them, so that nothing entered is lost.
+// Submits forms in the background and shows errors next to the form, so that the user's input is not lost.
+//
+// A change that got no response may still have been applied, and the user is likely to submit it again. To make that
+// retry idempotent, each change gets a request id, which stays in sessionStorage under a hash of the form's address and
+// fields until the outcome is known. Submitting the same change again reuses the id, even after a reload, and the
+// server applies the change only once.
 import {encodeInput} from './codec.js';
 import {ask, finish, markUsed} from './dialogs.js';
 import {isLive, refresh} from './live.js';
 import {addNotice, addRefusal} from './messages.js';
 import {call, element, parse, refusal} from './server.js';
 
-// After these answers a change is known not to have happened, also by an earlier try.
+// HTTP statuses which prove that a change was not applied, neither by this attempt nor by an earlier one.
 const REFUSED = [400, 404, 409];
-// For this long, the same change counts as another try of one that got no answer.
+// For this long after a change got no response, submitting the same change counts as a retry.
 const REPEAT_TIME = 15 * 60_000;
 const ONCE = 'The change may have happened. Sending it again as it is does not repeat it.';
 
 const sending = new Set();
-// The fields with which unanswered changes were first sent.
+// The form fields of each unanswered change's first attempt, which retries send again.
 const firstSent = new Map();
 
 const newId = () => [...crypto.getRandomValues(new Uint8Array(16))].map(byte => byte.toString(16).padStart(2, '0')).join('');
 
-// FNV-1a, so that the storage does not have what was entered.
+// FNV-1a hash. Storage keys are hashed so that sessionStorage does not hold the user's input.
 const hash = text => [...text].reduce((sum, sign) => BigInt.asUintN(64, (sum ^ BigInt(sign.codePointAt(0))) * 0x100000001b3n), 0xcbf29ce484222325n);
 
-// Fields that the server fills in anew each time it shows the same form.
+// Fields whose values differ each time the server renders the same form. They do not identify a change.
 const PASSING = ['request_id', 'attempt', 'until', 'count'];
 
-// Returns the name of a change. A signal or an update is the same for every run of a workflow.
+// Returns the storage key that identifies a change. The key of a signal or update leaves out the run id, so it is the
+// same for every run of the workflow.
 const nameOf = (action, fields) => {
   const target = action.replace(/[^/]+(?=\/change\/(signal|update)$)/, '');
   return `change-${hash(target + JSON.stringify([...fields].filter(([name]) => !PASSING.includes(name))))}`;
 };
 
-// Returns the first try of a change that has got no answer: its id, address and time.
+// Returns the request id, URL and time of a recent attempt at this change that got no response, if there is one.
 const unanswered = name => {
   const earlier = JSON.parse(sessionStorage.getItem(name));
   return earlier && Date.now() - earlier.time < REPEAT_TIME ? earlier : undefined;
 };
 
-// Returns the address and the fields to send. Another try is like the first, also after the page was loaded again.
+// Returns the URL and the fields to submit. A retry reuses the first attempt's request id and URL, even after a reload.
 const withRequestId = (name, action, fields) => {
   const earlier = unanswered(name);
   const sent = earlier && firstSent.get(name) || fields;
@@ -47,7 +53,8 @@ const withRequestId = (name, action, fields) => {
   return [attempt.action, sent];
 };
 
-// After another change in between, or for another run, only the user knows whether this is another try or a new change. Returns true if it asks.
+// Asks the user whether a submission is a retry or a new change. Only the user knows that if another change has
+// succeeded since the unanswered attempt, or if that attempt went to another run. Returns true if it has asked.
 const askIfNew = (form, name, submitter) => {
   const earlier = unanswered(name);
   if (!earlier || earlier.isMeant || earlier.action === form.getAttribute('action') && earlier.time >= Number(sessionStorage.getItem('last-done'))) return false;
@@ -84,14 +91,14 @@ const showDone = (form, {notice, to}, isRepeated) => {
   return refresh();
 };
 
-// Never ends, so that the form stays disabled until the next page is there.
+// Navigates to a URL. The promise never resolves, so the form stays disabled until the next page has loaded.
 const leave = url => new Promise(() => location.assign(url));
 
 const send = async (form, submitter, fields, prepare) => {
   const action = form.getAttribute('action');
   const name = nameOf(action, fields);
   const isChange = fields.has('request_id');
-  // Pausing and resuming only set a state, so the server does them each time.
+  // Pausing and resuming only set a state and are safe to repeat, so the server does not deduplicate them.
   const isState = /pause/.test(fields.get('change') ?? action.split('/').at(-1));
   if (isChange && !isState && !form.matches('.inline') && askIfNew(form, name, submitter)) return;
   try {
@@ -139,7 +146,7 @@ const submit = async (event, prepare) => {
   }
   if (form.getAttribute('method') !== 'post') return;
   event.preventDefault();
-  // A live update may replace a form by an equal one.
+  // Identify the form by its id, because a live update may replace its element while the request is in flight.
   const key = form.getAttribute('id') ?? form;
   if (sending.has(key)) return;
   const fields = new URLSearchParams(new FormData(form, event.submitter));
@@ -149,7 +156,7 @@ const submit = async (event, prepare) => {
   form.querySelector('.refusal')?.remove();
   const showSending = isSending => {
     Object.assign(button, {disabled: isSending, ariaBusy: isSending ? 'true' : null});
-    // Text that is entered meanwhile would be lost with the answer.
+    // Lock the fields while sending, because text typed meanwhile would be lost when the response arrives.
     form.querySelectorAll('input, textarea').forEach(field => { field.readOnly = isSending; });
   };
   showSending(true);
@@ -171,7 +178,7 @@ export const listenToForms = prepare => {
     countSelected();
   });
   document.addEventListener('updated', countSelected);
-  // A page that the browser has kept may have a form that waits for the next page.
+  // Reload a page that comes from the back/forward cache: its form may still be disabled from the last submission.
   addEventListener('pageshow', event => event.persisted && location.reload());
   countSelected();
 };

@@ -1,4 +1,5 @@
-// Adds what takes too long for a page: what a worker says about a workflow, and the next starts of a schedule that is being edited.
+// Loads parts of a page separately from the page itself: a workflow's current details and handler names, which need a
+// query to a worker, and the preview of a schedule's next starts while it is edited.
 import {decode, hasCodec} from './codec.js';
 import {element, load} from './server.js';
 import {showTimes} from './times.js';
@@ -11,11 +12,11 @@ const showDetails = async place => {
   const page = document.hidden ? undefined : await load(place.dataset.load).catch(() => undefined);
   page?.querySelector('.answer').remove();
   if (page && place.innerHTML !== page.body.innerHTML) place.replaceChildren(...page.body.childNodes);
-  // Workflows without current details are not asked again.
+  // Keep polling only if the workflow has current details, or if the query was skipped because the tab is hidden.
   if (document.hidden || place.hasChildNodes()) setTimeout(showDetails, DETAILS_INTERVAL, place);
 };
 
-// Offers the signals, updates or queries that a workflow has.
+// Shows a button for each signal, update or query handler of the workflow. A click fills in the form's name field.
 const showNames = async place => {
   const {names: kind, namesFrom} = place.dataset;
   const field = place.closest('form').querySelector('[name=name]');

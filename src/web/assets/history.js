@@ -1,4 +1,5 @@
-// Shows a long history as one list. Pieces are loaded when they come into view, and dropped when they are far away.
+// Shows a long history as one scrolling list. Chunks of events are loaded when they come into view, and unloaded when
+// they are far from it.
 import {morph} from './live.js';
 import {load as loadPage} from './server.js';
 

@@ -1,12 +1,14 @@
-// Asks for the page again and again, and takes over each new version without changing what the user is about to do.
+// Keeps a page up to date: polls its URL and merges each new version into the DOM, without disturbing the user's input,
+// selections or next click.
 import {withoutHeldDialogs} from './dialogs.js';
 import {showStale} from './messages.js';
 import {call, parse, refusal} from './server.js';
 
 const RETRY = 2000;
-// A button that has just come under the pointer takes no click for this long.
+// If an update moves another button under the pointer, that button is disabled for this many milliseconds, to prevent
+// an unintended click.
 const SHIFT_GUARD = 800;
-// Attributes that are the user's choice.
+// Attributes that hold the state of the user's interaction. Live updates leave them alone.
 const CHOSEN = ['open', 'checked', 'selected', 'disabled', 'aria-busy'];
 
 const main = document.getElementById('main');
@@ -17,7 +19,7 @@ let newest = 0;
 let lastPause = 1000;
 let prepare;
 
-// Changes the children of `target` into those of `source`.
+// Updates the children of `target` in place to match the children of `source`.
 export const morph = (target, source) => Idiomorph.morph(target, [...source.childNodes], {
   morphStyle: 'innerHTML',
   callbacks: {
@@ -50,7 +52,7 @@ const showHealth = page => {
   if (fresh && !old.isEqualNode(fresh)) old.replaceWith(fresh);
 };
 
-// Returns the time after which to ask again.
+// Fetches the page once and shows it. Returns the delay in milliseconds before the next fetch.
 const update = async isNewest => {
   const answer = await call(location.href, {headers: version ? {'If-None-Match': version} : {}});
   const text = await answer.text();
@@ -63,7 +65,7 @@ const update = async isNewest => {
     return RETRY;
   }
   showStale();
-  // A list stands still while rows are selected.
+  // Do not update a list while the user has rows selected.
   if (answer.ok && !main.querySelector('[data-selection] tbody :checked')) {
     version = answer.headers.get('ETag');
     show(page);
@@ -71,7 +73,7 @@ const update = async isNewest => {
   return Number(answer.headers.get('Everstep-Pause') ?? RETRY);
 };
 
-// Gets the page now, and then regularly.
+// Fetches the page at once, and schedules the next fetch.
 export const refresh = async () => {
   clearTimeout(timer);
   if (document.hidden) return;
@@ -81,14 +83,15 @@ export const refresh = async () => {
     return RETRY;
   });
   if (own !== newest) return;
-  // One slow answer, as during an election, does not mean that the page is costly.
+  // Use the shorter of the last two delays: a single slow response, as during a leader election, does not mean that the
+  // page is expensive.
   timer = setTimeout(refresh, Math.min(pause, lastPause));
   lastPause = pause;
 };
 
 export const isLive = () => main.dataset.live !== undefined;
 
-// `prepareAgain` does with each new version what was done with the first.
+// Starts live updates. `prepareAgain` is called on each new version of the page before it is shown.
 export const keepUpToDate = prepareAgain => {
   if (!isLive()) return;
   prepare = prepareAgain;

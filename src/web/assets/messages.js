@@ -1,4 +1,5 @@
-// Shows results and refusals until they are dismissed. Each belongs to one page, and is kept for this tab.
+// Shows success and error messages until the user dismisses them. Each message belongs to one page, and is kept in
+// sessionStorage so that it survives navigation within the browser tab.
 import {showPayloads} from './payloads.js';
 import {element, parse} from './server.js';
 
@@ -11,7 +12,7 @@ const keep = messages => {
   try {
     sessionStorage.setItem('messages', JSON.stringify(messages.slice(-KEPT_MAX)));
   } catch {
-    // The message is too large for the storage. It stays until the page is left.
+    // The message is too large for sessionStorage, so it is shown only until the user leaves the page.
   }
 };
 
@@ -27,7 +28,7 @@ const draw = ({id, html, isRefusal}) => {
   showPayloads(box);
 };
 
-// `html` is markup from the server.
+// Stores a message for the page at `path`, and shows it if that is the current page. `html` must already be escaped.
 export const addNotice = (html, path, isRefusal = false) => {
   const message = {id: Math.random(), html, path, isRefusal};
   keep([...kept(), message]);
@@ -36,7 +37,7 @@ export const addNotice = (html, path, isRefusal = false) => {
 
 export const addRefusal = text => addNotice(element('p', {textContent: text}).outerHTML, location.pathname, true);
 
-// Says why the page is not kept up to date; without a text, that it is again.
+// Shows a warning that live updates are failing, with `text` as the reason. Without `text`, removes the warning.
 export const showStale = text => {
   const note = document.getElementById('stale');
   if (!text) note?.remove();

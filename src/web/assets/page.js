@@ -1,4 +1,4 @@
-// Makes the pages comfortable. They work without it too.
+// Entry point of the web UI's JavaScript. It only adds convenience: the pages also work without it.
 import {listenToDialogs} from './dialogs.js';
 import {listenToForms} from './forms.js';
 import {loadFragments} from './fragments.js';
@@ -10,7 +10,7 @@ import {listenToPayloads, showPayloads} from './payloads.js';
 import {completeQueries} from './query.js';
 import {keepTimes, showTimes} from './times.js';
 
-// What is done with all markup from the server before it is shown.
+// Formats the times and payloads in markup from the server. All markup passes through here before it is shown.
 const prepare = root => {
   showTimes(root);
   showPayloads(root);

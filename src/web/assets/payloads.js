@@ -2,16 +2,17 @@
 import {decode, hasCodec, TOKENS} from './codec.js';
 import {element} from './server.js';
 
-// Shorter JSON stays in one line.
+// JSON up to this many characters is shown on one line instead of being indented.
 const LINE_MAX = 60;
 const DEPTH_MAX = 30;
 const DECODED_MAX = 2000;
-// Time after which a codec server that has failed is asked again.
+// Milliseconds after which payloads are sent to the codec server again if decoding failed.
 const RETRY = 10_000;
-// What the codec server has made of each payload: {text}, {error}, or {} while it is asked or cannot decode it.
+// The codec server's result for each payload: {text}, {error}, or no text while the request is pending or if the result
+// is not JSON.
 const decoded = new Map();
 
-// Changes only the spaces between tokens, so numbers and the order of keys stay.
+// Indents JSON by changing only the whitespace between tokens, so that numbers keep their digits and keys their order.
 const indented = json => {
   if (json.length <= LINE_MAX) return json;
   const tokens = json.match(TOKENS) ?? [];
@@ -26,7 +27,8 @@ const indented = json => {
   }).join('');
 };
 
-// Python escapes every letter that is not ASCII. Invisible characters stay escaped.
+// Turns \uXXXX escapes into characters, because Python escapes all non-ASCII text in JSON. Invisible characters stay
+// escaped.
 const readable = json => json.replace(/\\ud[89ab]..\\ud[c-f]..|\\u[\da-f]{4}|\\./gi, escape => {
   const sign = escape.length > 2 && String.fromCharCode(...escape.split('\\u').slice(1).map(digits => parseInt(digits, 16)));
   return sign && /^[^\0-\x7f\p{C}\p{Z}]$/u.test(sign) ? sign : escape;
@@ -70,7 +72,7 @@ export const showPayloads = root => {
   if (hasCodec) showDecoded(root);
   for (const span of root.querySelectorAll(':is([data-json], [data-copy], [data-payload]):not([data-exact])')) {
     const isJson = span.dataset.json !== undefined;
-    // Of a payload that is not JSON, the button copies the data in Base64.
+    // For a payload that is not JSON, the copy button copies the data as Base64.
     span.dataset.exact = span.dataset.payload ? JSON.parse(span.dataset.payload).data ?? '' : span.textContent;
     if (isJson) span.textContent = span.closest('[data-failure]') ? messageOf(span.textContent) : readable(indented(span.textContent));
     if (span.nextElementSibling?.matches('.copy') || span.closest('[data-failure]')) continue;
@@ -80,7 +82,7 @@ export const showPayloads = root => {
 
 const copy = async text => {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
-  // Without TLS, browsers offer only this way.
+  // Browsers offer the Clipboard API only over HTTPS or on localhost, so fall back to execCommand.
   const put = event => {
     event.clipboardData.setData('text/plain', text);
     event.preventDefault();
@@ -95,7 +97,7 @@ export const listenToPayloads = () => {
     target.dataset.state = await copy(target.previousElementSibling.dataset.exact).then(() => 'Copied', () => 'Not copied');
     setTimeout(() => delete target.dataset.state, 1500);
   });
-  // Earlier arguments that are encoded become the text of their field.
+  // In forms that edit existing arguments, decode those arguments at the codec server and fill in the input field.
   for (const earlier of hasCodec ? document.querySelectorAll('[data-arguments]') : []) {
     const area = earlier.querySelector('textarea');
     decode(JSON.parse(earlier.dataset.arguments).payloads).then(texts => {

@@ -1,6 +1,7 @@
-// Completes queries: attributes, operators, values and conjunctions.
+// Autocompletes visibility queries in the search field: attributes, operators, values, AND and OR.
 const STATUSES = ['Running', 'Completed', 'Failed', 'Canceled', 'Terminated', 'ContinuedAsNew', 'TimedOut', 'Paused'];
-// By the number of the attribute's type: text, keyword, integer, float, bool, time, list of keywords.
+// Operators for each search attribute type, by its IndexedValueType number: text, keyword, integer, float, bool, time,
+// keyword list.
 const OPERATORS = {
   1: ['='], 2: ['=', '!=', 'STARTS_WITH', 'CONTAINS', 'IN ('], 3: ['=', '!=', '>', '<'], 4: ['=', '!=', '>', '<'],
   5: ['='], 6: ['>', '<', 'BETWEEN'], 7: ['=', 'IN ('],
@@ -52,7 +53,7 @@ export const completeQueries = () => {
   };
   const update = () => {
     const text = input.value.slice(0, input.selectionStart);
-    // A plain text needs no completion, unless it begins like an attribute.
+    // Suggest nothing for an empty field. Plain search text gets suggestions only if it begins like an attribute name.
     show(text ? suggestions(text, attributes).options : []);
   };
   const take = option => {

@@ -1,4 +1,4 @@
-// Calls the server, and explains its refusals.
+// Sends HTTP requests to Everstep, and turns error responses into messages for the user.
 const TIMEOUT = 30_000;
 
 export const call = (url, options = {}) => fetch(url, {
@@ -15,7 +15,7 @@ export const element = (tag, properties, ...children) => {
   return made;
 };
 
-// Returns why a request was not successful. `text` is the body of the answer.
+// Returns an error message for a failed response from Everstep or a proxy. `text` is the response body.
 export const refusal = (answer, text) => {
   const notes = [...parse(text).querySelectorAll('main#main > .note')].map(note => note.textContent);
   if (notes.length) return notes.join('\n');
@@ -25,7 +25,7 @@ export const refusal = (answer, text) => {
   return `A proxy in front of Everstep answered ${answer.status} ${answer.statusText}`.trim() + '.';
 };
 
-// Returns a page, or throws an error that says why there is none.
+// Fetches and parses a page. On failure, throws an error with a message for the user.
 export const load = async (url, options) => {
   const fail = () => { throw new Error('The server does not answer.'); };
   const answer = await call(url, options).catch(fail);

@@ -1,10 +1,10 @@
-// Shows times as the user likes: in their zone, in UTC, or as an age.
+// Shows times in the format that the user has chosen: local time, UTC, or relative ("5 minutes ago").
 const MODES = ['local', 'age', 'UTC'];
 const UNITS = [['day', 86400], ['hour', 3600], ['minute', 60], ['second', 1]];
 const age = new Intl.RelativeTimeFormat('en', {numeric: 'auto'});
 let mode = localStorage.getItem('times') ?? 'local';
 
-// Writes a time with its zone, in a form that queries and forms accept.
+// Formats a time with its UTC offset, so that users can paste it into queries and forms.
 const digits = (date, isUtc) => {
   const offset = isUtc ? 0 : -date.getTimezoneOffset();
   const [hours, minutes] = [Math.trunc(Math.abs(offset) / 60), Math.abs(offset) % 60];
@@ -12,7 +12,7 @@ const digits = (date, isUtc) => {
   return `${date.toLocaleString('sv-SE', {timeZone: isUtc ? 'UTC' : undefined})} UTC${zone}`;
 };
 
-// `word` stands before the time: at, since or until.
+// Formats a time in the chosen mode. `word` is the preposition before it: at, since or until.
 const format = (date, word = '') => {
   if (mode !== 'age') return `${word} ${digits(date, mode === 'UTC')}`.trim();
   const seconds = Math.round((date - Date.now()) / 1000);
@@ -30,7 +30,7 @@ const duration = seconds => {
   return `${Math.trunc(seconds / length)} ${short[unit]}${rest ? ` ${rest} ${short[next[0]]}` : ''}`;
 };
 
-// An unchanged text keeps its node, and so stays selected.
+// Sets an element's text only if it has changed, because replacing the text node would clear the user's selection.
 const setText = (element, text) => {
   if (element.textContent !== text) element.textContent = text;
 };

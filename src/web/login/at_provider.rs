@@ -1,4 +1,8 @@
-//! Sends the browser to the identity provider and takes it back.
+//! SSO login with OpenID Connect: redirects the browser to the identity provider, and handles the provider's callback.
+//!
+//! The server stores nothing between these two steps. A short-lived cookie holds the login attempt's PKCE verifier and
+//! the page to return to. The cookie's name contains the attempt's `state`, so a callback succeeds only in the browser
+//! that began the login.
 
 use std::time::Duration;
 
@@ -16,14 +20,15 @@ use super::{
 };
 use crate::auth::{Attempt, Refusal};
 
-/// Beginning of the name of an attempt's cookie. Its `state` follows, so that each tab has its own.
+/// Name prefix of a login attempt's cookie. The attempt's `state` completes the name, so that logins in several tabs do
+/// not collide.
 const ATTEMPT_COOKIE: &str = "everstep-login-";
-/// Time for a login at the provider.
+/// Time that a user has to log in at the identity provider.
 const ATTEMPT_LIFETIME: Duration = Duration::from_secs(10 * 60);
-/// Maximum size of the provider's reason in the log.
+/// The identity provider's error message is truncated to this size in the log.
 const REASON_BYTES_MAX: usize = 500;
 
-/// Query with which the provider sends the browser back.
+/// Query parameters of the identity provider's callback.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(in crate::web) struct Returned {
@@ -80,7 +85,7 @@ pub(in crate::web) async fn finish(
     response
 }
 
-/// Returns what [`begin`] has given the browser.
+/// Reads the login attempt and its destination page from the cookie that [`begin`] has set.
 fn kept_attempt(headers: &HeaderMap, state: &str) -> Option<(Attempt, Destination)> {
     let mut parts = cookie(headers, &format!("{ATTEMPT_COOKIE}{state}"))?.split('.');
     let attempt = Attempt { state: state.into(), verifier: parts.next()?.into() };
@@ -89,7 +94,7 @@ fn kept_attempt(headers: &HeaderMap, state: &str) -> Option<(Attempt, Destinatio
 }
 
 impl Login {
-    /// Returns the cookie of an attempt. The browser sends it when the provider leads it back.
+    /// Builds a login attempt's cookie, which the browser sends back with the identity provider's callback.
     fn attempt_cookie(&self, attempt: &Attempt, value: &str, lifetime: Duration) -> String {
         format!(
             "{ATTEMPT_COOKIE}{}={value}; Path={}; {}",

@@ -1,4 +1,4 @@
-//! The page to which a login returns.
+//! The page to which a user is redirected after logging in.
 
 use axum::extract::Request;
 use axum::http::header::REFERER;
@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::web::public_path;
 
-/// Maximum size of a path. It must fit into a cookie, with the rest of an attempt.
+/// Maximum size of a destination. It must fit into the SSO login attempt's cookie, next to the PKCE verifier.
 const PATH_BYTES_MAX: usize = 2500;
 
-/// Path and query of one of these pages, never an address of another site.
+/// Path and query of a web UI page. It is never another site's URL, so the login cannot be used as an open redirect.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub(in crate::web) struct Destination(String);
@@ -21,10 +21,10 @@ impl Default for Destination {
     }
 }
 
-/// Anything but a path becomes the first page.
+/// Validates a destination. Anything other than a local path becomes the home page.
 impl From<String> for Destination {
     fn from(path: String) -> Self {
-        // Browsers take `//` and `/\` for the beginning of a host, and drop tabs and line ends before they look.
+        // Browsers read `//` and `/\` as the start of a host name, and strip tabs and line breaks before parsing a URL.
         let is_local = matches!(path.as_bytes(), [b'/', second, ..] if !b"/\\".contains(second));
         let is_plain = path.len() <= PATH_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
         match is_local && is_plain {
@@ -35,7 +35,8 @@ impl From<String> for Destination {
 }
 
 impl Destination {
-    /// Returns the page that a request asks for. A form is not sent again: its user returns to the page with the form.
+    /// Returns the page that a request asks for. A form submission is not replayed after the login, so its destination
+    /// is the page that had the form.
     pub(super) fn of(request: &Request) -> Self {
         let path = |uri: &Uri| uri.path_and_query().map(ToString::to_string);
         let wanted = match request.method() == Method::GET {
@@ -49,7 +50,7 @@ impl Destination {
         &self.0
     }
 
-    /// Returns the address of a step of the login that passes this destination on.
+    /// Returns the URL of a login step, with this destination in its `next` parameter.
     pub(in crate::web) fn via(&self, step: &str) -> String {
         let step = public_path::of(step);
         match *self == Self::default() {

@@ -16,7 +16,7 @@ use crate::web::inspect::LONG_WAIT;
 use crate::web::page::{Page, Tab};
 use crate::web::User;
 
-/// Number of workflows that are listed for each group, unless it is the only one shown.
+/// Number of workflows listed per group. A page that shows a single group lists all that are known.
 const LISTED: usize = 5;
 
 #[derive(Deserialize, Default)]
@@ -25,7 +25,7 @@ pub(in crate::web) struct Wanted {
     group: String,
 }
 
-/// Returns the name of a group in links and forms.
+/// Returns the key that identifies a group of stuck workflows in links and forms.
 pub(super) fn key(reason: &Reason) -> String {
     id_of(&[&format!("{reason:?}")])
 }
@@ -57,7 +57,7 @@ pub(super) fn count(found: &Attention) -> Markup {
     label(colour, html! { (found.count()) @if found.is_partial { "+" } })
 }
 
-/// Says what a run has in common with its group.
+/// Describes why the workflows of a group are stuck.
 pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
     html! {
         @match reason {
@@ -72,7 +72,7 @@ pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
     }
 }
 
-/// Says what a group has in common, with the message of one of its runs.
+/// Describes why the workflows of a group are stuck, with one run's failure message as an example.
 pub(super) fn reason_of(namespace: &str, common: &Reason, run: Option<&StuckRun>) -> Markup {
     html! { (reason(namespace, common)) @if let Some(run) = run.filter(|run| !run.message.is_empty()) { ": " span.red { (run.message) } } }
 }

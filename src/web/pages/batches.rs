@@ -23,7 +23,7 @@ use crate::web::pages::quarantine;
 use crate::web::User;
 use statemachine::quarantine::SubjectKind;
 
-/// Number of the workflows of a batch operation that are named.
+/// Maximum number of target workflows listed on a batch operation's page.
 const NAMED_MAX: usize = 20;
 
 fn batch_link(namespace: &str, job: &str) -> Link {
@@ -108,7 +108,7 @@ pub(in crate::web) async fn one(
     Ok(Page::of(&namespace, Tab::Batches, &job, body).live())
 }
 
-/// Shows the query of a batch operation, or the first of the workflows that it names.
+/// Shows a batch operation's targets: its query, or the first few workflows of its explicit list.
 fn targets(namespace: &str, request: &StartBatchOperationRequest) -> Markup {
     #[expect(deprecated, reason = "clients still send the older field")]
     let (query, named) = (&request.visibility_query, &request.executions);

@@ -1,4 +1,5 @@
-//! `/cluster`: nodes, shards, leaders and lag, and the changes that move leaderships.
+//! `/cluster`: shows nodes, shards, leaders and replication lag, and lets operators drain a node or choose a shard's
+//! preferred leader.
 
 use axum::response::Response;
 use axum::Extension;

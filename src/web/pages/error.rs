@@ -27,7 +27,7 @@ pub(in crate::web) fn page(status: &Status) -> ErrorPage {
     build(http_status(status.code()), &explained(status))
 }
 
-/// Returns the message of an error, in plain words where the API has Temporal's.
+/// Returns an error's message for the user. Some of Temporal's terse API messages are replaced by plain explanations.
 pub(super) fn explained(status: &Status) -> String {
     match (status.code(), status.message()) {
         (Code::PermissionDenied, "Request unauthorized.") => "You have no role that allows this here.".into(),

@@ -1,4 +1,4 @@
-//! `/open`: shows the history in a file that was exported here, by Temporal's UI or by its CLI.
+//! `/open`: shows a history file exported by this web UI, Temporal's UI or Temporal's CLI.
 
 use maud::html;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -12,7 +12,7 @@ use crate::web::input::Fields;
 use crate::web::link::Link;
 use crate::web::page::Page;
 
-/// Events that are shown.
+/// Maximum number of events shown from an exported history.
 const EVENTS_MAX: usize = 10_000;
 
 pub(in crate::web) async fn form() -> Page {

@@ -1,7 +1,8 @@
-//! Forms, their fields and dialogs.
+//! Building blocks for forms, fields and dialogs.
 //!
-//! Every form has an id that follows from what it does, so a live update can never turn it into another one. Every field that is
-//! filled in names what it showed, so that a handler leaves alone what the user did not edit (`Fields::update`).
+//! A form's element id is derived from its action, so a live update, which matches elements by id, never turns it into
+//! a different form. A prefilled field comes with a fingerprint of its initial text, so that the handler can leave
+//! unedited values alone (`Fields::update`).
 
 use maud::{html, Markup, PreEscaped, Render};
 use proto::temporal::api::common::v1::Payloads;
@@ -13,17 +14,17 @@ use crate::web::input::fingerprint;
 use crate::web::link::{encode, Link};
 use crate::web::page::{Page, Tab};
 
-/// Returns an id for the element that these texts identify.
+/// Returns a stable HTML element id, derived from a hash of `texts`.
 pub(super) fn id_of(texts: &[&str]) -> String {
     format!("e{}", fingerprint(&format!("{texts:?}")))
 }
 
-/// Returns the field by which a form is recognised when it is sent again.
+/// Returns the hidden request id field, by which the server deduplicates a resubmitted form.
 pub(super) fn request_id() -> Markup {
     PreEscaped(REQUEST_ID_FIELD.into())
 }
 
-/// Encodes the value of a hidden field or a check box, for `Fields::values`.
+/// Percent-encodes the value of a hidden field or a check box. `Fields::values` decodes it.
 pub(super) fn encoded(value: &str) -> String {
     let mut encoded = String::new();
     encode(value, &mut encoded);
@@ -34,12 +35,12 @@ pub(super) fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(encoded(value)); }
 }
 
-/// Returns the button that sends a form.
+/// Returns a form's submit button.
 pub(super) fn submit(name: &str) -> Markup {
     html! { button.main { (name) } }
 }
 
-/// Returns the button that sends a form with a drastic change. Its name says what happens, and to how many.
+/// Returns the submit button for a destructive change. Its label states the effect, such as "Terminate 12 workflows".
 pub(super) fn submit_drastic(effect: &str) -> Markup {
     html! { button.main.drastic { (effect) } }
 }
@@ -67,12 +68,12 @@ pub(super) fn action(id: &str, name: &str, to: &Link, fields: Markup) -> Markup 
     html! { (opener(id, name, false)) (dialog(id, name, to, fields, submit(name))) }
 }
 
-/// Returns a button and the dialog that asks before a drastic change.
+/// Returns a button that opens a confirmation dialog for a destructive change.
 pub(super) fn drastic(id: &str, name: &str, effect: &str, to: &Link, fields: Markup) -> Markup {
     html! { (opener(id, name, false)) (dialog(id, &format!("{effect}?"), to, fields, submit_drastic(effect))) }
 }
 
-/// Returns a form that consists of a button.
+/// Returns a form with a single button and the given hidden fields.
 pub(super) fn button(name: impl Render, is_main: bool, to: &Link, fields: &[(&str, &str)]) -> Markup {
     html! {
         form.inline id=(id_of(&[to.path(), &format!("{:?}", fields.first())])) method="post" action=(to) {
@@ -83,17 +84,18 @@ pub(super) fn button(name: impl Render, is_main: bool, to: &Link, fields: &[(&st
     }
 }
 
-/// Returns a menu with further actions.
+/// Returns the "More" drop-down menu with the given actions.
 pub(super) fn menu(actions: Markup) -> Markup {
     html! { details #more.menu { summary.button { "More" } div { (actions) } } }
 }
 
-/// Returns a page with a question that the server had to prepare. The script shows it as a dialog.
+/// Returns a confirmation page, for questions whose text the server must compute first. With JavaScript, the browser
+/// shows it as a dialog.
 pub(super) fn question(namespace: &str, tab: Tab, title: &str, content: Markup) -> Page {
     Page::of(namespace, tab, title, html! { section.question aria-label=(title) { h1 { (title) } (content) } })
 }
 
-/// Returns the form of a [`question`].
+/// Returns the form with which the user confirms a [`question`].
 pub(super) fn confirmation(to: &Link, fields: Markup, submit: Markup) -> Markup {
     html! { form.fields method="post" action=(to) { (request_id()) (hidden("confirmed", "true")) (fields) p.buttons { (submit) } } }
 }
@@ -104,7 +106,7 @@ fn was(name: &str, shown: &str) -> Markup {
 }
 
 pub(super) fn text_field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
-    // Browsers remove line ends from such a field.
+    // Browsers strip line breaks from a single-line input, which would make the field look edited.
     let value = value.replace('\n', " ");
     html! {
         label { span { (label) } input name=(name) value=(value) placeholder=(hint) autocomplete="off" spellcheck="false"; }
@@ -124,8 +126,8 @@ pub(super) fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Mar
     }
 }
 
-/// Returns the field for arguments, filled in with earlier ones. If some are not JSON, such as encrypted ones, it is empty until
-/// the script has decoded them.
+/// Returns the input field for arguments, prefilled with the `earlier` arguments. If any of them is not JSON, for
+/// example because it is encrypted, the field stays empty until a codec server has decoded them.
 pub(super) fn arguments_area(earlier: Option<&Payloads>) -> Markup {
     let payloads = earlier.map(|earlier| earlier.payloads.as_slice()).unwrap_or_default();
     match payloads.iter().map(json_text).collect::<Option<Vec<_>>>() {
@@ -145,7 +147,7 @@ pub(super) fn check_box(label: &str, name: &str, is_checked: bool) -> Markup {
     }
 }
 
-/// Returns a choice between `(value, name)`.
+/// Returns a drop-down list. Each option is a `(value, label)` pair.
 pub(super) fn choice(label: &str, name: &str, options: &[(&str, &str)], chosen: &str) -> Markup {
     html! {
         label {

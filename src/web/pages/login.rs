@@ -21,7 +21,7 @@ pub(in crate::web) fn form(mistake: &str, has_provider: bool, next: &Destination
     Page::new("Log in", body)
 }
 
-/// Leads on to the page that was asked for.
+/// Returns the page shown after an SSO login, which forwards the browser to the page that the user had asked for.
 pub(in crate::web) fn welcome(next: &Destination) -> Page {
     let body = html! {
         meta http-equiv="refresh" content={ "0;url=" (next.path()) };

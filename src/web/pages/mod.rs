@@ -1,4 +1,5 @@
-//! One file or folder for each page. All text goes through `maud`, which escapes it.
+//! The web UI's page handlers, with one file or folder per page. `forms`, `parts` and `payloads` have shared
+//! components. All text goes through `maud` templates, which escape it.
 
 pub(super) mod activities;
 pub(super) mod attention;

@@ -16,7 +16,7 @@ use crate::web::link::Link;
 use crate::web::page::{Page, Tab};
 use crate::web::User;
 
-/// Number of reasons that are named.
+/// Maximum number of "Needs attention" groups listed on the namespace's overview.
 const REASONS: usize = 5;
 
 pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<String>) -> Result<Page, ErrorPage> {

@@ -1,4 +1,4 @@
-//! Pieces of several pages.
+//! Links, labels and other small components that several pages share.
 
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -14,7 +14,7 @@ use crate::web::page::Tab;
 /// Number of entries on a page of a list.
 pub(super) const PAGE_SIZE: i32 = 50;
 
-/// Position in a list, as in the link to its next page.
+/// The `page` query parameter of a list: a hex-encoded page token.
 #[derive(Deserialize)]
 pub(in crate::web) struct PageOf {
     #[serde(default)]
@@ -40,7 +40,7 @@ pub(super) fn older(list: &Link, token: &[u8]) -> Markup {
     }
 }
 
-/// Formats text as a string in a query.
+/// Quotes and escapes text as a string literal for a visibility query.
 pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
@@ -57,12 +57,13 @@ pub(super) fn task_queue_link(namespace: &str, queue: &str) -> Link {
     Tab::TaskQueues.link(namespace).then(queue)
 }
 
-/// Formats a time in UTC. The browser shows it as its user likes.
+/// Renders a time in UTC. JavaScript converts it to the format that the user has chosen.
 pub(super) fn time(timestamp: Option<&Timestamp>) -> Markup {
     time_after("", timestamp)
 }
 
-/// Formats a time after `at`, `since` or `until`. The browser changes this word when it shows ages.
+/// Renders a time with the preposition `at`, `since` or `until`. When JavaScript shows relative times, it rewords both:
+/// "since 9:00" becomes "for 5 min".
 pub(super) fn time_after(word: &str, timestamp: Option<&Timestamp>) -> Markup {
     let time = timestamp.and_then(|at| DateTime::<Utc>::from_timestamp(at.seconds, u32::try_from(at.nanos).ok()?));
     html! {
@@ -74,7 +75,7 @@ pub(super) fn time_after(word: &str, timestamp: Option<&Timestamp>) -> Markup {
     }
 }
 
-/// Formats the time for which something took or has taken. While it goes on, the browser counts.
+/// Renders the duration from `start` to `end`. Without an end, the browser shows the elapsed time and keeps it current.
 pub(super) fn taken(start: Option<&Timestamp>, end: Option<&Timestamp>) -> Markup {
     html! {
         @if end.is_some() {
@@ -99,7 +100,7 @@ pub(super) fn label(colour: &str, text: impl Render) -> Markup {
     html! { span.label.(colour) { (text) } }
 }
 
-/// Returns the name of a workflow status as queries have it.
+/// Returns a workflow status as it is spelled in visibility queries, such as `TimedOut`.
 pub(super) fn status_name(status: i32) -> String {
     pascal(Status::try_from(status).unwrap_or_default().as_str_name(), "WORKFLOW_EXECUTION_STATUS_")
 }
@@ -115,7 +116,7 @@ pub(super) fn status_label(status: i32) -> Markup {
     label(colour, status_name(status))
 }
 
-/// Returns a row of a list of details, unless its value is empty.
+/// Returns a name and a value for a definition list, or nothing if the value is empty.
 pub(super) fn detail(name: &str, value: impl Render) -> Markup {
     let value = html! { (value) };
     html! {
@@ -126,7 +127,7 @@ pub(super) fn detail(name: &str, value: impl Render) -> Markup {
     }
 }
 
-/// Returns a text, to which the script adds a button that copies it.
+/// Renders text to which JavaScript adds a copy button.
 pub(super) fn copyable(text: &str) -> Markup {
     html! { span data-copy { (text) } }
 }

@@ -1,4 +1,4 @@
-//! Shows what users' programs wrote: payloads, failures and metadata.
+//! Renders the data that applications store: payloads, failures and user metadata.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::web::format::shortened;
 use crate::web::link::Link;
 use crate::web::{decode, markdown};
 
-/// Maximum size of a payload that is shown if another page has all of it.
+/// Payloads are truncated to this size where another page shows them in full.
 const PREVIEW_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of characters of a failure's message in a sentence.
+/// Maximum length, in characters, of a failure message that is quoted inside a sentence.
 const MESSAGE_MAX: usize = 400;
 
-/// Shows arguments or a result. `whole`: a page that has all of large ones.
+/// Shows arguments or a result. If `whole` links to a page with the full payloads, large payloads are truncated.
 pub(super) fn payloads(all: Option<&Payloads>, whole: Option<&Link>) -> Markup {
     let all = all.map(|all| all.payloads.as_slice()).unwrap_or_default();
     let bytes_max = whole.map_or(usize::MAX, |_| PREVIEW_BYTES_MAX);
@@ -46,13 +46,13 @@ pub(super) fn message<M: prost::Message + prost::Name>(message: &M) -> Markup {
     html! { pre tabindex="0" { (decode::lines(&decode::to_json(message), usize::MAX)) } }
 }
 
-/// Returns the name of the exception or error, if the SDK has recorded one.
+/// Returns the exception or error type of an application failure, if the SDK has recorded it.
 fn type_of(failure: &Failure) -> Option<&str> {
     let Some(FailureInfo::ApplicationFailureInfo(info)) = &failure.failure_info else { return None };
     Some(info.r#type.as_str()).filter(|name| !name.is_empty())
 }
 
-/// Shows the innermost cause of a failure, as a part of a sentence.
+/// Shows a failure's root cause as inline text.
 pub(super) fn cause(failure: &Failure) -> Markup {
     let innermost = causes(failure)[0];
     html! {
@@ -85,12 +85,12 @@ pub(super) fn failure(failure: &Failure) -> Markup {
     }
 }
 
-/// Shows a summary in users' metadata, as a part of a line.
+/// Renders the summary in user metadata as inline Markdown.
 pub(super) fn summary(payload: Option<&Payload>) -> Markup {
     rendered(payload, markdown::inline)
 }
 
-/// Shows the details in users' metadata.
+/// Renders the details in user metadata as Markdown blocks.
 pub(super) fn details(payload: Option<&Payload>) -> Markup {
     rendered(payload, markdown::block)
 }

@@ -1,4 +1,5 @@
-//! Shows what is quarantined: as a note on its own page, and as a table on the cluster's.
+//! Shows quarantines: as a warning on the page of the affected workflow, schedule, activity or batch operation, and as
+//! a table on the cluster page.
 
 use maud::{html, Markup};
 use proto::everstep::admin::v1::{ClusterStatusResponse, Quarantined};
@@ -10,7 +11,7 @@ use super::parts::{label, time};
 use crate::web::api::Api;
 use crate::web::link::Link;
 
-/// Returns a note if the workflow, schedule, activity or batch operation is quarantined.
+/// Returns a warning if the workflow, schedule, activity or batch operation is quarantined.
 pub(super) async fn note(api: &Api, kind: SubjectKind, namespace: &str, id: &str) -> Result<Markup, Status> {
     let mut rows = api.quarantined(namespace, id).await?.into_iter().filter_map(|one| one.quarantine);
     let row = rows.find(|row| !row.releasing && row.subject.as_ref().is_some_and(|subject| subject.kind() == kind));
@@ -38,7 +39,7 @@ fn row(one: &Quarantined) -> Markup {
         SubjectKind::Workflow => Link::to(&["namespaces", &one.namespace, "workflows", &subject.id]),
         SubjectKind::Schedule => Link::to(&["namespaces", &one.namespace, "schedules", &subject.id]),
         SubjectKind::Batch => Link::to(&["namespaces", &one.namespace, "batches", &subject.id]),
-        // The page of an activity needs its run id.
+        // Link to the activity list, because an activity's page needs a run id, which the quarantine record lacks.
         SubjectKind::Activity => Link::to(&["namespaces", &one.namespace, "activities"]),
     };
     html! { tr {

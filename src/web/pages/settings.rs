@@ -84,7 +84,7 @@ pub(in crate::web) async fn change(
     body: String,
 ) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
-    // The API leaves an empty field as it is.
+    // `UpdateNamespace` ignores empty fields, so unedited fields are left empty, and an edited field must not be empty.
     let (mut update_info, mut config) = (UpdateNamespaceInfo::default(), NamespaceConfig::default());
     let text = |label| move |text: &str| input::required(text, label).map(str::to_owned);
     fields.update("description", &mut update_info.description, text("Description"))?;

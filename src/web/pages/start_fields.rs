@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::web::input::{self, required, Fields};
 
-/// The shared options, borrowed from a start request or from a schedule's action.
+/// The workflow options that a start request and a schedule's action have in common, borrowed from either.
 pub(super) struct StartFields<'a> {
     pub(super) workflow_type: &'a mut Option<WorkflowType>,
     pub(super) task_queue: &'a mut Option<TaskQueue>,

@@ -25,7 +25,7 @@ use crate::web::format;
 use crate::web::page::{Page, Tab};
 use crate::web::User;
 
-/// Open workflows in which queues are looked for.
+/// Number of open workflows, newest first, that are scanned for task queue names.
 const WORKFLOWS: i32 = 1000;
 const KINDS: [(TaskQueueType, &str); 2] =
     [(TaskQueueType::Workflow, "Workflow tasks"), (TaskQueueType::Activity, "Activities")];
@@ -52,7 +52,7 @@ pub(in crate::web) async fn list(
     };
     let workers = ListWorkersRequest { namespace: namespace.clone(), ..Default::default() };
     let (open, workers) = tokio::join!(api.list_workflow_executions(open), api.list_workers(workers));
-    // Number of workers and of open workflows.
+    // For each task queue, its numbers of workers and of open workflows.
     let mut queues: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for worker in workers.unwrap_or_default().workers {
         queues.entry(worker.task_queue).or_default().0 += 1;
@@ -111,9 +111,9 @@ async fn describe(
     .await
 }
 
-/// The workers of a task queue.
+/// Summary of the workers that poll a task queue.
 pub(super) struct Workers {
-    /// Number of those that still take tasks.
+    /// Number of workers that have polled recently.
     pub(super) recent: usize,
     pub(super) last_poll: Option<Timestamp>,
 }
@@ -129,7 +129,7 @@ impl Workers {
     }
 }
 
-/// Returns `None` if the queue cannot be described.
+/// Returns a summary of a task queue's workers, or `None` if `DescribeTaskQueue` fails.
 pub(super) async fn workers(api: &Api, namespace: &str, queue: &str, kind: TaskQueueType) -> Option<Workers> {
     describe(api, namespace, queue, kind).await.ok().as_ref().map(Workers::of)
 }

@@ -1,4 +1,4 @@
-//! `/namespaces/{namespace}/workers`: workers that report about themselves.
+//! `/namespaces/{namespace}/workers`: lists the workers that send worker heartbeats.
 
 use axum::extract::{Path, Query};
 use axum::Extension;

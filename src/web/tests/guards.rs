@@ -1,4 +1,4 @@
-//! Logins, and the guard against requests of other sites.
+//! Tests of the web UI's login and of its protection against cross-site requests.
 
 use serde_json::json;
 
@@ -38,7 +38,7 @@ async fn pages_need_a_login() {
 }
 
 #[tokio::test]
-async fn logins_are_refused() {
+async fn wrong_keys_and_cross_site_logins_are_refused() {
     assert_eq!(ask("POST", "/login", &[], "key=wrong").await.0, 403);
     assert_eq!(ask("POST", "/login", &[], &format!("key={}%3B+Path%3D%2Fx", KEY.text)).await.0, 403);
     for foreign in [("origin", "https://evil:8233"), ("origin", "null"), ("sec-fetch-site", "cross-site")] {
@@ -60,7 +60,7 @@ async fn a_login_returns_to_the_page_that_was_asked_for_and_to_no_other_site() {
 }
 
 #[tokio::test]
-async fn the_cookie_is_secure_behind_a_proxy_that_ends_tls() {
+async fn the_cookie_is_secure_behind_a_proxy_that_terminates_tls() {
     let login = Login { is_encrypted: false, ..login(true) };
     for (origin, is_secure) in [("https://pages:8233", true), ("http://pages:8233", false)] {
         let form = format!("key={}", KEY.text);
@@ -79,9 +79,10 @@ async fn a_user_stays_logged_in_at_a_node_that_cannot_check_the_key() {
 }
 
 #[tokio::test]
-async fn forms_are_judged_alike_with_http_2_and_behind_a_proxy() {
+async fn cross_site_checks_work_with_http_2_and_behind_a_proxy() {
     let (own, public) = ("https://pages:8233", "https://flows.example.com");
-    // HTTP/2 has the name in the address. Columns: address, `Host`, `Origin`, `Sec-Fetch-Site`, text of the refusal.
+    // An HTTP/2 request has the host name in its URI instead of a `Host` header. Columns: URI, `Host`, `Origin`,
+    // `Sec-Fetch-Site`, expected error text.
     let cases = [
         (own, "", own, "", ""),
         (own, "", own, "same-origin", ""),

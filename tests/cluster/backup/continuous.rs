@@ -1,4 +1,4 @@
-//! The continuous backup of a node whose storage goes away, and comes back.
+//! Tests continuous backup while the backup storage fails, loses objects and recovers.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use rustix::fs::{renameat_with, RenameFlags, CWD};
 use super::{entries, files, Site};
 use crate::in_process::soon;
 
-/// Starts a node that copies itself every second, and keeps next to no log for other reasons.
+/// Starts a node that backs up its Raft log every second, and otherwise purges the log as early as it can.
 async fn site(change: impl FnOnce(&mut Config)) -> Site {
     let site = Site::start(|config| {
         config.backup.storage = Some(config.data_dir.with_file_name("backup").to_string_lossy().into());
@@ -40,7 +40,8 @@ fn data_shard(site: &Site) -> ReplicaStatus {
     site.node.router().node_status().replicas.remove(1)
 }
 
-/// The status is read first, because the next round may end while the storage is listed.
+/// Asserts that the time which the node reports as backed up can be restored. Reads the status first, because the next
+/// backup round may finish while the storage is being listed.
 async fn assert_status_is_true(site: &Site) {
     let reported = status(site).time;
     assert!(stored(site).await.can_restore(reported));
@@ -55,7 +56,8 @@ async fn stored(site: &Site) -> StoredCluster {
     select(&Storage::open(&site.storage().to_string_lossy()).expect("it exists"), None).await.expect("one cluster")
 }
 
-/// Starts workflows while a file stands in the place of the cluster's folder, until the node has made a snapshot with them.
+/// Simulates a storage outage by swapping the cluster's backup folder with a plain file. During the outage, starts
+/// workflows, waits for a Raft snapshot that includes them, and runs `then`.
 async fn fill_during_outage(site: &Site, then: impl AsyncFnOnce()) {
     let (top, aside) = (entries(&site.storage()).remove(0), site.directory.path().join("aside"));
     let exchange = || renameat_with(CWD, &top, CWD, &aside, RenameFlags::EXCHANGE).expect("exchanged");
@@ -75,7 +77,7 @@ async fn fill_during_outage(site: &Site, then: impl AsyncFnOnce()) {
 async fn an_idle_cluster_adds_no_objects_and_stays_restorable() {
     let site = site(|config| config.backup.snapshot_every = Duration::from_secs(1)).await;
     let mut before = Vec::new();
-    // The first rounds copy the end of the bootstrap.
+    // The first backup rounds still copy log entries from the cluster's bootstrap. Wait until the files stop changing.
     for _ in 0..10 {
         until_current(&site).await;
         until_current(&site).await;
@@ -96,9 +98,9 @@ async fn an_idle_cluster_adds_no_objects_and_stays_restorable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_is_kept_until_it_is_copied() {
+async fn the_log_is_not_purged_until_it_is_backed_up() {
     let site = site(|_| {}).await;
-    // Maintenance purges once a second.
+    // The log is purged once a second, so a three-second outage gives the node several chances to purge too early.
     fill_during_outage(&site, async || tokio::time::sleep(Duration::from_secs(3)).await).await;
     assert_eq!(stored(&site).await.ranges().len(), 1);
     until("the log is purged", || data_shard(&site).purged > 50).await;
@@ -106,7 +108,7 @@ async fn the_log_is_kept_until_it_is_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beyond_the_limit_the_gap_is_named_and_the_backup_goes_on() {
+async fn an_outage_beyond_the_log_limit_is_reported_as_a_gap_and_the_backup_resumes() {
     let site = site(|config| config.backup.log_bytes_max = 1000).await;
     for _ in 0..3 {
         until_current(&site).await;
@@ -126,7 +128,7 @@ async fn a_storage_that_was_emptied_is_filled_again() {
     site.fill("before", 10).await;
     until_current(&site).await;
     fs_err::rename(entries(&site.storage()).remove(0), site.directory.path().join("gone")).expect("moved");
-    // The round that is under way may have looked at the storage already.
+    // Wait for two backup rounds, because the current round may have listed the storage before it was emptied.
     until_current(&site).await;
     until_current(&site).await;
     assert_status_is_true(&site).await;
@@ -134,7 +136,7 @@ async fn a_storage_that_was_emptied_is_filled_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_log_is_noticed_long_before_the_next_snapshot_is_due() {
+async fn a_lost_log_segment_is_noticed_long_before_the_next_snapshot_is_due() {
     let site = site(|_| {}).await;
     for name in ["lost", "later"] {
         site.fill(name, 3).await;

@@ -1,4 +1,4 @@
-//! A storage loses or damages objects.
+//! Tests the backup commands on a storage that has lost or corrupted objects.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use everstep::node::Node;
 
 use super::{config, entries, exists, files, Site};
 
-/// Returns a site that was copied three times, with new workflows before each copy.
+/// Returns a test cluster with three backups, and new workflows before each backup.
 async fn copied() -> Site {
     let site = Site::start(|_| {}).await;
     for round in ["first", "second", "third"] {
@@ -17,7 +17,7 @@ async fn copied() -> Site {
     site
 }
 
-/// Copies the site's storage. Returns the copy, and the folder of the cluster in it.
+/// Copies a test cluster's backup storage. Returns the copy's path, and the cluster's folder inside the copy.
 fn duplicate(site: &Site, name: &str) -> (PathBuf, PathBuf) {
     let copy = site.directory.path().join(name);
     for file in files(&site.storage()) {
@@ -43,7 +43,7 @@ fn last(folder: &Path) -> PathBuf {
     entries(folder).pop().expect("it is not empty")
 }
 
-/// Returns a file of shard 2 that only its newest snapshot has.
+/// Returns the largest backup file of shard 2 that only its newest snapshot refers to.
 fn newest_file(top: &Path) -> PathBuf {
     let size = |path: &PathBuf| fs_err::metadata(path).expect("it exists").len();
     let manifests: Vec<_> =
@@ -80,7 +80,7 @@ const LOSSES: [Loss; 12] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verify_fails_for_each_loss_until_the_next_copy_has_mended_it() {
+async fn verify_fails_for_each_loss_until_the_next_backup_repairs_it() {
     let site = copied().await;
     let whole = site.backup(&["verify", "--restore"]);
     assert!(whole.is_ok && whole.text.contains("two snapshots give the same rows"), "{whole:?}");
@@ -99,7 +99,7 @@ async fn verify_fails_for_each_loss_until_the_next_copy_has_mended_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_does_without_a_damaged_snapshot_but_never_goes_back_unasked() {
+async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_time() {
     let site = copied().await;
     let (storage, top) = duplicate(&site, "damaged");
     flip(&newest_file(&top));
@@ -123,7 +123,7 @@ async fn a_restore_does_without_a_damaged_snapshot_but_never_goes_back_unasked()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_command_takes_one_cluster_for_another() {
+async fn backup_commands_keep_two_clusters_in_one_storage_apart() {
     let (site, other) = (copied().await, Site::start(|_| {}).await);
     let own = entries(&site.storage()).remove(0);
     let uuid = own.file_name().expect("it has one").to_string_lossy().into_owned();
@@ -151,7 +151,7 @@ async fn no_command_takes_one_cluster_for_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backup_of_a_node_that_was_put_back_to_a_copy_of_its_disk_is_not_continued() {
+async fn a_backup_is_not_continued_after_a_node_is_rolled_back_to_a_disk_copy() {
     let Site { node, namespace, directory } = copied().await;
     node.shutdown().await;
     let (data, copy) = (directory.path().join("data"), directory.path().join("copy"));

@@ -1,4 +1,4 @@
-//! Backups: what they restore, and that their commands and their state tell the truth when something is broken.
+//! Tests backups: what they restore, and that the backup commands and status report any damage.
 
 mod continuous;
 mod losses;
@@ -15,14 +15,14 @@ use statemachine::{state, tables};
 
 use crate::in_process::{soon, start};
 
-/// A cluster of one node in this process, and the folder of its backups.
+/// A single-node cluster in this process, with a temporary directory for its data and backups.
 struct Site {
     node: Node,
     namespace: Arc<state::Namespace>,
     directory: tempfile::TempDir,
 }
 
-/// What a command has printed, on both outputs.
+/// Whether a command succeeded, and its combined stderr and stdout.
 #[derive(Debug)]
 struct Printed {
     is_ok: bool,
@@ -51,7 +51,7 @@ impl Site {
         self.directory.path().join("backup")
     }
 
-    /// Starts so many workflows, whose ids begin with `name`.
+    /// Starts `count` workflows whose ids begin with `name`.
     async fn fill(&self, name: &str, count: u32) {
         for workflow_id in (0..count).map(|number| format!("{name}-{number}")) {
             let target = Target::Workflow { namespace_id: &self.namespace.id, workflow_id: &workflow_id };
@@ -79,7 +79,8 @@ impl Site {
         assert!(created.is_ok, "{created:?}");
     }
 
-    /// Returns the configuration of another node with an empty data directory, and the path of its file.
+    /// Writes a configuration file for a new node with an empty data directory. Returns the configuration and the
+    /// file's path.
     fn write_config(&self, name: &str) -> (Config, String) {
         let (config, path) =
             (config(self.directory.path().join(name)), self.directory.path().join(format!("{name}.toml")));

@@ -1,4 +1,5 @@
-//! A cluster is copied under load and restored to the moment before a mistake, as a new cluster with other addresses.
+//! Tests point-in-time recovery: a cluster is backed up under load, and restored to the moment before a mistake as a
+//! new cluster with other addresses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::{exists, Site};
 use crate::in_process::{configs, soon, start, starts};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_returns_to_the_moment_before_a_mistake() {
+async fn a_cluster_is_restored_to_the_moment_before_a_mistake() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let original = configs(&directory.path().join("original"));
     let source =
@@ -41,7 +42,7 @@ async fn a_cluster_returns_to_the_moment_before_a_mistake() {
 
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: "mistake" };
     nodes[0].router().propose(target, start(&namespace, "mistake"), soon()).await.expect("it is committed");
-    // Another process finds what is there and continues.
+    // Open the backup storage afresh, as another process would. It must continue the existing backup.
     let after =
         Copies::open(&storage, &source, u64::MAX).await.expect("the cluster answers").create().await.expect("copied");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
@@ -88,7 +89,7 @@ async fn a_cluster_returns_to_the_moment_before_a_mistake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_records_a_step_of_a_shard_that_is_ahead_is_not_dated_before_it() {
+async fn an_entry_is_never_dated_before_its_cause_on_another_shard() {
     let site = Site::start(|_| {}).await;
     let (router, sent) = (site.node.router(), everstep::cluster::now() + 900 * MILLISECOND);
     let message = prost::Message::encode_to_vec(&Op { kind: Some(Kind::EndChild(Default::default())) }).into();
@@ -104,7 +105,7 @@ async fn what_records_a_step_of_a_shard_that_is_ahead_is_not_dated_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_cluster_can_be_read_and_takes_neither_a_write_nor_a_tick() {
+async fn a_frozen_cluster_serves_reads_and_refuses_writes_and_ticks() {
     let site = Site::start(|_| {}).await;
     site.fill("order", 1).await;
     let target = Target::Workflow { namespace_id: &site.namespace.id, workflow_id: "order-0" };

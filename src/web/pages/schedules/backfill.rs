@@ -1,4 +1,4 @@
-//! Backfills a schedule, after saying how many starts that makes.
+//! Backfills a schedule, after the user has confirmed the number of workflows that this starts.
 
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
@@ -20,7 +20,8 @@ use crate::web::pages::forms::{choice, confirmation, hidden, question, submit_dr
 use crate::web::pages::parts::time;
 use crate::web::User;
 
-/// With the usual policy of a schedule, all starts but the first would be skipped.
+/// Overlap policies offered for a backfill. The schedule's own policy is not the default, because the usual policy,
+/// Skip, would drop every start but the first.
 const OVERLAPS: [(&str, &str); 3] =
     [("3", "One after the other"), ("6", "At the same time"), ("0", "As the schedule's overlap policy says")];
 
@@ -43,7 +44,7 @@ pub(in crate::web) async fn backfill(
         api.patch_schedule(PatchScheduleRequest { namespace, schedule_id: id, patch, identity, request_id }).await?;
         return Ok(done("The backfill has started.", &link));
     }
-    // A backfill includes its first moment; this list does not.
+    // A backfill includes its start time, but `ListScheduleMatchingTimes` excludes it, so list from 1 ns earlier.
     let start_time = start_time.map(|start| timestamp(nanos_of_timestamp(&start).saturating_sub(1)));
     let request =
         ListScheduleMatchingTimesRequest { namespace: namespace.clone(), schedule_id: id, start_time, end_time };

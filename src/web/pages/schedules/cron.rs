@@ -1,21 +1,23 @@
-//! Shows the calendars of a schedule as cron strings, and reads them back.
+//! Converts a schedule's calendars to cron strings for the edit form, and back.
 //!
-//! The server keeps no cron text. So the text that a user enters becomes the comment of its calendar, as in Temporal's UI.
+//! The server stores only structured calendars, not the cron strings that they came from. To show users the text that
+//! they entered, the form saves it as the calendar's comment, as Temporal's UI does.
 
 use std::collections::HashMap;
 
 use proto::temporal::api::schedule::v1::{Range, ScheduleSpec, StructuredCalendarSpec};
 use statemachine::schedule::spec::canonical;
 
-/// The server's limit for the comment of a calendar.
+/// The server's size limit for a calendar's comment.
 const COMMENT_BYTES_MAX: usize = 200;
 
-/// Returns a line for each calendar.
+/// Returns one cron string per calendar.
 pub(super) fn lines(spec: &ScheduleSpec) -> Vec<String> {
     spec.structured_calendar.iter().map(line).collect()
 }
 
-/// Replaces the calendars by the lines of a text. A calendar whose line is still there stays as it is.
+/// Replaces a schedule's calendars with the cron strings in `text`, one per line. A calendar whose line is unchanged is
+/// kept exactly.
 pub(super) fn replace(spec: &mut ScheduleSpec, text: &str) {
     let before: HashMap<_, _> =
         std::mem::take(&mut spec.structured_calendar).into_iter().map(|old| (line(&old), old)).collect();
@@ -28,7 +30,8 @@ pub(super) fn replace(spec: &mut ScheduleSpec, text: &str) {
     }
 }
 
-/// The zone belongs to the whole schedule, and has a field of its own.
+/// Strips a `CRON_TZ=` or `TZ=` prefix from a cron string. The time zone applies to the entire schedule and has its own
+/// form field.
 fn without_zone(line: &str) -> &str {
     let has_zone = line.starts_with("CRON_TZ=") || line.starts_with("TZ=");
     line.split_once(' ').filter(|_| has_zone).map_or(line, |(_, rest)| rest.trim())
@@ -64,7 +67,8 @@ fn fields(calendar: &StructuredCalendarSpec) -> String {
     }
 }
 
-/// A field without ranges matches nothing, which cron cannot say.
+/// Formats one cron field. An empty list of ranges matches nothing, which cron cannot express, so it is shown as
+/// `never`.
 fn field(ranges: &[Range], least: i32, most: i32) -> String {
     let text = |&Range { start, end, step }: &Range| {
         let values = if (start, end) == (least, most) { "*".into() } else { format!("{start}-{end}") };

@@ -55,7 +55,7 @@ pub(in crate::web) async fn edit(
     Ok(Page::of(&namespace, Tab::Schedules, &id, body))
 }
 
-/// `id` is empty for a new schedule.
+/// Renders the form that edits a schedule, or that creates one if `id` is empty.
 fn form(namespace: &str, id: &str, schedule: &Schedule, token: &[u8]) -> Markup {
     let to: Link = if id.is_empty() {
         Tab::Schedules.link(namespace).page("new")
@@ -180,7 +180,7 @@ fn change_times(spec: &mut ScheduleSpec, fields: &Fields) -> Result<(), Status> 
     fields.update("jitter", &mut spec.jitter, |text| input::duration("Jitter", text))
 }
 
-/// Says when the schedule in a form would start workflows.
+/// Previews the start times of the schedule that is being edited, without saving it.
 pub(in crate::web) async fn preview(Extension(api): User, Path(namespace): Path<String>, body: String) -> Page {
     let fields = Fields::parse(&body);
     let previewed = async {
@@ -232,7 +232,8 @@ pub(in crate::web) async fn change(
         namespace: namespace.clone(),
         schedule_id: id.clone(),
         schedule: Some(changed(before.schedule.unwrap_or_default(), &fields)?),
-        // Somebody else's change in the meantime is not overwritten.
+        // Send the conflict token from when the form was opened, so that a concurrent change is not overwritten, unless
+        // the user has chosen to save anyway.
         conflict_token: if fields.is_set("anyway") {
             before.conflict_token
         } else {

@@ -25,7 +25,7 @@ use crate::web::link::Link;
 use crate::web::page::{Page, Tab};
 use crate::web::User;
 
-/// Number of next starts that are shown.
+/// Number of upcoming start times shown for a schedule.
 const NEXT_MAX: usize = 5;
 
 fn schedule_link(namespace: &str, id: &str) -> Link {
@@ -93,7 +93,7 @@ fn state_label(is_paused: bool) -> Markup {
     }
 }
 
-/// Says when a schedule acts, and lists its next times.
+/// Describes a schedule's spec in words, and lists its next start times.
 fn times(spec: &ScheduleSpec, next: &[Timestamp]) -> Markup {
     html! {
         @for sentence in words::sentences(spec) { p { b { (sentence) } } }

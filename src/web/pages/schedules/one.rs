@@ -1,4 +1,4 @@
-//! One schedule: when it starts what, its latest starts, and what can be done with it.
+//! A schedule's page: its start times, workflow, recent runs and actions.
 
 use axum::extract::Path;
 use axum::response::Response;

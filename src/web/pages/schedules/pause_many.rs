@@ -1,7 +1,8 @@
-//! Pauses or resumes the selected schedules, or all of them, after asking.
+//! Pauses or resumes the selected schedules, or all schedules, after a confirmation.
 //!
-//! A pause replaces the notes of a schedule. Here the new ones begin with a mark and go on with the old ones, so that "Resume all"
-//! can tell which schedules were paused this way, and gives them their notes back.
+//! Temporal's API replaces a schedule's notes when it is paused. This module writes a marker followed by the old notes
+//! instead. "Resume all" uses the marker to resume only the schedules that "Pause all" paused, and restores their old
+//! notes.
 
 use std::collections::HashSet;
 
@@ -27,11 +28,12 @@ use crate::web::User;
 
 const PAUSED_ALL: &str = "[Pause all]";
 const PAUSED_SELECTED: &str = "[Paused]";
-/// Notes of a resumed schedule that had none. The API cannot resume without any.
+/// Notes for a resumed schedule that has no earlier notes to restore. The API needs a non-empty text to resume a
+/// schedule.
 const RESUMED: &str = "Resumed in the web UI";
-/// The server's limit for notes.
+/// The server's size limit for a schedule's notes.
 const NOTES_BYTES_MAX: usize = 1000;
-/// Maximum number of schedules that are changed at once, and how many of them at the same time.
+/// Maximum number of schedules that one form submission changes, and the number of concurrent requests for them.
 const CHANGED_MAX: usize = 2000;
 const CHANGED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 8;
@@ -43,7 +45,7 @@ struct Change {
 }
 
 impl Change {
-    /// Returns the patch for a schedule, unless it is left alone.
+    /// Returns the patch that pauses or resumes a schedule, or `None` if the change does not apply to it.
     fn patch(self, info: &ScheduleListInfo) -> Option<SchedulePatch> {
         if self.pauses {
             let notes = format!("{} {}", if self.is_for_all { PAUSED_ALL } else { PAUSED_SELECTED }, info.notes);
@@ -55,14 +57,15 @@ impl Change {
     }
 }
 
-/// Returns the notes for a schedule that is resumed: those from before its pause, if they are known.
+/// Returns the notes to set when a schedule is resumed: its notes from before the pause if they were saved, or else a
+/// default text.
 pub(super) fn notes_after_pause(notes: &str) -> &str {
     let earlier =
         [PAUSED_ALL, PAUSED_SELECTED].into_iter().find_map(|mark| notes.strip_prefix(mark)?.strip_prefix(' '));
     earlier.filter(|notes| !notes.is_empty()).unwrap_or(RESUMED)
 }
 
-/// A schedule that is changed.
+/// A schedule to pause or resume, with its patch.
 struct Target {
     id: String,
     notes: String,
@@ -113,7 +116,8 @@ pub(in crate::web) async fn change(
     Ok(done(&format!("{} {verb}.{already}", counted(count, "schedule")), &Tab::Schedules.link(&namespace)))
 }
 
-/// Returns the schedules that a change applies to, and the number of the others. `named`: only these are looked at.
+/// Returns the schedules to pause or resume, and the number of schedules to report as skipped. If `named` is given,
+/// only those schedule ids are considered.
 async fn find(
     api: &Api,
     namespace: &str,

@@ -1,4 +1,4 @@
-//! Says in words when a schedule acts: "Every weekday at 9:00, Europe/Berlin".
+//! Describes a schedule's spec in English: "Every weekday at 9:00, Europe/Berlin".
 
 use prost_types::Duration;
 use proto::temporal::api::schedule::v1::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
@@ -20,9 +20,9 @@ const MONTHS: [&str; 12] = [
     "November",
     "December",
 ];
-/// Maximum number of times of day that are named one by one.
+/// Up to this many times of day are listed individually; more are described as a pattern.
 const TIMES_MAX: usize = 6;
-/// Maximum number of sentences of one kind.
+/// Maximum number of calendars, of intervals and of exclusions that are described for one schedule.
 const SENTENCES_MAX: usize = 20;
 
 /// Returns one sentence for each calendar, interval and exclusion of a canonical specification.
@@ -151,7 +151,7 @@ fn time_of_day(seconds: &[i32], minutes: &[i32], hours: &[i32]) -> String {
     }
 }
 
-/// Returns `every 15 minutes` for values that divide a whole of `count` units evenly.
+/// Returns a phrase like `every 15 minutes` if the values start at 0 and evenly divide a cycle of `count` units.
 fn every(values: &[i32], count: i32, unit: &str) -> Option<String> {
     let step = *values.get(1)?;
     let is_even = count % step == 0 && values.iter().copied().eq((0..count).step_by(step as usize));
@@ -162,7 +162,7 @@ fn numbers(values: &[i32]) -> String {
     list(values, |value| value.to_string())
 }
 
-/// Names values, and three or more in a row as `1 to 5`.
+/// Lists values in English, and shortens three or more consecutive values to a range like `1 to 5`.
 fn list(values: &[i32], name: impl Fn(i32) -> String) -> String {
     let parts = values.chunk_by(|one, next| one + 1 == *next).flat_map(|row| match row {
         [first, _, .., last] => vec![format!("{} to {}", name(*first), name(*last))],
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cron_strings_are_said_in_words() {
+    fn cron_strings_are_described_in_english() {
         for (cron, words) in [
             ("CRON_TZ=Europe/Berlin 0 9 * * MON-FRI", "Every weekday at 9:00, Europe/Berlin"),
             ("30 9,17 * * *", "Every day at 9:30 and 17:30, UTC"),

@@ -1,4 +1,4 @@
-//! The buttons of a run: one main action, and a menu with the rare ones.
+//! The action buttons on a run's pages. Rarely used actions are in a menu.
 
 use maud::{html, Markup};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
@@ -26,7 +26,8 @@ pub(super) fn buttons(api: &Api, run: &Run, described: &Described) -> Markup {
     };
     html! {
         @if described.is_open() {
-            // Pending activities have such a button too.
+            // Pending activities also have a "Resume" button, so hidden text tells screen reader users which one this
+            // is.
             @if is_paused { (button(html! { "Resume" span.unseen { ": continue this workflow" } }, true, &to("unpause"), &[])) }
             (message("signal", "Signal", !is_paused))
             (message("update", "Update", false))

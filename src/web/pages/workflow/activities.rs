@@ -1,4 +1,4 @@
-//! Pending activities of a run, and their changes.
+//! Shows a run's pending activities, and pauses, resumes or retries them.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -21,10 +21,10 @@ use crate::web::pages::parts::{label, time_after};
 use crate::web::pages::payloads;
 use crate::web::User;
 
-/// Number of activities that are listed, those with the most attempts first.
+/// Maximum number of pending activities listed on a run's page.
 const LISTED_MAX: usize = 20;
 
-/// Returns the pending activities that are most likely to hold the run up first.
+/// Returns a run's pending activities, with the likeliest blockers first: paused activities, then failing activities.
 pub(super) fn by_trouble(described: &Described) -> Vec<&PendingActivityInfo> {
     let mut all: Vec<_> = described.rest.pending_activities.iter().filter(|_| described.is_open()).collect();
     all.sort_by_key(|activity| (!activity.paused, activity.last_failure.is_none()));
@@ -81,7 +81,8 @@ fn row(run: &Run, activity: &PendingActivityInfo, may_change: bool) -> Markup {
     }
 }
 
-/// Identifies the attempt that an activity waits for or runs.
+/// Returns a key for an activity's current attempt, by which a resubmitted "Retry now" detects that the attempt has
+/// changed.
 fn attempt_of(activity: &PendingActivityInfo) -> String {
     format!("{}-{}", activity.attempt, activity.scheduled_time.as_ref().map_or(0, nanos_of_timestamp))
 }
@@ -127,7 +128,9 @@ pub(in crate::web) async fn change(
     Ok(done(notice, &run.link()))
 }
 
-/// Ends the wait before the next attempt. The call for this has no request id, and would cut off an attempt that runs.
+/// Retries an activity at once, skipping its backoff. `ResetActivity` has no request id and would abandon a running
+/// attempt, so this first checks that no attempt is running and that an earlier submission has not already caused the
+/// retry.
 async fn retry(api: &Api, run: &Run, fields: &Fields) -> Result<&'static str, Status> {
     let (id, described) = (fields.value("activity"), run.describe(api).await?);
     let Some(activity) = described.rest.pending_activities.iter().find(|activity| activity.activity_id == id) else {

@@ -1,4 +1,4 @@
-//! Changes of a run.
+//! Handles the forms that change a run: signal, update, reset, pause, resume, cancel, terminate and delete.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -88,7 +88,8 @@ pub(in crate::web) async fn change(
     Ok(done(notice, &run.link()))
 }
 
-/// Takes a refusal for a success if the run already has the status that was wanted, perhaps from an earlier try.
+/// Treats a rejected request as success if the run already has the `wanted` status, perhaps because an earlier attempt
+/// succeeded.
 async fn unless_in<T>(
     wanted: WorkflowExecutionStatus,
     api: &Api,

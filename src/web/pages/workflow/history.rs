@@ -1,4 +1,4 @@
-//! `…/history`: all events of a run. The browser loads pieces as the user scrolls, and drops those far away.
+//! `…/history`: all events of a run. The browser loads them in chunks as the user scrolls, and unloads distant chunks.
 
 use axum::extract::{Path, Query};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -19,11 +19,11 @@ use crate::web::pages::error::ErrorPage;
 use crate::web::pages::parts::time;
 use crate::web::{format, history_text, User};
 
-/// Maximum size of a payload or text in a list of events. The page of an event has all of it.
+/// Payloads and strings in the event list are truncated to this size. An event's own page shows them in full.
 const LISTED_BYTES_MAX: usize = 1500;
-/// Events in one piece.
+/// Number of events in each chunk of the history that the browser loads.
 const PIECE: i64 = 200;
-/// Events that a compact history leaves out.
+/// Event types that the compact history view hides.
 const ROUTINE: [&str; 4] =
     ["WorkflowTaskScheduled", "WorkflowTaskStarted", "WorkflowTaskCompleted", "ActivityTaskStarted"];
 const FORMS: [(&str, &str); 3] = [("compact", "Compact"), ("full", "Full"), ("json", "JSON")];
@@ -47,7 +47,7 @@ impl Parameters {
     }
 }
 
-/// Returns the link to an event.
+/// Returns a link to the history page, scrolled to an event.
 pub(super) fn link_to(run: &Run, event: i64) -> Link {
     let from = (event - 1) / PIECE * PIECE + 1;
     run.link()
@@ -127,7 +127,7 @@ pub(in crate::web) async fn event_page(
     Ok(run.page(&api, &described, View::History, body))
 }
 
-/// Returns one piece of the history, without a frame.
+/// Returns one chunk of the history as an HTML fragment, for the scrolling list.
 pub(in crate::web) async fn events(
     Extension(api): User,
     Path(run): Path<Run>,
@@ -149,7 +149,8 @@ fn piece(run: &Run, events: &[HistoryEvent], start: Option<&Timestamp>, form: &s
     html! { @for event in events.iter().filter(is_shown) { (row(Some(run), event, start)) } }
 }
 
-/// Returns a row that opens to show all attributes. Without a run it is that of an exported history.
+/// Returns an event's row, which expands to show all attributes. `run` is `None` for an event from an exported history
+/// file.
 pub(in crate::web::pages) fn row(run: Option<&Run>, event: &HistoryEvent, start: Option<&Timestamp>) -> Markup {
     let text = history_text::event(event);
     html! {

@@ -1,4 +1,4 @@
-//! Finds the events of a history that are of a kind, or contain a text.
+//! Filters a history by event category and by text.
 
 use prost::Message;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -10,7 +10,8 @@ use super::Run;
 use crate::web::api::Api;
 use crate::web::history_text;
 
-/// Kinds of events: key, name, and parts of the names of their types.
+/// Event categories of the history filter. Each has a URL key, a label, and substrings of the event type names that it
+/// matches.
 pub(super) const KINDS: [(&str, &str, &[&str]); 7] = [
     ("", "All events", &[""]),
     (FAILURES, "Failures", &["Failed", "TimedOut", "Rejected"]),
@@ -24,7 +25,8 @@ const FAILURES: &str = "failures";
 /// Number of events that are read at a time.
 const WINDOW: i64 = 1000;
 
-/// Returns at most `max` matches from an event on, and the event at which the search can continue.
+/// Returns up to `max` matching events, starting at the event id `from`, and the id of the next match if there are
+/// more.
 pub(super) async fn search(
     api: &Api,
     run: &Run,
@@ -51,12 +53,12 @@ fn matches(event: &HistoryEvent, kind: &str, text: &str) -> bool {
     let name = history_text::name(event.event_type);
     let parts = KINDS.iter().find(|(key, ..)| *key == kind).map_or(KINDS[0].2, |(.., parts)| parts);
     let is_of_kind = parts.iter().any(|part| name.contains(part)) || kind == FAILURES && has_failure(event);
-    // Texts and JSON stand in an encoded event as they are.
+    // Protobuf stores strings and JSON payloads verbatim, so searching the encoded event covers all of its fields.
     let content = || String::from_utf8_lossy(&event.encode_to_vec()).to_lowercase();
     is_of_kind && (name.to_lowercase().contains(text) || content().contains(text))
 }
 
-/// Returns true for a failure in an event whose type does not tell of it.
+/// Returns true if an event carries a failure although its type name does not say so.
 fn has_failure(event: &HistoryEvent) -> bool {
     match &event.attributes {
         Some(Attributes::ActivityTaskStartedEventAttributes(started)) => started.last_failure.is_some(),

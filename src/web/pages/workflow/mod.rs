@@ -1,5 +1,5 @@
-//! `/namespaces/{namespace}/workflows/{workflow}/{run}`: one run. Its first page says what it waits for, and has its timeline, input
-//! and result; its history and queries have pages of their own.
+//! `/namespaces/{namespace}/workflows/{workflow}/{run}`: the pages of a workflow run. The overview shows what the run
+//! is waiting for, and its timeline, input and result. The history and queries have their own pages.
 
 mod actions;
 mod activities;
@@ -46,7 +46,7 @@ use crate::web::link::Link;
 use crate::web::page::{Page, Tab};
 use crate::web::User;
 
-/// A run, as in the path of its page.
+/// The namespace, workflow id and run id from a page's URL.
 #[derive(Debug, Clone, Deserialize)]
 pub(in crate::web) struct Run {
     namespace: String,
@@ -63,10 +63,10 @@ enum View {
     Queries,
 }
 
-/// The description of a run.
+/// A run's `DescribeWorkflowExecution` response, with the execution info split off.
 struct Described {
     info: WorkflowExecutionInfo,
-    /// Everything but `info`.
+    /// The rest of the response, without its `workflow_execution_info`.
     rest: DescribeWorkflowExecutionResponse,
 }
 
@@ -107,7 +107,7 @@ impl Run {
         api.events(&self.namespace, &self.execution(), range).await
     }
 
-    /// Builds one of the run's pages: its name, what can be done with it, the tabs, and the content.
+    /// Wraps `body` in the layout that a run's pages share: the heading, the action buttons and the tabs.
     fn page(&self, api: &Api, described: &Described, current: View, body: Markup) -> Page {
         let info = &described.info;
         let views = [
@@ -133,7 +133,7 @@ impl Run {
     }
 }
 
-/// Leads to the latest run of a workflow.
+/// Redirects to the latest run of a workflow.
 pub(in crate::web) async fn latest(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,

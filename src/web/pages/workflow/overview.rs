@@ -1,4 +1,4 @@
-//! The first page of a run: what it waits for, its timeline, input and result, details and relations.
+//! A run's overview page: what it is waiting for, its timeline, input and result, details and related workflows.
 
 use axum::extract::Path;
 use axum::Extension;
@@ -15,7 +15,7 @@ use crate::web::pages::parts::{copyable, detail, taken, task_queue_link, time, w
 use crate::web::pages::{payloads, quarantine};
 use crate::web::{format, User};
 
-/// Number of events at the end of the history from which the timeline is drawn, and of those that are listed.
+/// The overview's timeline is drawn from the last `LATEST` events, and the last `LATEST_LISTED` events are listed.
 const LATEST: i64 = 400;
 const LATEST_LISTED: usize = 6;
 
@@ -43,7 +43,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> 
         (state)
         (activities::pending(&api, &run, &described))
         @if about.is_some() { section #about { h2 { "About this workflow" } div.markdown { (payloads::details(about)) } } }
-        // The script fills this with what a worker says: the current details, and the names of signals and updates.
+        // JavaScript queries a worker for the workflow's current details and puts them here.
         div #metadata data-keep data-load=[described.is_open().then(|| run.link().then("metadata"))] {}
         (timeline::latest(&api, &run, &described, &pending.first_events, &latest))
         div #payloads.columns {
@@ -67,7 +67,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> 
     Ok(run.page(&api, &described, View::Overview, body).live())
 }
 
-/// Shows how the run has ended.
+/// Shows a closed run's result, failure or cancellation details.
 fn result(run: &Run, described: &Described, last: Option<&HistoryEvent>) -> Markup {
     let whole = run.link_to_event(described.info.history_length);
     match last.and_then(|event| event.attributes.as_ref()) {

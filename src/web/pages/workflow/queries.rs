@@ -1,4 +1,5 @@
-//! `…/queries`: asks a worker about the workflow: its call stack, and the queries that it defines. `…/metadata` has their names.
+//! `…/queries`: sends queries to a workflow's worker, including the built-in call stack query. `…/metadata` fetches the
+//! workflow's handler names and current details.
 
 use axum::extract::Path;
 use axum::Extension;
@@ -18,7 +19,8 @@ use crate::web::pages::parts::status_name;
 use crate::web::pages::payloads::payloads;
 use crate::web::{decode, markdown, User};
 
-/// Queries that the SDKs answer: with the call stack, and with the workflow's handlers and current details.
+/// The SDKs' built-in queries. `STACK` returns the call stack, and `METADATA` the workflow's handlers and current
+/// details.
 const STACK: &str = "__stack_trace";
 const METADATA: &str = "__temporal_workflow_metadata";
 
@@ -45,7 +47,8 @@ pub(in crate::web) async fn ask(Extension(api): User, Path(run): Path<Run>, body
     Ok(run.page(&api, &described, View::Queries, form(&run, answer)))
 }
 
-/// Returns the current details, and the whole answer, in which the script finds the names of signals, updates and queries.
+/// Queries a workflow's metadata. Returns its current details, and the raw query result in a hidden element, from which
+/// JavaScript reads the names of signals, updates and queries.
 pub(in crate::web) async fn metadata(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let answer = query(&api, &run, &run.describe(&api).await?, METADATA, None).await?;
     let payload = answer.payloads.into_iter().next().unwrap_or_default();

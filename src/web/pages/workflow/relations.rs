@@ -1,4 +1,4 @@
-//! Other workflows that belong to a run: its children, and the other runs with its id.
+//! Lists the workflows related to a run: its children, and other runs with the same workflow id.
 
 use maud::{html, Markup};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;

@@ -1,4 +1,4 @@
-//! `…/reset`: resets a run to before one of its steps, after saying what will run again.
+//! `…/reset`: resets a run to before one of its steps, after showing the user which steps will run again.
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -24,12 +24,12 @@ use crate::web::User;
 
 /// Number of events that are read at a time.
 const WINDOW: i64 = 1000;
-/// Number of steps that are named in a list.
+/// Maximum number of steps in each list of the reset dialog.
 const NAMED_MAX: usize = 12;
 
 #[derive(Deserialize)]
 pub(in crate::web) struct Before {
-    /// First event of a step. Absent: the user has to choose one.
+    /// Id of the first event of the step to reset before. Without it, the page asks the user to choose a step.
     before: Option<u32>,
 }
 
@@ -48,7 +48,7 @@ pub(in crate::web) async fn form(
         return Ok(question(&run.namespace, Tab::Workflows, "Reset to where?", choices(&run, last, &steps(&events))));
     };
     let point = point(&api, &run, i64::from(before).min(last), last).await?;
-    // Earlier events show the activities that were open at the point.
+    // Also read events before the reset point, to find activities that were still open there and will run again.
     let events = run.events(&api, point - WINDOW..=point + WINDOW).await?;
     let after = events.iter().filter(|event| event.event_id > point);
     let before = steps(events.iter().filter(|event| event.event_id < point));
@@ -94,7 +94,8 @@ fn list(steps: &[Step<'_>]) -> Markup {
     short_list(steps, NAMED_MAX, |step| html! { span.soft { (step.kind.name()) } " " (step.name) })
 }
 
-/// Returns the end of the last workflow task up to an event, or else that of the first one.
+/// Finds the reset point for an event: the last event up to `event` that ends a workflow task, or else the first such
+/// event after it.
 async fn point(api: &Api, run: &Run, event: i64, last: i64) -> Result<i64, Status> {
     let ends = [EventType::WorkflowTaskCompleted, EventType::WorkflowTaskFailed, EventType::WorkflowTaskTimedOut];
     let end = |event: &HistoryEvent| ends.contains(&event.event_type()).then_some(event.event_id);

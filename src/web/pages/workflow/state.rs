@@ -1,4 +1,4 @@
-//! `…/state`: the steps that were open at an event.
+//! `…/state`: shows which activities, timers, children and updates were open at a given point in a run's history.
 
 use axum::extract::{Path, Query};
 use axum::Extension;
@@ -19,7 +19,7 @@ pub(in crate::web) struct At {
     event: i64,
 }
 
-/// Shows what was open right after an event.
+/// Shows the steps that were open right after an event.
 pub(in crate::web) async fn state(
     Extension(api): User,
     Path(run): Path<Run>,

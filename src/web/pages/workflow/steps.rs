@@ -1,4 +1,5 @@
-//! Groups the events of a run by what they belong to: activities, timers, children, updates and signals.
+//! Groups a run's events into steps. A step is one activity, timer, child workflow, update, signal or the like, from
+//! the event that begins it to the event that ends it. The timeline and the reset dialog show steps instead of events.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use serde_json::Value;
 
 use crate::web::decode;
 
-/// Names of the markers of local activities: in the SDKs that are built on Temporal's Rust core, and in Go and Java.
+/// Marker names of local activities: in the SDKs built on Temporal's Rust SDK Core, and in the Go and Java SDKs.
 const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,7 @@ impl Kind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It has not ended, or its end is among later events.
+    /// The step has not ended within the events that were read.
     Open,
     Done,
     Failed,
@@ -65,15 +66,15 @@ pub(super) struct Step<'e> {
     pub(super) kind: Kind,
     pub(super) name: String,
     pub(super) first: &'e HistoryEvent,
-    /// From this time on it ran; before, it waited or made earlier attempts.
+    /// When the step began to run. Before that, it was waiting or making earlier attempts.
     pub(super) started: Option<Timestamp>,
     pub(super) ended: Option<Timestamp>,
     pub(super) outcome: Outcome,
-    /// 0 if it has no attempts.
+    /// The step's attempt number, or 0 for kinds of steps without attempts.
     pub(super) attempt: i32,
-    /// Its failure, or else that of its previous attempt.
+    /// The step's failure, or else the failure of its previous attempt.
     pub(super) failure: Option<&'e Failure>,
-    /// Namespace and run of a child.
+    /// For a child workflow, its namespace and execution.
     pub(super) child: Option<(&'e str, &'e WorkflowExecution)>,
 }
 
@@ -175,7 +176,8 @@ fn local_activity(marker: &MarkerRecordedEventAttributes) -> (Kind, String, i32)
     )
 }
 
-/// Returns the first event of the step that an event ends, with the outcome. `own`: id of the event, which may be a whole step.
+/// If an event ends a step, returns the id of the step's first event, its outcome and its failure. `own` is the event's
+/// id, for steps such as signals that consist of a single event.
 fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failure>)> {
     use Attributes as A;
     use Outcome::{Done, Failed, Stopped, TimedOut};

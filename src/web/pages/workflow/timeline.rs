@@ -1,4 +1,5 @@
-//! The timeline of a run: when each step waited, ran and ended. The first page has the latest steps, `…/timeline` all of them.
+//! A run's timeline: when each step waited, ran and ended. The overview page shows the latest steps, and `…/timeline`
+//! shows all of them.
 
 use axum::extract::{Path, Query};
 use axum::Extension;
@@ -19,12 +20,13 @@ use crate::web::pages::parts::{taken, time, workflow_link};
 use crate::web::pages::payloads;
 use crate::web::{format, User};
 
-/// Number of events on one page of the whole timeline.
+/// Number of events per page of the full timeline.
 const WINDOW: i64 = 2000;
-/// Number of steps on the first page of a run: the latest ones, and earlier ones that are open.
+/// The overview page's timeline shows this many of the latest steps, and up to `EARLIER_OPEN_STEPS` older steps that
+/// are still open.
 const LATEST_STEPS: usize = 30;
 const EARLIER_OPEN_STEPS: usize = 10;
-/// Shorter bars could not be seen. In percent of the axis.
+/// Minimum width of a timeline bar, in percent of the axis, so that short steps stay visible.
 const BAR_MIN: f64 = 0.6;
 const TICKS_MAX: i64 = 4;
 
@@ -55,7 +57,8 @@ pub(in crate::web) async fn page(
     Ok(run.page(&api, &described, View::Timeline, body).live())
 }
 
-/// Draws the steps of the `latest` events, and the open ones that `first_events` began.
+/// Draws the overview page's timeline: the steps in the `latest` events, and older steps that are still open, whose
+/// first events are in `first_events`.
 pub(super) fn latest(
     api: &Api,
     run: &Run,
@@ -82,16 +85,17 @@ pub(super) fn latest(
 struct Timeline<'r> {
     run: &'r Run,
     described: &'r Described,
-    /// Beginning and length of the axis, in nanoseconds.
+    /// Start time and length of the time axis, in nanoseconds.
     begin: i64,
     length: i64,
-    /// True if later events exist.
+    /// True if the history has more events after this page of the timeline.
     is_cut: bool,
     may_reset: bool,
 }
 
 impl<'r> Timeline<'r> {
-    /// `cut`: the time of the last event, if later ones exist.
+    /// Creates a timeline that starts at `begun`. If the history continues on a later page, `cut` is the time of this
+    /// page's last event.
     fn new(
         api: &Api,
         run: &'r Run,
@@ -100,7 +104,8 @@ impl<'r> Timeline<'r> {
         cut: Option<Timestamp>,
     ) -> Self {
         let begin = begun.as_ref().map_or(0, nanos_of_timestamp);
-        // The axis of an open run grows in steps of an eighth to a sixteenth, so that the page stays the same meanwhile.
+        // An open run's time axis grows in jumps of 1/16 to 1/8 of its length, so that the page does not change with
+        // every live update.
         let open = (now() - begin).max(SECOND);
         let step = 1 << (open.ilog2() - 3);
         let length =
@@ -109,7 +114,7 @@ impl<'r> Timeline<'r> {
         Self { run, described, begin, length: length.max(MILLISECOND), is_cut: cut.is_some(), may_reset }
     }
 
-    /// Returns the position of a time in percent; without one, the end.
+    /// Returns a time's position on the axis, in percent. `None` means the end of the axis.
     fn position(&self, time: Option<Timestamp>) -> f64 {
         let share =
             time.map_or(1.0, |time| nanos_of_timestamp(&time).saturating_sub(self.begin) as f64 / self.length as f64);
@@ -140,7 +145,8 @@ impl<'r> Timeline<'r> {
         }
     }
 
-    /// Adds what only the description knows: the attempts of an open activity have no events.
+    /// Adds a pending activity's attempt, start time and last failure to its step. They come from
+    /// `DescribeWorkflowExecution`, because an open activity's attempts are not in the history.
     fn with_pending(&self, mut step: Step<'r>) -> Step<'r> {
         let Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) = &step.first.attributes else {
             return step;
@@ -205,7 +211,7 @@ impl<'r> Timeline<'r> {
     }
 }
 
-/// Returns a round distance between the marks of an axis.
+/// Returns a round interval between tick marks for a time axis of this length, in nanoseconds.
 fn tick(length: i64) -> i64 {
     let units: [(i64, &[i64]); 5] = [
         (MILLISECOND, &[1, 2, 5, 10, 20, 50, 100, 200, 500]),

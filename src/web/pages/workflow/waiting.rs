@@ -1,4 +1,4 @@
-//! Says in sentences what a run waits for now and why it does not get on, or how it has ended.
+//! Explains in sentences what an open run is waiting for and why it is stuck, or how a closed run has ended.
 
 use maud::{html, Markup};
 use prost_types::Timestamp;
@@ -20,13 +20,15 @@ use crate::web::pages::parts::{status_name, task_queue_link, time_after, workflo
 use crate::web::pages::payloads::cause;
 use crate::web::pages::task_queues::{workers, Workers};
 
-/// Things of one kind that are named; the rest is counted.
+/// Number of pending activities, children or timers that are described individually. Beyond that, only their total is
+/// shown.
 const NAMED: usize = 3;
 
-/// A sentence, and whether it tells of trouble.
+/// A sentence about a run's state, and whether it reports a problem.
 type Sentence = (Markup, bool);
 
-/// `started`: the first event of the history; `latest`: its end.
+/// Renders the box that explains a run's state. `started` is the history's first event, and `latest` has its last
+/// events.
 pub(super) async fn state(
     api: &Api,
     run: &Run,
@@ -105,10 +107,12 @@ async fn waits_for(
     sentences
 }
 
-/// Tells of what only the history shows: a local activity that waits for its next attempt, and updates that have not ended.
+/// Describes waits that only the history reveals: local activities in a retry backoff, and updates that have not
+/// completed.
 fn from_history(latest: &[HistoryEvent]) -> Vec<Sentence> {
     let steps = steps(latest);
-    // An SDK starts a timer for a long wait between the attempts of a local activity.
+    // SDKs implement a local activity's long retry backoff as a timer, so look for a failed local activity followed by
+    // an open timer.
     let retries = steps.windows(2).filter_map(|pair| {
         let is_waiting = pair[0].kind == Kind::LocalActivity && pair[1].kind == Kind::Timer && pair[1].outcome == Outcome::Open;
         let failure = pair[0].failure.filter(|_| is_waiting)?;
@@ -193,7 +197,7 @@ async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) 
     )
 }
 
-/// Says that a task waits in a queue, and who polls that.
+/// Describes a task that is waiting in a task queue, and whether any workers poll that queue.
 async fn for_worker(
     api: &Api,
     run: &Run,
@@ -220,7 +224,7 @@ async fn for_worker(
     (sentence, found.is_some_and(|found| found.recent == 0))
 }
 
-/// Returns a sentence if no worker polls for the run's workflow tasks.
+/// Returns a warning if no worker has recently polled the run's workflow task queue.
 pub(super) async fn no_worker(api: &Api, run: &Run, described: &Described) -> Option<String> {
     let queue = &described.info.task_queue;
     let found = workers(api, &run.namespace, queue, TaskQueueType::Workflow).await?;

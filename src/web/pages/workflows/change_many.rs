@@ -1,4 +1,5 @@
-//! Changes selected workflows, all that match a search, or those with the same problem, by a batch operation.
+//! Starts a batch operation on many workflows: the selected rows, all matches of a search, or a "Needs attention"
+//! group.
 
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
@@ -83,7 +84,7 @@ impl Change {
     }
 }
 
-/// Returns the value that stands for a run in a form.
+/// Encodes a run as the form value `RUN_ID/WORKFLOW_ID`.
 pub(super) fn row(run: &WorkflowExecution) -> String {
     format!("{}/{}", run.run_id, run.workflow_id)
 }
@@ -96,7 +97,8 @@ pub(super) fn executions(fields: &Fields) -> Vec<WorkflowExecution> {
     fields.values("run").filter_map(execution).collect()
 }
 
-/// Asks first, and starts the batch operation when the answer comes.
+/// Asks for confirmation, and starts the batch operation once the user has confirmed. The job id contains the form's
+/// request id, so a resubmitted form finds the existing job instead of starting a second one.
 pub(in crate::web) async fn change(
     Extension(api): User,
     Path(namespace): Path<String>,
@@ -130,7 +132,7 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         if executions.is_empty() {
             return Err(Status::not_found("Nothing was changed: these workflows have closed meanwhile."));
         }
-        // Without a run id, the operation follows a workflow that continues as new.
+        // Clear the run ids, so that the operation reaches the current run of a workflow that has continued as new.
         executions.iter_mut().for_each(|execution| execution.run_id.clear());
         executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));
         executions.dedup();

@@ -1,4 +1,4 @@
-//! Columns of the list of workflows: the usual ones, others, and custom search attributes.
+//! Columns of the workflow list: the default columns, optional built-in columns, and custom search attributes.
 
 use std::cmp::Ordering;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::web::decode;
 use crate::web::pages::parts::{status_label, status_name, taken, task_queue_link, time, workflow_link};
 
-/// Key and name of each column that every workflow has.
+/// URL key and heading of each built-in column.
 pub(super) const ALL: [(&str, &str); 10] = [
     ("status", "Status"),
     ("id", "Workflow"),
@@ -24,7 +24,7 @@ pub(super) const ALL: [(&str, &str); 10] = [
 ];
 const USUAL: [&str; 6] = ["status", "id", "type", "queue", "start", "duration"];
 
-/// Returns the keys of the chosen columns.
+/// Parses the comma-separated `columns` parameter. Returns the default columns if it is empty.
 pub(super) fn chosen(columns: &str) -> Vec<&str> {
     let named: Vec<_> = columns.split(',').filter(|key| !key.is_empty()).collect();
     if named.is_empty() {
@@ -34,12 +34,12 @@ pub(super) fn chosen(columns: &str) -> Vec<&str> {
     }
 }
 
-/// Returns the name of a column. A key without one is a search attribute.
+/// Returns a column's heading. Any key that is not a built-in column is a search attribute, and is its own heading.
 pub(super) fn name(key: &str) -> &str {
     ALL.iter().find(|(found, _)| *found == key).map_or(key, |(_, name)| name)
 }
 
-/// `remark` stands below the id.
+/// Renders one cell of the workflow list. In the id column, `remark` is shown below the workflow id.
 pub(super) fn cell(namespace: &str, key: &str, info: &WorkflowExecutionInfo, remark: &Markup) -> Markup {
     let execution = info.execution.clone().unwrap_or_default();
     match key {
@@ -82,7 +82,7 @@ fn value_text(value: &Value) -> String {
     }
 }
 
-/// Sorts workflows by a column, in descending order if its key follows `-`.
+/// Sorts workflows by the column with the key `by`. A leading `-` means descending order.
 pub(super) fn sort(workflows: &mut [WorkflowExecutionInfo], by: &str) {
     let (key, is_descending) = by.strip_prefix('-').map_or((by, false), |key| (key, true));
     workflows.sort_by(|a, b| {

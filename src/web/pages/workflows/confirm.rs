@@ -1,4 +1,4 @@
-//! Asks before many workflows are changed: finds out how many they are, and names the effect.
+//! The confirmation before a batch operation: counts the affected workflows and explains the effect.
 
 use chrono::{DateTime, SecondsFormat};
 use futures::{stream, StreamExt, TryStreamExt};
@@ -22,7 +22,7 @@ use crate::web::pages::attention;
 use crate::web::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
 use crate::web::pages::parts::{quoted, short_list, workflows_link};
 
-/// Number of selected workflows that are described at the same time, and of those that are named.
+/// Number of concurrent requests that check whether the selected workflows are still open.
 const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
 const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
@@ -30,13 +30,13 @@ const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("
 /// The workflows that a change would affect.
 struct Targets {
     count: i64,
-    /// What they are, for the user.
+    /// Description of the affected workflows, for the user.
     description: Markup,
-    /// What they are, for the form that makes the change.
+    /// Hidden form fields that identify the affected workflows when the user confirms.
     fields: Markup,
 }
 
-/// Returns the buttons for the form that has the rows.
+/// Returns the batch operation buttons above the workflow list.
 pub(super) fn buttons(search: &Search) -> Markup {
     html! {
         div.tools.many {
@@ -107,7 +107,7 @@ pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &st
         .count)
 }
 
-/// Limits a query to the workflows that started until a time.
+/// Restricts a query to workflows that started at or before `time`.
 pub(super) fn started_until(query: &str, time: &str) -> String {
     let until = format!("StartTime <= {}", quoted(time));
     if query.is_empty() {
@@ -118,7 +118,7 @@ pub(super) fn started_until(query: &str, time: &str) -> String {
 }
 
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {
-    // Workflows that start while the user decides are left alone.
+    // Fix the cutoff time here, so that workflows that start while the user reads the confirmation are not affected.
     let until = DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true);
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
@@ -142,7 +142,7 @@ async fn selected(
     Ok(named(&runs, left))
 }
 
-/// Returns the runs that are open, or have continued as a run that is.
+/// Filters `runs` down to those that are open, or whose continue-as-new chain is still open.
 pub(super) async fn open(
     api: &Api,
     namespace: &str,
@@ -161,7 +161,7 @@ pub(super) async fn open(
     Ok(open.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
 }
 
-/// Returns `None` if the run does not exist.
+/// Describes a run. Returns `None` if it does not exist.
 async fn describe(api: &Api, namespace: &str, run: WorkflowExecution) -> Result<Option<WorkflowExecutionInfo>, Status> {
     let request = DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run) };
     match api.describe_workflow_execution(request).await {

@@ -1,4 +1,5 @@
-//! `/namespaces/{namespace}/workflows`: list of workflows, with search, counts, columns, saved views and changes of many at once.
+//! `/namespaces/{namespace}/workflows`: the workflow list, with search, counts, columns, saved views and batch
+//! operations.
 
 mod change_many;
 mod columns;
@@ -30,20 +31,20 @@ use crate::web::inspect::SHORT_WAIT;
 use crate::web::page::{Page, Tab};
 use crate::web::{decode, User};
 
-/// Statuses in the order of the buttons.
+/// Workflow statuses, in the order of their filter buttons.
 const STATUSES: [&str; 8] =
     ["Running", "Completed", "Failed", "TimedOut", "Canceled", "Terminated", "ContinuedAsNew", "Paused"];
-/// The newest matches that are sorted by another column.
+/// Sorting by a column happens in memory, and covers only this many of the newest matches.
 const SORTED_MAX: usize = 5000;
 const SORTED_PAGE: i32 = 1000;
-/// Rows of a sorted list.
+/// Maximum number of rows shown in a list that is sorted by a column.
 const SORTED_SHOWN: usize = 500;
 
-/// Matches of a search.
+/// One page of search results.
 struct Found {
     workflows: Vec<WorkflowExecutionInfo>,
     next: bytes::Bytes,
-    /// Remark on the list for its user.
+    /// A hint shown above the list, for example that only the newest matches were sorted.
     note: Option<String>,
 }
 
@@ -145,7 +146,8 @@ async fn form(api: &Api, namespace: &str, search: &Search) -> Markup {
     }
 }
 
-/// Returns a button for each status, with the exact number of matches. `current`: the search of this page, if it is a list.
+/// Returns a filter button for each workflow status, with its exact number of matches. `current` is the active search,
+/// or `None` outside the workflow list.
 pub(super) fn status_buttons(
     namespace: &str,
     current: Option<&Search>,
@@ -218,7 +220,7 @@ fn table(api: &Api, namespace: &str, search: &Search, found: &Found, stuck: Opti
     }
 }
 
-/// Returns the head of a column, which sorts by it: ascending, then descending, then by start again.
+/// Returns a column's heading as a link that cycles the sort order: ascending, descending, and back to newest first.
 fn column_head(namespace: &str, search: &Search, key: &str) -> Markup {
     let (sort, mark) = match search.sort.strip_prefix('-') {
         Some(now) if now == key => (String::new(), " ↓"),

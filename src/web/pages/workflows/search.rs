@@ -1,4 +1,5 @@
-//! Contents of a list of workflows. All of it is in the link to the page, so it can be shared.
+//! The workflow list's search, filters, columns and sort order. All are URL parameters, so a list can be shared as a
+//! link.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,35 +10,35 @@ use crate::web::input;
 use crate::web::link::Link;
 use crate::web::pages::parts::{quoted, workflows_link};
 
-/// Periods to choose from, with their names.
+/// Options of the "started within" filter: the URL value and the label.
 pub(super) const PERIODS: [(&str, &str); 5] =
     [("", "any time"), ("1h", "last hour"), ("24h", "last day"), ("7d", "last week"), ("30d", "last month")];
-/// Signs that only queries contain.
+/// Search text that contains one of these operators is treated as a visibility query, not as plain text.
 const QUERY_SIGNS: [&str; 9] = ["=", "<", ">", " in ", " in(", " is ", " between ", " starts_with ", " contains "];
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(in crate::web) struct Search {
-    /// A query, or a part of an id or type.
+    /// A visibility query, or part of a workflow id or type.
     pub(super) query: String,
     pub(super) status: String,
-    /// Maximum age of the start.
+    /// Show only workflows that started within this period, such as `24h`.
     pub(super) within: String,
-    /// Names of columns, separated by commas. Empty: the usual ones.
+    /// Comma-separated column keys. Empty means the default columns.
     pub(super) columns: String,
-    /// Column by which the list is sorted, after `-` if descending. Empty: by start, newest first.
+    /// Key of the sort column, with a leading `-` for descending order. Empty means by start time, newest first.
     pub(super) sort: String,
     pub(super) page: String,
 }
 
 impl Search {
-    /// Returns the link to the first page.
+    /// Returns the link to the first page of this search's results.
     pub(super) fn link(&self, namespace: &str) -> Link {
         let link = workflows_link(namespace).with("query", &self.query).with("status", &self.status);
         link.with("within", &self.within).with("columns", &self.columns).with("sort", &self.sort)
     }
 
-    /// Returns the query for workflows of every status.
+    /// Returns the search as a visibility query, without the status filter.
     pub(super) fn condition(&self) -> String {
         let text = condition(&self.query);
         let since = crate::config::duration::parse(&self.within).ok().and_then(since);
@@ -48,7 +49,7 @@ impl Search {
         }
     }
 
-    /// Returns the query for the workflows in the list.
+    /// Returns the search as a visibility query, including the status filter.
     pub(super) fn full_query(&self) -> String {
         let condition = self.condition();
         match (condition.is_empty(), self.status.as_str()) {
@@ -59,13 +60,14 @@ impl Search {
     }
 }
 
-/// Returns the time in whole minutes, so that a page stays the same for a while.
+/// Returns the time `age` ago, rounded down to a minute so that the query does not change with every live update.
 fn since(age: Duration) -> Option<String> {
     let time = DateTime::<Utc>::from(SystemTime::now().checked_sub(age)?);
     Some(time.duration_trunc(TimeDelta::minutes(1)).ok()?.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
-/// Turns what a user has entered into a query. Each word of a text without any syntax is looked for in ids and types.
+/// Turns search text into a visibility query. Text that is already a query is passed on; otherwise each word must occur
+/// in the workflow id or type.
 fn condition(text: &str) -> String {
     let text = text.trim();
     let lower = text.to_lowercase();
@@ -81,7 +83,8 @@ fn condition(text: &str) -> String {
     }
 }
 
-/// Replaces the times in a query that were copied from a page.
+/// Converts quoted times in a query from the web UI's display format to RFC 3339, so that users can paste them from a
+/// page.
 fn with_standard_times(query: &str) -> String {
     let replaced = |query: String, quote: &str| {
         let parts = query.split(quote).map(|part| input::shown_time(part).unwrap_or_else(|| part.to_owned()));

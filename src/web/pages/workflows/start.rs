@@ -1,4 +1,5 @@
-//! `/namespaces/{namespace}/workflows/start`: form that starts a workflow, also again with everything that an earlier run was started with.
+//! `/namespaces/{namespace}/workflows/+start`: the form that starts a workflow. "Start again" prefills it with an
+//! earlier run's input and options.
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -69,7 +70,8 @@ pub(in crate::web) async fn form(
     Ok(Page::of(&namespace, Tab::Workflows, "Start a workflow", body))
 }
 
-/// Returns the request that starts a workflow as an earlier run was started; without one, only its id.
+/// Rebuilds the start request of an earlier run from its first event. Without a run id, the request has only the
+/// workflow id.
 async fn earlier(api: &Api, namespace: &str, again: &Again) -> Result<StartWorkflowExecutionRequest, Status> {
     if again.run.is_empty() {
         return Ok(StartWorkflowExecutionRequest { workflow_id: again.workflow.clone(), ..Default::default() });
@@ -79,7 +81,7 @@ async fn earlier(api: &Api, namespace: &str, again: &Again) -> Result<StartWorkf
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(mut started)) = first.attributes else {
         return Err(Status::not_found("The first event of this run is missing."));
     };
-    // The server has set the reserved ones for that run.
+    // Drop the reserved search attributes, which the server had set for the earlier run.
     started.search_attributes.iter_mut().for_each(|all| all.indexed_fields.retain(|name, _| !is_reserved(name)));
     Ok(StartWorkflowExecutionRequest {
         workflow_id: run.workflow_id,

@@ -1,4 +1,5 @@
-//! Saved searches of a namespace, for all of its users. They are part of the namespace's data, under names that begin with `view:`.
+//! Saved views: named workflow searches that all users of a namespace share. They are stored in the namespace's `data`
+//! map, under keys that begin with `view:`.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +24,14 @@ const PREFIX: &str = "view:";
 const NAME_MAX: usize = 60;
 const VIEWS_MAX: usize = 50;
 
-/// Name of each view, and the query of its link.
+/// Maps each saved view's name to its URL query string.
 pub(super) type Views = BTreeMap<String, String>;
 
 pub(super) async fn load(api: &Api, namespace: &str) -> Result<Views, Status> {
     let request = DescribeNamespaceRequest { namespace: namespace.to_owned(), ..Default::default() };
     let data = api.describe_namespace(request).await?.namespace_info.unwrap_or_default().data.into_iter();
     let views = data.filter_map(|(key, query)| Some((key.strip_prefix(PREFIX)?.to_owned(), query)));
-    // An entry cannot be removed, only emptied.
+    // `UpdateNamespace` cannot delete a `data` entry, so a removed view has an empty value.
     Ok(views.filter(|(_, query)| !query.is_empty()).collect())
 }
 
