@@ -18,13 +18,13 @@ use crate::rate_limit::Pacer;
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the attempts of a job have in common.
+/// State that all attempts of one job share.
 pub(super) struct Shared {
     pub(super) batches: Arc<Batches>,
     pub(super) start: Arc<Start>,
     /// The job's UUID.
     pub(super) run_id: String,
-    /// Rate that the request asks for.
+    /// Enforces the request's `max_operations_per_second`.
     pub(super) pacer: Pacer,
     pub(super) stopped: CancellationToken,
 }
@@ -53,7 +53,7 @@ impl Shared {
             () = self.stopped.cancelled() => return Outcome::Stopped,
             () = turn => {}
         }
-        // Only a workflow that does not exist has no run.
+        // The run id is empty only if the request named an execution that does not exist.
         if target.run_id.is_empty() {
             return Outcome::Done;
         }
@@ -85,7 +85,7 @@ impl Shared {
         self.batches.throttle.record(begun.elapsed(), Instant::now());
         self.batches.applied_at.fetch_max(committed.as_ref().map_or(0, |committed| committed.time), Ordering::Relaxed);
         match committed.map(|committed| committed.answer.kind) {
-            // An activity that is closed, or whose end was requested before, needs nothing more.
+            // The activity is already closed, or was already asked to end, so there is nothing left to do.
             Ok(Some(answer::Kind::Reject(reject)))
                 if reject.code == code::FAILED_PRECONDITION && self.is_for_activities() =>
             {

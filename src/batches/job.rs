@@ -1,4 +1,9 @@
-//! One job: processes its targets, and stores their results and the next targets turn by turn.
+//! Runs one batch job: applies its operation to the targets, and stores its progress.
+//!
+//! Progress is stored in *turns*. A turn is one `Advance` op, which stores the results so far and, if one has been
+//! read, the next page of targets. A target is processed only after its turn is committed, so a new leader finds every
+//! target that may have been touched. Each turn carries its sequence number, and the state machine ignores a turn with
+//! the wrong number, so a deposed leader cannot overwrite its successor's progress.
 
 use std::collections::VecDeque;
 use std::future::{pending, Future};
@@ -23,13 +28,15 @@ use super::Batches;
 use crate::cluster::Target;
 use crate::rate_limit::Pacer;
 
-/// Maximum number of targets in a page. The next page is read when fewer than this wait.
+/// Maximum number of targets in a page. The next page is read when less than a page of targets is waiting.
 const PAGE_MAX: usize = 100;
-/// Maximum number of targets without a result. Most of them are only this many if most targets refuse the operation.
+/// No further page is read while this many targets have no result. The limit is reached only if most targets refuse the
+/// operation and wait for a retry.
 const OPEN_MAX: usize = 1000;
-/// Longest time before results are stored.
+/// Maximum time for which results are collected before they are stored.
 const TURN_INTERVAL: Duration = Duration::from_secs(1);
-/// Delays before the attempts that follow a refusal. After the last one, the target has failed.
+/// Delays before each retry of a target that refused the operation. If the last retry is refused too, the target has
+/// failed.
 const REFUSED_DELAYS: [Duration; 4] =
     [Duration::from_millis(250), Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
 /// Maximum number of attempts that find a target busy or its shard without a leader. The delays between them double up to
@@ -66,13 +73,14 @@ struct Open {
     outages: u32,
 }
 
-/// A page of targets. The first one is read after the job's beginning.
+/// The result of reading a page of targets, with the job's `Beginning` (target count and cutoff time), which is
+/// determined before the first page.
 type Read = Result<(Beginning, Page), ReadError>;
 
 struct Job {
     key: RunKey,
     shared: Arc<Shared>,
-    /// The job as stored by the last turn.
+    /// The job's row as of the latest committed `Advance` op.
     row: Row,
     page_size: usize,
     waiting: VecDeque<Open>,
@@ -80,10 +88,10 @@ struct Job {
     delayed: FuturesUnordered<BoxFuture<'static, Open>>,
     /// Results that are not stored yet.
     results: Vec<batch::Result>,
-    /// The next page while it is read: at most one.
+    /// The read of the next page of targets, if one is in progress. Holds at most one future.
     reading: FuturesUnordered<BoxFuture<'static, Read>>,
     read: Option<Read>,
-    /// No page is read before this time, because the last read failed.
+    /// Earliest time for the next page read, after a read has failed.
     reads_from: Instant,
     logged: usize,
 }
@@ -136,7 +144,8 @@ impl Job {
             }
         }
         if self.row.state() != State::Completed {
-            // No attempt begins any more. Those that have begun are finished and counted.
+            // The job was stopped or has failed. Attempts in flight still finish and are counted, but no new ones
+            // begin.
             stopped.cancel();
             while let Some((open, outcome)) = self.attempts.next().await {
                 self.record(open, outcome);
@@ -151,7 +160,7 @@ impl Job {
 
     // ---- targets ----
 
-    /// Processes targets while something else is awaited.
+    /// Awaits `other`, and keeps processing targets in the meantime.
     async fn meanwhile<T>(&mut self, other: impl Future<Output = T>) -> T {
         let mut other = pin!(other);
         loop {
@@ -163,9 +172,11 @@ impl Job {
         }
     }
 
-    /// Starts attempts and waits until one of them, a delay, or the reading of a page has ended.
+    /// Starts attempts up to the concurrency limit, then waits until an attempt, a retry delay or a page read has
+    /// finished.
     async fn step(&mut self) {
-        // A slow job has few targets under way, so that these still match the query when their turn comes.
+        // A rate-limited job keeps few targets in flight, so that they are still likely to match the query when they
+        // are processed.
         let concurrent = self.shared.batches.settings.concurrent.min(self.page_size);
         while self.attempts.len() < concurrent {
             let Some(open) = self.waiting.pop_front() else { break };
@@ -241,7 +252,7 @@ impl Job {
         }
     }
 
-    /// Begins to read the next page if there is room for it.
+    /// Begins to read the next page of targets, unless enough targets are already waiting or open.
     fn read_ahead(&mut self) {
         let has_room = self.waiting.len() < self.page_size && self.open() < OPEN_MAX;
         if !has_room || self.row.has_all || !self.reading.is_empty() || self.reads_from > Instant::now() {
@@ -262,7 +273,8 @@ impl Job {
         );
     }
 
-    /// Returns the turn that stores a page. Returns `None` if it could not be read and will be read again.
+    /// Returns the `Advance` op that stores a page of targets, or the error that ends the job. Returns `None` if the
+    /// read failed and will be retried.
     fn next_targets(&mut self, read: Read) -> Option<Advance> {
         match read {
             Ok((beginning, Page { mut targets, position, is_last })) => {
@@ -278,7 +290,7 @@ impl Job {
         }
     }
 
-    /// Stores results and next targets, and then begins to process these.
+    /// Commits the collected results and the next targets, and only then queues those targets for processing.
     async fn store(&mut self, next: Advance) -> Result<(), ReadError> {
         let targets = next.targets.clone();
         let advance = Advance {
@@ -303,7 +315,8 @@ impl Open {
 }
 
 impl Batches {
-    /// Commits a turn of a job and returns the job's new row.
+    /// Commits a job's `Advance` op and returns the job's new row. Fails if another leader has advanced the job
+    /// meanwhile.
     async fn store(&self, key: RunKey, advance: Advance) -> Result<Row, ReadError> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let (namespace_id, job_id) = (advance.namespace_id.clone(), advance.job_id.clone());
@@ -325,7 +338,7 @@ impl Batches {
     }
 }
 
-/// Counts processed or failed targets of a job's namespace.
+/// Adds to the namespace's metric for processed or failed targets.
 fn count(name: &'static str, start: &Start, more: u64) {
     let namespace = start.namespace.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default();
     metrics::counter!(name, "operation" => "batcher", "namespace" => namespace).increment(more);

@@ -1,5 +1,6 @@
-//! Processes batch operations. The leader of a job's shard reads the job's targets and proposes the operation for each of
-//! them; the core keeps the job (`statemachine::batch`).
+//! Processes batch operations. A *job* is one batch operation, and its *targets* are the workflows or activities that
+//! it applies to. The state machine stores the job (`statemachine::batch`). The leader of the job's shard finds the
+//! targets and proposes the operation for each of them.
 //!
 //! ```text
 //!   BatchReady ─► Batches ─► Job ─► targets: the query over all shards, or the named executions
@@ -11,8 +12,9 @@
 //!                             └─── results (Advance) ◄──────────────────────────────┘
 //! ```
 //!
-//! A new leader repeats the targets whose results are missing. Repetition is harmless: the job's id is the request id of
-//! all its signals, cancel requests and resets, and the other operations leave nothing to repeat.
+//! Targets are stored in the job before they are processed, and their results afterwards, so a new leader can repeat
+//! the targets that have no result. Repeating is safe: signals, cancel requests and resets carry the job's UUID as
+//! their request id, and the other operations are idempotent by nature.
 
 mod attempt;
 mod job;
@@ -41,19 +43,21 @@ use throttle::Throttle;
 
 /// Maximum number of jobs of a shard that are processed at the same time, the oldest first.
 const JOBS_MAX: usize = 1000;
-/// Maximum number of searches for targets on this node at the same time. Each may read every record of a namespace.
+/// Maximum number of concurrent target searches on this node. Each search may read all of a namespace's visibility
+/// records.
 const SEARCHES_MAX: usize = 2;
-/// Interval of scans for running jobs. New and stopped jobs also wake the processing.
+/// Interval between scans for running jobs, in case the Effect of a started or stopped job was lost.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Parts and limits that all jobs of this node share.
+/// The components and limits that all jobs on this node share.
 pub struct Batches {
     router: Arc<Router>,
     settings: config::Batches,
     pacer: Pacer,
     throttle: Throttle,
     searches: Arc<Semaphore>,
-    /// The latest time at which a shard has applied an operation of a job.
+    /// The latest shard time at which any job's operation was applied to a target. Results are stored no earlier than
+    /// this, so that a point-in-time restore never has a result without its operation.
     applied_at: AtomicI64,
 }
 
@@ -70,7 +74,7 @@ impl Batches {
         })
     }
 
-    /// Runs while this node leads the shard.
+    /// Processes the shard's running jobs. Runs while this node leads the shard.
     pub async fn process(self: Arc<Self>, shard: u32, changed: Arc<Notify>) {
         let mut known = HashMap::<RunKey, CancellationToken>::new();
         let mut under_way = FuturesUnordered::<BoxFuture<'static, RunKey>>::new();

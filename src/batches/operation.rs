@@ -1,4 +1,4 @@
-//! Turns the operation of a job into the core's op for one target: the same op as for a single call of the API.
+//! Turns a job's operation into the state machine op for one target: the same op that the single-workflow RPC proposes.
 
 use proto::everstep::batch::v1::{Start, Target};
 use proto::everstep::standalone::v1 as standalone;
@@ -30,7 +30,7 @@ pub fn is_for_activities(operation: &Operation) -> bool {
 }
 
 /// Returns the op that applies a job's operation to a target. `None` for resets, which need the target's history (see
-/// `reset`). `job` is the job's UUID: the request id of all its calls.
+/// `reset`). `job` is the job's UUID: the request id of all its ops.
 pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
     let (namespace, request) = (start.namespace.clone(), start.request.as_ref()?);
     let (request_id, reason) = (job.to_owned(), request.reason.clone());
@@ -49,7 +49,7 @@ pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
             Kind::TerminateWorkflow(TerminateWorkflow { namespace, request: Some(request) })
         }
         Operation::SignalOperation(operation) => {
-            // A workflow that is named without a run gets the signal in whichever run it has.
+            // If the request named the workflow without a run id, the signal goes to whichever run is current.
             let run_id = if first_run_id.is_empty() { run_id } else { String::new() };
             let request = SignalWorkflowExecutionRequest {
                 workflow_execution: Some(WorkflowExecution { workflow_id, run_id }),
@@ -100,7 +100,7 @@ pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
     })
 }
 
-/// Returns the op for a standalone activity, whose id is that of the target.
+/// Returns the op for a standalone activity. The target's `workflow_id` holds the activity id.
 fn on_activity(start: &Start, operation: Operation, request_id: String, target: &Target) -> Option<Kind> {
     let (namespace, job_reason) = (start.namespace.clone(), start.request.as_ref()?.reason.clone());
     let (activity_id, run_id) = (target.workflow_id.clone(), target.run_id.clone());
@@ -136,7 +136,7 @@ fn on_activity(start: &Start, operation: Operation, request_id: String, target: 
     Some(Kind::Standalone(standalone::Op { kind: Some(kind) }))
 }
 
-/// Returns the reason of the operation; without one, that of the job.
+/// Returns the operation's own reason, or the job's reason if the operation has none.
 fn own_or(own: String, reason: String) -> String {
     if own.is_empty() {
         reason

@@ -1,4 +1,4 @@
-//! Resets of a job: finds the point in a target's history to which its workflow is reset.
+//! Batch resets: finds the event in each target's history to which the workflow is reset.
 
 use proto::everstep::batch::v1::{Start, Target};
 use proto::temporal::api::batch::v1::BatchOperationReset;
@@ -16,8 +16,8 @@ use statemachine::{Kv, Reject};
 const BATCHES_PAGE: usize = 100;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Returns the op that resets a target. `job` is the job's UUID, the request id of all its resets, so that a repeated one has no
-/// effect.
+/// Returns the op that resets a target. `job` is the job's UUID, which serves as the request id and makes the reset
+/// idempotent.
 pub(super) fn op(
     rows: &dyn Kv,
     (start, job): (&Start, &str),
@@ -62,7 +62,7 @@ fn point(rows: &dyn Kv, base: &Run, operation: &BatchOperationReset) -> Decided<
     let event_id = match wanted {
         Some(Wanted::BuildId(build_id)) => return point_of_build(base, &build_id, current_run_only),
         Some(Wanted::WorkflowTaskId(event_id)) => event_id,
-        // The task's end follows its start.
+        // The event that ends a workflow task directly follows its WorkflowTaskStarted event.
         Some(Wanted::LastWorkflowTask(())) if base.row.previous_started_event_id != 0 => {
             base.row.previous_started_event_id + 1
         }
@@ -72,7 +72,8 @@ fn point(rows: &dyn Kv, base: &Run, operation: &BatchOperationReset) -> Decided<
     Ok((base.row.run_id.clone(), event_id))
 }
 
-/// Returns the end of the first completed workflow task or, if none was completed, the event after the first scheduled one.
+/// Returns the id of the first WorkflowTaskCompleted event or, if no task has completed, of the event after the first
+/// WorkflowTaskScheduled.
 fn first_task(rows: &dyn Kv, base: &Run) -> Decided<i64> {
     let wanted = match base.row.previous_started_event_id {
         0 => EventType::WorkflowTaskScheduled,
@@ -93,7 +94,8 @@ fn first_task(rows: &dyn Kv, base: &Run) -> Decided<i64> {
     }
 }
 
-/// Returns the end of the first workflow task that a build has completed, possibly in an earlier run of the chain.
+/// Returns the run and event id of the first workflow task that this build id completed, possibly in an earlier run of
+/// the chain.
 fn point_of_build(base: &Run, build_id: &str, current_run_only: bool) -> Decided<(String, i64)> {
     let points = base.row.reset_points.as_ref().map(|all| all.points.as_slice()).unwrap_or_default();
     let refused = |why: &str| Reject::failed_precondition(format!("reset point for build {build_id:?} {why}"));

@@ -1,14 +1,16 @@
-//! Reads the targets of a job: page by page from the list of workflows or activities, or from the request that names them.
+//! Reads a job's targets page by page, from a visibility query or from the executions that the request names.
 //!
-//! A list has the open runs first, by start time, then the closed ones, by close time, newest first. The job reads it once from
-//! the top. Meanwhile a run can only move from the open ones to the top of the closed ones, so no target is missed and none is
-//! processed twice:
+//! The job pages through a list that changes meanwhile, yet must read each target exactly once. A list has the open
+//! runs first, by start time, then the closed runs, by close time, each newest first. The job reads it once from the
+//! top. A run can only move from the open part to the top of the closed part, which leaves three cases:
 //!
-//! * A run that closes before the job reaches it is read among the closed ones, if the operation applies to these.
-//! * A run that closes later has been processed. A deleted one is gone. One that was reset has been replaced by another run, and a
-//!   reset applies only to the latest run of each workflow.
-//! * A run that starts later, such as the result of a reset, stands above the position, and is no target anyway: `until` is the
-//!   latest time on any shard when the job began.
+//! * A run that closes before the job reaches it is found among the closed runs, if the operation applies to closed
+//!   runs.
+//! * A run that closes after the job has processed it is not processed again. Only deletions and resets read closed
+//!   runs: a deleted run is gone, and a reset run has been replaced, while a reset applies only to a workflow's latest
+//!   run.
+//! * A run that starts after the job began, such as the result of a reset, is not a target. The query excludes runs
+//!   that started after `until`, the latest time on any shard when the job began.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -33,7 +35,7 @@ use crate::reads::visibility::{self, PageRequest};
 /// Timeout of the read barriers before a search.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Some targets, still without numbers.
+/// A page of targets, to which the job has not yet assigned sequence numbers.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     pub(super) targets: Vec<BatchTarget>,
@@ -48,7 +50,7 @@ pub(super) enum ReadError {
     /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The query is refused.
+    /// The query is invalid, so the job cannot continue.
     #[error("{0}")]
     Refused(String),
 }
@@ -109,7 +111,7 @@ fn named(request: &StartBatchOperationRequest) -> Vec<WorkflowExecution> {
 }
 
 impl Batches {
-    /// Counts the targets and determines which executions are old enough to be one.
+    /// Counts a new job's targets and fixes its cutoff time: executions that start later are not targets.
     pub(super) async fn begin(&self, start: &Arc<Start>) -> Result<Beginning, ReadError> {
         let request = start.request.clone().unwrap_or_default();
         if request.visibility_query.is_empty() {
@@ -164,8 +166,9 @@ impl Batches {
         self.search(search).await
     }
 
-    /// Returns the next executions that the request names. The position is the number of those before. A name without a run
-    /// means the latest run; of a workflow, also a later one of the same chain.
+    /// Returns the next page of the executions that the request names. `position` is the number of executions already
+    /// read. A name without a run id resolves to the latest run. For a workflow, the target also records the chain's
+    /// first run id, so that the operation can follow the chain to a later run.
     fn named_page(
         &self,
         shards: &BTreeMap<u32, ReadView>,
@@ -199,7 +202,7 @@ impl Batches {
         Ok(Page { targets, position, is_last: end == named.len() })
     }
 
-    /// Returns a linearizable snapshot of each data shard.
+    /// Returns a linearizable read view of each data shard.
     async fn read_all(&self) -> Result<BTreeMap<u32, ReadView>, ReadError> {
         let deadline = Instant::now() + READ_TIMEOUT;
         let reads = self.router.directory.data_shards().into_iter().map(|shard| async move {
@@ -209,7 +212,8 @@ impl Batches {
         Ok(futures::future::try_join_all(reads).await?.into_iter().collect())
     }
 
-    /// Runs a search on a blocking thread. It regularly calls its argument, which returns false once the caller is gone.
+    /// Runs a search on a blocking thread. The search must regularly call the function it is given, which returns false
+    /// once the caller is gone.
     async fn search<T: Send + 'static>(
         &self,
         search: impl FnOnce(&dyn Fn() -> bool) -> Decided<T> + Send + 'static,

@@ -1,25 +1,29 @@
-//! Slows batch operations down while they delay other work. The latency of the operations themselves shows the load of the cluster,
-//! as in the congestion control of TCP Vegas.
+//! Slows batch operations down while they delay other work.
+//!
+//! As in TCP Vegas congestion control, latency is the load signal. The lowest average latency seen is the *baseline*
+//! for an idle cluster. While the operations' latency is well above the baseline, the interval between operations
+//! grows; otherwise it shrinks back to the configured rate.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time over which latencies are averaged, and minimum number of them.
+/// Latencies are averaged over periods of at least this duration and at least `PERIOD_OPERATIONS_MIN` operations.
 const PERIOD: Duration = Duration::from_millis(100);
 const PERIOD_OPERATIONS_MIN: u32 = 5;
-/// Latency that is accepted, as a multiple of the lowest one, and on top of that.
+/// The cluster counts as busy when the average latency exceeds the baseline times this ratio, plus `LATENCY_MARGIN`.
 const LATENCY_RATIO: f64 = 1.5;
 const LATENCY_MARGIN: Duration = Duration::from_millis(1);
-/// Change of the slowdown after a period.
+/// Factors applied to the slowdown after each period: `SLOWER` if the cluster was busy, `FASTER` if not.
 const SLOWER: f64 = 1.25;
 const FASTER: f64 = 0.95;
-/// Slowdown at the start, which makes room for measuring the lowest latency, and its maximum. With the default rate, that
-/// leaves Temporal's 50 operations per second.
+/// Initial and maximum slowdown. Starting slowly lets the baseline latency be measured under little load. At the
+/// maximum, the default rate drops to Temporal's 50 operations per second.
 const SLOWDOWN_START: f64 = 8.0;
 const SLOWDOWN_MAX: f64 = 10.0;
-/// Growth of the lowest latency with each period: the cluster may have become slower for another reason.
+/// Factor by which the baseline latency may rise each period, because the cluster may have become slower for reasons
+/// other than batch operations.
 const LOWEST_GROWTH: f64 = 1.001;
 
 pub(super) struct Throttle {
@@ -27,9 +31,9 @@ pub(super) struct Throttle {
 }
 
 struct State {
-    /// Factor for the time between two operations.
+    /// Factor by which the interval between two operations is stretched.
     slowdown: f64,
-    /// Lowest average of a period.
+    /// The baseline latency: the lowest average of any period.
     lowest: Option<Duration>,
     period_start: Instant,
     operations: u32,
@@ -64,7 +68,8 @@ impl Throttle {
         let lowest = state.lowest.map_or(average, |lowest| average.min(lowest.mul_f64(LOWEST_GROWTH)));
         let is_busy = average > lowest.mul_f64(LATENCY_RATIO) + LATENCY_MARGIN;
         state.slowdown = (state.slowdown * if is_busy { SLOWER } else { FASTER }).clamp(1.0, SLOWDOWN_MAX);
-        // At the slowest rate the operations delay nothing, so their latency is the new lowest: they may take longer than earlier ones.
+        // At the slowest rate the operations cause no load to speak of, so their latency becomes the new baseline.
+        // Otherwise a job whose operations are inherently slower than an earlier job's would stay at the slowest rate.
         state.lowest = Some(if state.slowdown < SLOWDOWN_MAX { lowest } else { average });
         (state.period_start, state.operations, state.latencies) = (now, 0, Duration::ZERO);
     }
@@ -81,7 +86,7 @@ mod tests {
         let end = now + Duration::from_secs(60);
         while now < end {
             let rate = 500.0 / throttle.slowdown();
-            // A queue with a capacity of 1,000 operations per second.
+            // Model the cluster as a queueing system that can serve 1,000 operations per second.
             let latency = Duration::from_secs_f64(0.003 / (1.0 - (others + rate) / 1000.0).max(0.01));
             now += Duration::from_secs_f64(1.0 / rate);
             throttle.record(latency, now);
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_leave_room_for_other_work() {
+    fn operations_slow_down_on_a_busy_cluster() {
         let (idle, busy) = (rate_after_a_minute(0.0), rate_after_a_minute(700.0));
         assert!(idle > 350.0, "{idle}");
         assert!((20.0..220.0).contains(&busy), "{busy}");

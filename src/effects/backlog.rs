@@ -18,7 +18,7 @@ const QUEUES_MAX: usize = 256;
 /// Maximum number of rows counted per shard. With more rows the gauges are lower bounds.
 const ROWS_MAX: i64 = 200_000;
 
-/// Labels of a gauge: namespace, queue, kind of task.
+/// A backlog gauge's labels: namespace, task queue and task type.
 type Queue = (String, String, &'static str);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,4 +1,8 @@
 //! Proposes a Tick when the first row of a shard's deadline table is due.
+//!
+//! Timers, timeouts and retries are rows sorted by due time. The state machine has no clock, so they fire only when the
+//! leader proposes a Tick. The leader reads the first row and sleeps until it is due. If an entry adds an earlier
+//! deadline meanwhile, the apply thread shortens the sleep through the [`Alarm`].
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
@@ -20,11 +24,11 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// Delay after a Tick that was not committed or fired nothing, and after a failed read.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Time for which deadlines are read ahead after a Tick, ns. It doubles whenever there is none. Reading further would step over the deleted
-/// timeouts of all tasks that were answered in time.
+/// How far ahead the deadline table is read after a Tick, ns. The range doubles each time it holds no deadline. An
+/// unbounded read would have to skip the RocksDB tombstones of all timeouts whose tasks completed in time.
 const LOOKAHEAD_MIN: i64 = 100 * MILLISECOND;
 
-/// The earliest due time known, lowered from apply threads.
+/// A shard's earliest known deadline. Apply threads lower it when an entry adds an earlier one.
 #[derive(Debug)]
 pub(super) struct Alarm {
     earliest: AtomicI64,
@@ -65,7 +69,7 @@ impl Alarm {
     }
 }
 
-/// Runs while this node leads the shard.
+/// Proposes a Tick whenever one of the shard's deadlines is due. Runs while this node leads the shard.
 pub(super) async fn keep_deadlines(shard: u32, router: Arc<Router>, alarm: Arc<Alarm>) {
     let mut lookahead = LOOKAHEAD_MIN;
     loop {

@@ -19,10 +19,12 @@ use crate::raft::EffectSink;
 use crate::telemetry::tasks as telemetry;
 use statemachine::quarantine::{describe, Quarantine, Refusal};
 
-/// Maximum number of new leaderships that wait for [`lead_shards`](super::lead_shards), which takes them at once.
+/// Capacity of the channel that hands newly led shards to [`lead_shards`](super::lead_shards), which drains it without
+/// delay.
 pub const LEADERSHIPS_MAX: usize = 1024;
 
-/// Parts of the node that the dispatcher uses. It reaches the router, which is built after it, only through `led`.
+/// The node's components that the dispatcher uses. The router is built after the dispatcher, so work that needs the
+/// router is handed over through `led`.
 pub struct DispatcherParts {
     pub tasks: Tasks,
     pub directory: Arc<Directory>,
@@ -55,7 +57,7 @@ impl EffectDispatcher {
         self.parts.matching.fulfil(Started::new(shard, answer, queries));
     }
 
-    /// Updates matching after the configuration of a queue has changed.
+    /// Updates matching after a queue's configuration has changed.
     fn configure(&self, queue: QueueKey) {
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_config(&rows, &queue) {
@@ -165,7 +167,7 @@ impl EffectSink for EffectDispatcher {
 
     fn leadership(&self, shard: u32, term: Option<u64>) {
         let mut leaders = self.shard_leaders.lock();
-        // The tasks of an earlier term are stopped before new ones start.
+        // Dropping the previous term's handle stops its background tasks.
         let before = leaders.remove(&shard);
         match term {
             Some(term) => {

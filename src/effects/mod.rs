@@ -1,5 +1,5 @@
-//! Executes the effects of committed ops: the work of a shard's leader after a commit, and the notification of waiting
-//! calls on every node.
+//! Executes the effects of committed ops: the work that a shard's leader does after a commit, and, on every node,
+//! waking the requests that wait for a change.
 //!
 //! ```text
 //!   raft::machine ─► EffectDispatcher
@@ -11,12 +11,12 @@
 //!                        BatchReady       ─► `src/batches` ─► propose the operation for each target
 //!                        NamespaceChanged ─► sweep       ─► propose changes of its runs (system shard)
 //!                        without effects:    queries     ─► wait for a run's next workflow task
-//!                                            postings    ─► propose index entries for runs older than the index of lists
+//!                                            postings    ─► propose index entries for runs older than the list index
 //! ```
 //!
-//! An Effect is a hint and may be lost. Everything here is soft state: `recover` builds it from the tables when this
-//! node becomes the leader of a shard, and drops it when the leadership ends. Regular scans of the tables find work
-//! whose Effect was lost. This folder never writes state except by proposing an op.
+//! An Effect is a hint and may be lost, so everything here is soft state. `recover` rebuilds that state from the tables
+//! when this node becomes a shard's leader, and drops it when the leadership ends. Periodic table scans find work whose
+//! Effect was lost. This folder changes stored state only by proposing ops.
 
 mod backlog;
 pub mod callbacks;

@@ -1,6 +1,13 @@
-//! Delivers the messages of a shard's outbox to other shards. Each message is retried until the target shard has
-//! applied it. Messages to different workflows are delivered concurrently, those to the same workflow in order and in
-//! batches. Applied messages are removed in batches.
+//! Delivers the messages in a shard's outbox, such as child starts, signals and cancel requests, to their target
+//! shards.
+//!
+//! No log entry can change two shards. So the sending op stores the message as an outbox row, and the shard's leader
+//! proposes it to the target shard as a `Deliver` op until it is applied. Only then does an `AckOutbox` op delete the
+//! row. A leader change between the two steps repeats the delivery, but the target remembers the message ids it has
+//! applied, so each message takes effect once.
+//!
+//! Messages to different workflows are delivered concurrently. Messages to the same workflow are delivered in order,
+//! one batch at a time.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::pending;
@@ -18,23 +25,23 @@ use crate::cluster::{Router, Target};
 
 /// Maximum number of workflows to which messages are being delivered.
 const TARGETS_MAX: usize = 512;
-/// Maximum number of messages that are being delivered or queued behind those. Only their ids are in memory, so that many messages
-/// for one workflow hide none for others. The rest stays in the table.
+/// Maximum number of messages in flight or queued in memory; the rest stay in the table. Only ids are kept, so the
+/// limit can be high enough that a flood of messages to one workflow does not block messages to others.
 const MESSAGES_MAX: usize = 1_000_000;
 /// Maximum number of messages that are read at once.
 const READ_MAX: usize = 256;
-/// Maximum number of messages in one delivery, and their size. A workflow task fails when 100 events
-/// have arrived during it, so a batch stays well below that.
+/// Maximum number and total size of the messages in one `Deliver` op. A workflow task fails if 100 events arrive while
+/// it runs, so a batch stays well below that.
 const BATCH_MAX: usize = 32;
 const BATCH_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of messages that one entry removes.
+/// Maximum number of messages that one `AckOutbox` op deletes.
 const ACKNOWLEDGED_MAX: usize = 512;
 /// Timeout of one proposal to the target's shard.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the first retry. It doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Interval of scans of the table. New messages also wake the delivery.
+/// Interval between outbox scans, in case a new message's Effect was lost.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Target workflow of a message: namespace id, workflow id.
@@ -43,14 +50,15 @@ type Delivery = BoxFuture<'static, (TargetWorkflow, Delivered)>;
 
 #[derive(Default)]
 struct Delivered {
-    /// Number of messages that need no further delivery, from the first on.
+    /// Number of messages at the head of the workflow's queue that need no further delivery.
     count: usize,
-    /// Those of them that are still in the table, and the time of the target's shard when it applied them.
+    /// Ids of the delivered messages whose outbox rows must still be deleted.
     applied: Vec<u64>,
+    /// The target shard's time when it applied the messages.
     time: i64,
 }
 
-/// Runs while this node leads the shard.
+/// Reads new outbox messages, delivers them, and deletes the delivered ones. Runs while this node leads the shard.
 pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>) {
     let mut sender =
         OutboxSender { shard, router, after: 0, known: 0, queued: HashMap::new(), under_way: FuturesUnordered::new() };
@@ -94,13 +102,14 @@ struct OutboxSender {
     /// Id of the last message read. Ids only grow.
     after: u64,
     known: usize,
-    /// Messages for each workflow. The first ones are being delivered.
+    /// Ids of the undelivered messages for each target workflow, in order. The first batch of each queue is in flight.
     queued: HashMap<TargetWorkflow, VecDeque<u64>>,
     under_way: FuturesUnordered<Delivery>,
 }
 
 impl OutboxSender {
-    /// Reads new messages from the table, as many as there is room for. Returns whether more could be read at once.
+    /// Reads new outbox messages up to the limits, and starts deliveries to workflows that had none in flight. Returns
+    /// whether more rows may be left to read.
     fn read(&mut self) -> bool {
         let room = (TARGETS_MAX - self.queued.len()).min(MESSAGES_MAX - self.known).min(READ_MAX);
         let Some(rows) = self.router.directory.local(self.shard).filter(|_| room > 0) else { return false };
@@ -122,7 +131,7 @@ impl OutboxSender {
         has_more
     }
 
-    /// Starts the next delivery to a workflow, after its first `done` messages.
+    /// Drops the first `done` messages from a workflow's queue, and starts delivering the next batch.
     fn start_next(&mut self, workflow: TargetWorkflow, done: usize) {
         let queued = self.queued.get_mut(&workflow).expect("a workflow stays until its messages are delivered");
         queued.drain(..done);
@@ -141,7 +150,7 @@ fn unreadable(shard: u32, fault: &Fault) {
     tracing::error!(shard, %fault, "cannot read the outbox");
 }
 
-/// Delivers the first of these messages, retrying until they are applied or no longer in the table.
+/// Delivers a prefix of these messages, at least one. Retries until the prefix is applied or its rows are gone.
 async fn deliver_messages(
     shard: u32,
     router: Arc<Router>,
@@ -166,14 +175,15 @@ async fn deliver_messages(
             Ok((count, None)) => return (workflow, Delivered { count, ..Default::default() }),
             Err(fault) => unreadable(shard, &fault),
         }
-        // The refusal of a later message must not keep those before it in the table.
+        // Retry with the first message alone, so that a later message that the target refuses cannot block it.
         ids.truncate(1);
         sleep(delay).await;
         delay = delay.saturating_mul(2).min(RETRY_DELAY_MAX);
     }
 }
 
-/// Returns the op that delivers the first so many messages, or `None` if their rows are gone.
+/// Builds the `Deliver` op for as many of these messages as fit in a batch. Returns how many ids it covers, and the op,
+/// which is `None` if their rows are all gone.
 fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<Deliver>), Fault> {
     let Some(rows) = router.directory.local(shard) else { return Ok((ids.len(), None)) };
     let (mut messages, mut count, mut bytes) = (VecDeque::new(), 0, 0);
@@ -192,7 +202,8 @@ fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<D
     Ok((count, Some(Deliver { from_shard: shard, id, floor, op, sent, later: messages.into() })))
 }
 
-/// Removes applied messages. Returns the ids that could not be removed.
+/// Deletes delivered messages from the outbox, and returns the ids that could not be deleted. First waits for this
+/// shard's time to reach `applied_at`, so that a point-in-time restore never has the deletion without the delivery.
 async fn acknowledge(shard: u32, router: Arc<Router>, ids: Vec<u64>, applied_at: i64) -> Vec<u64> {
     router.directory.catch_up_with(shard, applied_at).await;
     let op = Op { kind: Some(op::Kind::AckOutbox(AckOutbox { ids: ids.clone() })) };

@@ -1,5 +1,5 @@
-//! Completes the index of lists for runs that are older than the index (statemachine::visibility::postings). Proposes
-//! page after page while this node leads the shard. The progress is stored in the shard, so the next leader continues.
+//! Backfills the list index for runs that are older than the index (`statemachine::visibility::postings`). The shard's
+//! leader proposes one page of rows after another. Progress is stored in the shard, so the next leader continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::cluster::Router;
 
 /// Number of rows indexed by one op.
 const PAGE_ROWS: u32 = 256;
-/// Delay between pages, so that users' calls go first.
+/// Delay between pages, so that client requests are not held up.
 const PAGE_DELAY: Duration = Duration::from_millis(5);
 /// Delay after a failed page, and between checks whether the cluster has switched to the format with the index.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

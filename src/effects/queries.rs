@@ -1,5 +1,6 @@
-//! Queries that are attached to workflow tasks. They wait at the leader of their run's shard, in memory only, until the
-//! next workflow task takes them to a worker. The completion of that task contains the answers.
+//! Queries that travel with a workflow task. While a run has a workflow task pending, its queries wait in memory on the
+//! shard's leader. The next workflow task to start takes them to a worker, and that task's completion carries the
+//! answers. A query that is left without a task is released, and goes to a worker through matching instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,9 +38,9 @@ struct Waiting {
     id: String,
     shard: u32,
     query: WorkflowQuery,
-    /// A completion with the answer is being committed.
+    /// A workflow task completion that carries this query's answer is being committed.
     answering: bool,
-    /// `None` means that this node does not lead the shard any more.
+    /// Channel for the query's outcome. `None` is sent if this node has lost the shard's leadership.
     answer: oneshot::Sender<Option<Buffered>>,
 }
 
@@ -55,8 +56,8 @@ impl QueryRegistry {
         Arc::new(Self { directory, per_run_max, state: Arc::default() })
     }
 
-    /// Releases the queries of a closed run, to be sent to a worker separately. Keeps those whose answer is being
-    /// committed.
+    /// Releases a closed run's queries, which then go to a worker through matching. Keeps the queries whose answer is
+    /// being committed, because the completion that answers a query may also be the one that closes the run.
     pub(super) fn run_closed(&self, run_id: &str) {
         let mut state = self.lock();
         if state.waiting > 0 {
@@ -113,7 +114,7 @@ impl QueryRegistry {
 }
 
 impl State {
-    /// Answers those queries of a run for which `answer` returns something.
+    /// Ends the wait of each of the run's queries for which `answer` returns an outcome.
     fn answer(&mut self, run_id: &str, mut answer: impl FnMut(&Waiting) -> Option<Option<Buffered>>) {
         let Some(waiting) = self.runs.remove(run_id) else { return };
         let mut left = Vec::new();
@@ -199,7 +200,8 @@ impl LeaderHooks for QueryRegistry {
     fn task_completed(&self, run: &RunRef, mut results: QueryResults, next: bool) {
         self.lock().answer(&run.run_id, |waiting| match results.remove(&waiting.id) {
             Some(result) => Some(Some(Buffered::Answered(result))),
-            // The query arrived after the task had started: the next task takes it, or else matching.
+            // The query arrived after the task had started. It waits for the next workflow task if there is one, and
+            // otherwise goes through matching.
             None => (!next).then_some(Some(Buffered::Dispatch)),
         });
     }
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_completed_task_answers_its_queries_and_sends_the_others_elsewhere() {
+    fn a_completed_task_answers_its_queries_and_releases_the_others() {
         let registry = registry();
         let (_one, mut first) = registry.add(1, &run(), WorkflowQuery::default()).expect("there is room");
         let sent = registry.task_started(&run());
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_run_does_not_overtake_the_answer() {
+    fn closing_a_run_keeps_queries_whose_answer_is_being_committed() {
         let registry = registry();
         let (_one, mut first) = registry.add(1, &run(), WorkflowQuery::default()).expect("there is room");
         let sent = registry.task_started(&run());

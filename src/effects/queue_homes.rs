@@ -79,7 +79,7 @@ impl Topology for QueueHomes {
         let directory = self.directory.clone();
         async move {
             let reply = send(directory.connection(node, lane)?, call).await;
-            // A refusal is an answer, too.
+            // An error response also shows that the node is alive; only UNAVAILABLE does not.
             let answered = reply.as_ref().err().is_none_or(|status| status.code() != tonic::Code::Unavailable);
             directory.note_answer(node, answered);
             reply

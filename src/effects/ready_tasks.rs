@@ -1,5 +1,8 @@
-//! Offers ready tasks to matching: as soon as they are committed, and again from the ready table if they still wait
-//! there or their queue may have a new home.
+//! Offers a shard's ready tasks to matching.
+//!
+//! Each task is offered as soon as its entry is applied. That offer may be lost, and a queue's home forgets its backlog
+//! when it moves. So the leader also scans the ready table periodically, and quickly after a leader change. A scan
+//! offers only the first task of each lane, which is enough for the home to pull the rest.
 
 use std::time::Duration;
 
@@ -17,15 +20,16 @@ use crate::storage::blocking;
 const BATCH_MAX: usize = 1024;
 /// Interval of scans of the ready table while it may contain rows.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// The same after leaders have changed, until all lanes have been offered anew.
+/// Interval between scans of the ready table after a leader change, until every lane has been offered again.
 const SHORT_SCAN_INTERVAL: Duration = Duration::from_millis(20);
-/// Minimum age of tasks found by a regular scan, ns. Younger ones are still being offered by their effect.
+/// A periodic scan offers only tasks that have been ready for this long, ns. A younger task's first offer may still be
+/// in transit.
 const AGE_MIN: i64 = 1_000_000_000;
 /// Maximum number of lanes in one scan. The next scan continues with the following ones.
 const LANES_MAX: usize = 512;
 const STICKY_TASKS_MAX: usize = 64;
 
-/// Runs while this node leads the shard.
+/// Offers new ready tasks, and scans the ready table for old ones. Runs while this node leads the shard.
 pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut arriving: mpsc::Receiver<Task>) {
     let mut table = ReadyTable::anew();
     let mut home_moves = context.matching.home_moves();
@@ -72,7 +76,7 @@ fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable) {
 struct ReadyTable {
     /// `false` if the table is known to be empty.
     waiting: bool,
-    /// Leaders have changed since the scans last reached the end of the table.
+    /// Set from a leader change until the scans have been through the whole table once.
     is_anew: bool,
     /// Key at which the next scan begins.
     from: Vec<u8>,
@@ -83,8 +87,9 @@ impl ReadyTable {
         Self { waiting: true, is_anew: true, from: Vec::new() }
     }
 
-    /// Returns the first task of each of the next lanes. Their homes pull the others, unless nobody polls: so a sticky queue, whose
-    /// tasks then have to move, offers more.
+    /// Returns the first task of each of the next `LANES_MAX` lanes; the queue's home pulls the rest. A sticky lane
+    /// yields several tasks, because a home does not pull for an unpolled queue, and an unpolled sticky queue's tasks
+    /// must all be moved to the normal queue.
     fn scan(&mut self, rows: &dyn Kv) -> Result<Vec<Task>, Fault> {
         let (first, next) = ReadyKey::first_of_lanes(rows, None, &self.from, LANES_MAX)?;
         self.waiting = !(self.from.is_empty() && first.is_empty());
@@ -104,7 +109,8 @@ pub(super) fn task_of_row(key: &ReadyKey, row: &state::ReadyTask) -> Task {
     ready_task(key.queue.clone(), key.to_task(row), !row.normal_queue.is_empty(), row.priority.as_ref())
 }
 
-/// Creates a ready task with the fairness key and weight of its priority. The rows of a sticky queue have no such key.
+/// Creates a ready task with the fairness key and weight from `priority`. Fairness does not apply to sticky queues,
+/// whose rows are stored without a fairness key.
 pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority: Option<&Priority>) -> Task {
     let task = Task::ready(queue, task, sticky);
     match priority.filter(|_| !sticky) {
@@ -113,7 +119,7 @@ pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority:
     }
 }
 
-/// Replaces 0, which stands for the default in the API.
+/// Returns the effective fairness weight: in the API, 0 stands for the default weight of 1.
 fn fairness_weight(weight: f32) -> f32 {
     if weight > 0.0 {
         weight

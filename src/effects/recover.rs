@@ -33,7 +33,8 @@ pub(super) struct ShardLeader {
     _stop: DropGuard,
 }
 
-/// A new leadership of this node, on its way from the [`ShardLeader`] to [`lead_shards`], which starts its tasks.
+/// A shard that this node has begun to lead: the receiving ends of a [`ShardLeader`]'s channels, which [`lead_shards`]
+/// uses to start the background tasks.
 pub struct LedShard {
     shard: u32,
     alarm: Arc<Alarm>,
@@ -46,7 +47,8 @@ pub struct LedShard {
 }
 
 impl ShardLeader {
-    /// Creates the handle, and the other end for the tasks. What arrives before they run waits for them.
+    /// Creates the handle, and the receiving ends for the background tasks. Effects that arrive before those tasks have
+    /// started are buffered.
     pub(super) fn new(shard: u32, tasks: &Tasks) -> (Self, LedShard) {
         let (sender, ready) = mpsc::channel(READY_MAX);
         let led = LedShard {
@@ -90,22 +92,23 @@ impl ShardLeader {
         self.batches.notify_one();
     }
 
-    /// Wakes the sweep of namespaces: one of them has changed.
+    /// Wakes the namespace sweep after a namespace has changed.
     pub(super) fn namespaces(&self) {
         self.namespaces.notify_one();
     }
 
     pub(super) fn ready(&self, task: Task) {
-        // If the queue is full, a scan of the table finds the task. It is closed only when the node stops.
+        // If the channel is full, a scan of the ready table finds the task later. The channel closes only when the node
+        // stops.
         let _ = self.ready.try_send(task);
     }
 }
 
-/// Processes the batch operations of a shard while this node leads it. The `Notify` wakes it when one has started or ended.
-/// It is built above this folder, because it reads lists.
+/// Processes a shard's batch operations while this node leads the shard. The `Notify` signals that a batch operation
+/// has started or ended. The processor is passed in because it needs `reads`, which `effects` may not depend on.
 pub type BatchProcessor = Arc<dyn Fn(u32, Arc<Notify>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Parts of the node that the background tasks of a shard's leader need.
+/// The node's components that a shard leader's background tasks need.
 #[derive(Clone)]
 pub struct LeaderContext {
     pub router: Arc<Router>,
@@ -131,7 +134,7 @@ pub async fn lead_shards(context: LeaderContext, tasks: Tasks, mut led: mpsc::Re
 
 impl LedShard {
     /// Starts deadlines, dispatch of ready tasks, outbox and callbacks. The system shard also sweeps namespaces; data
-    /// shards process batch operations and complete the index of lists.
+    /// shards process batch operations and backfill the list index.
     fn start(self, tasks: &Tasks, context: &LeaderContext) {
         let Self { shard, alarm, ready, outbox, callbacks, batches, namespaces, stop } = self;
         tasks.spawn_until("ready tasks", &stop, offer_ready_tasks(shard, context.clone(), ready));

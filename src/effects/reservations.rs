@@ -1,4 +1,9 @@
 //! Reserves pollers for proposals, so that a single log entry creates a task and starts it.
+//!
+//! Before an op is proposed, its `TaskHints` say in which queues it may create tasks. This module resolves the hints to
+//! queue names, reading the local replica where needed, and asks matching for a poll of each queue. The result is only
+//! a guess: an unused reservation is released, and a task without a reservation is dispatched in the usual way.
+//! `matching::reservations` describes the life of a reservation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +15,10 @@ use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
 use crate::cluster::{Directory, Reservations, Target};
 use crate::matching::{Matching, Reservation, Task};
 
-/// Maximum number of due deadlines read for one Tick.
+/// Maximum number of due deadlines that are examined to reserve pollers for one Tick.
 const DUE_MAX: usize = 16;
-/// Maximum number of waiting tasks that one answer starts. The second makes up for answers that found none.
+/// Maximum number of backlog tasks that one workflow task completion starts. The second task makes up for completions
+/// that found no task to start.
 const WAITING_TASKS_MAX: usize = 2;
 
 pub struct PollerReservations {
@@ -30,7 +36,7 @@ impl PollerReservations {
         self.matching.reserve(&key).map(to_proposal)
     }
 
-    /// Reserves the next poll of a worker, and the oldest task that waits in its queue and belongs to the shard.
+    /// Reserves a busy worker's next poll, together with the queue's oldest backlog task that belongs to this shard.
     fn reserve_for_waiting(&self, shard: u32, queue: &MatchingQueue) -> Option<op::Reservation> {
         let is_here = |task: &Task| self.directory.shard_of(Target::of_task(&task.task)) == shard;
         self.matching.reserve_for_waiting(queue, &is_here).map(to_proposal)

@@ -1,4 +1,4 @@
-//! Applies changes of a namespace to all its runs: a new retention, or its deletion (statemachine::system::sweep). Runs
+//! Applies a namespace change to all its runs: a new retention, or its deletion (statemachine::system::sweep). Runs
 //! on the leader of the system shard. It proposes the change to each data shard page by page, then marks the shard as
 //! done in the namespace's row. A new leader repeats the pages of an unfinished shard, which is harmless.
 
@@ -21,14 +21,14 @@ const DROP_PAGE: u32 = 16;
 const NAMESPACES_PAGE: usize = 100;
 /// Timeout of one proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between pages, so that users' calls go first.
+/// Delay between pages, so that client requests are not held up.
 const PAGE_DELAY: Duration = Duration::from_millis(5);
-/// Delay after a failure, and while a deleted namespace still has to be kept.
+/// Delay before a sweep is retried: after a failure, or while a deleted namespace's row must still be kept.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Interval of checks. Changes of namespaces also wake the sweep.
+/// Interval between checks for unfinished sweeps, in case a namespace change's Effect was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs while this node leads the system shard.
+/// Carries out all unfinished sweeps. Runs while this node leads the system shard.
 pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
     loop {
         let wait = match pending(&router) {
@@ -88,7 +88,7 @@ async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
     true
 }
 
-/// Sweeps all pages of one shard. Returns whether that is complete.
+/// Applies the namespace change to one shard, page by page. Returns whether the shard is done.
 async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard: u32) -> bool {
     let mut from = Bytes::new();
     let mut changed = 0u64;

@@ -1,4 +1,5 @@
-//! Proposes the ops that matching needs: tasks that leave a sticky queue, and started tasks whose poller has left.
+//! Proposes the ops that matching needs: moving tasks out of a sticky queue, and returning started tasks whose poller
+//! has left.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,17 +15,17 @@ use crate::cluster::tasks::Tasks;
 use crate::cluster::{Router, Target};
 use crate::matching::{Task, TaskKey};
 
-/// Maximum number of requests that wait for [`TaskProposer::run`], which takes them without waiting for the outcome.
+/// Capacity of the channel to [`TaskProposer::run`], which drains it without waiting for proposals to commit.
 pub const TASK_REQUESTS_MAX: usize = 16_384;
 /// Timeout of one proposal. Matching reports a task again if it still waits.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which returning a started task is retried. After that the task is left to its timeout.
+/// How long `ReturnTask` is retried. After that, the started task is left to time out.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent `UnqueueTask` proposals.
 const MOVING_MAX: usize = 1024;
 
-/// A request of matching for a proposal. The methods of `matching::TaskSource` describe them.
+/// An op that matching wants proposed. The methods of `matching::TaskSource` describe each variant.
 pub enum TaskRequest {
     Unpolled(Box<Task>),
     Unanswered(Box<QueryTask>),
@@ -42,7 +43,7 @@ impl TaskProposer {
         Self { router, tasks, moving: Arc::default() }
     }
 
-    /// Runs until dropped. Each proposal has a task of its own.
+    /// Spawns a proposal for each request. Runs until dropped.
     pub async fn run(self, mut requests: mpsc::Receiver<TaskRequest>) {
         while let Some(request) = requests.recv().await {
             match request {

@@ -17,7 +17,7 @@ use crate::cluster::Directory;
 use crate::matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
 use crate::raft::ReadView;
 
-/// Maximum number of rows counted per shard for a backlog.
+/// Maximum number of ready tasks counted per shard when a queue's backlog is described.
 const COUNTED_MAX: usize = 1_000_000;
 
 pub struct ReadyTaskSource {
@@ -37,7 +37,7 @@ impl ReadyTaskSource {
 }
 
 impl TaskSource for ReadyTaskSource {
-    /// The position in the list is the number of a shard, followed by a key of its table.
+    /// The cursor `from` is a big-endian shard number, followed by a key in that shard's ready table.
     fn lanes(&self, queue: &QueueKey, from: Vec<u8>, max: usize) -> BoxFuture<'static, Lanes> {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
@@ -97,7 +97,7 @@ impl TaskSource for ReadyTaskSource {
     }
 
     fn unpolled(&self, task: Task) {
-        // Matching reports it again if the request is lost.
+        // If the channel is full, the request is dropped. Matching reports the task again when it is next offered.
         let _ = self.requests.try_send(TaskRequest::Unpolled(Box::new(task)));
     }
 

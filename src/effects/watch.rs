@@ -1,4 +1,4 @@
-//! Notifies long polls of histories and results when their run changes.
+//! Wakes the long polls that wait for a run's new history events or for its result.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::raft::Reader;
 
-/// Maximum number of runs watched on one node. Further watches only wake up regularly.
+/// Maximum number of runs watched on one node. Watches beyond the limit get no notifications, and wake on a timer
+/// instead.
 const WATCHED_MAX: usize = 200_000;
 /// Maximum time between two wake-ups of a watch, as an Effect may be lost.
 const WAKE_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,7 +36,8 @@ struct Watched {
 }
 
 impl Watchers {
-    /// Starts to watch a run, with a `reader` of its shard. Callers must read the run after this call, so that they miss no change.
+    /// Starts to watch a run. The caller must read the run after this call, so that it misses no change. The watch
+    /// holds the shard's `reader`, which makes a follower apply entries at once instead of in batches.
     pub fn watch(self: &Arc<Self>, run_id: &str, reader: Option<Reader>) -> Watch {
         let mut runs = self.runs.lock();
         if !runs.contains_key(run_id) && runs.len() >= WATCHED_MAX {
@@ -90,7 +92,7 @@ impl Watch {
     /// Returns when the run has changed since the last call. May also return without a change: call it in a loop.
     pub async fn changed(&mut self) {
         match &mut self.registered {
-            // After a change, a timeout or the end of the sender the caller reads the run again.
+            // The result does not matter: the caller reads the run again after a change, a timeout or a closed channel.
             Some(registered) => drop(timeout(WAKE_INTERVAL, registered.progress.changed()).await),
             None => sleep(UNREGISTERED_WAKE_INTERVAL).await,
         }

@@ -1,4 +1,5 @@
-//! What the core does with a ready task: gives it to a poller, adds it to the backlog, or leaves it in the table of its shard.
+//! Handles ready tasks in the matching core. A task goes to a poller, into the backlog, or stays in its shard's ready
+//! table to be read later.
 
 use statemachine::QueueKey;
 
@@ -8,13 +9,15 @@ use super::messages::{Delivery, Offered, PollerId, QueueHome, Reason};
 use super::queue::{Listing, Queue};
 use super::types::{span, LaneKey, Task};
 
-/// Minimum time between two reloads of a backlog that has tasks which no longer exist, ns.
+/// Minimum interval between the backlog reloads that are triggered by dispatching a task that was already deleted, ns.
 const RELOAD_INTERVAL_MIN: i64 = span::SECOND / 10;
 
 impl Core {
-    /// Dispatches or keeps a ready task.
+    /// Handles an offered task. The queue's home adds it to the backlog, and dispatches it from there. Any other node
+    /// may give a fresh task to a local poller, and otherwise returns the task to be sent to the home.
     pub(super) fn offer(&mut self, now: i64, task: Task, reason: Reason, home: QueueHome) -> Offered {
-        // Tasks are offered as they become ready, so an old one was found by a scan of its table.
+        // Tasks are first offered as soon as they are ready, so an old task must come from a scan of its ready table.
+        // More tasks may wait behind it, and only the home can put them in order.
         let is_found = reason == Reason::Listed || (reason == Reason::Ready && task.is_aged(now + self.skew));
         match home {
             QueueHome::Here => self.offer_at_home(now, task, reason, is_found),
@@ -36,6 +39,8 @@ impl Core {
         Offered::Taken
     }
 
+    /// Adds a task to its queue's backlog, unless it is a repeated offer, and dispatches what can be dispatched. A task
+    /// that does not fit within the memory limits can safely be left out, because it stays in its ready table.
     fn offer_at_home(&mut self, now: i64, mut task: Task, reason: Reason, is_found: bool) -> Offered {
         let (key, id) = (task.queue.clone(), task.key());
         if task.sticky && is_unpolled(self.queues.get(&key), now, self.homes_settled_at <= now) {
@@ -44,7 +49,7 @@ impl Core {
             }
             return Offered::Unpolled(Box::new(task));
         }
-        // The first poll of a queue looks for its tasks in the tables.
+        // A scanned task does not bring its queue into memory: the queue's first poll lists the ready tables anyway.
         if !self.queues.contains_key(&key) && (is_found || self.room_for_queue(&key).is_err()) {
             return Offered::Full;
         }
@@ -85,8 +90,9 @@ impl Core {
         }
     }
 
-    /// Handles a dispatched task that no longer existed. It costs no rate. Others may be gone too, and each would take a turn and a log
-    /// entry, so the backlog is read anew.
+    /// Handles a dispatched task that turned out not to exist, for example because its workflow had closed. Refunds its
+    /// rate limit token. Other loaded tasks may be gone too, and each would waste a turn and a log entry, so the
+    /// backlog is reloaded from the ready tables.
     pub(super) fn refund(&mut self, now: i64, task: &Task) {
         let Some(queue) = self.queues.get_mut(&task.queue) else { return };
         queue.rate_limits.count(now, task, -1.0);
@@ -97,8 +103,8 @@ impl Core {
         self.revisit(now, &task.queue);
     }
 
-    /// Delivers a task from the queue's home to a poller parked here, or to another if that one is gone or reserved. Returns the task
-    /// if none waits.
+    /// Delivers a task that the queue's home sent for a poller parked here. If that poller is gone or reserved, another
+    /// local poller gets the task. Returns the task if no poller is free.
     pub(super) fn deliver(&mut self, now: i64, poller: PollerId, task: Task) -> Result<(), Box<Task>> {
         let waits = self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_none());
         let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
@@ -110,7 +116,8 @@ impl Core {
         Ok(())
     }
 
-    /// Takes the tasks that the leaders have for these pages. Those of a leader that did not answer are found by its scans.
+    /// Adds the result of a pull to the backlog. If a shard leader did not respond, its periodic scan offers the
+    /// missing tasks later.
     pub(super) fn pulled(&mut self, now: i64, key: &QueueKey, pages: &[Page], tasks: Vec<Task>) {
         let Some(Queue { backlog, rate_limits, recent_tasks, .. }) = self.queues.get_mut(key) else { return };
         backlog.pulled(pages, tasks, |task| {
@@ -120,7 +127,8 @@ impl Core {
         self.revisit(now, key);
     }
 
-    /// Lets a queue dispatch, once the first task of each of its lanes has been offered.
+    /// Marks a queue's listing as complete: the home knows the first task of each lane, and can begin to dispatch in
+    /// order.
     pub(super) fn listed(&mut self, now: i64, key: &QueueKey) {
         if let Some(queue) = self.queues.get_mut(key).filter(|queue| queue.listing == Listing::UnderWay) {
             queue.listing = Listing::Done;
@@ -129,7 +137,8 @@ impl Core {
     }
 }
 
-/// `settled`: pollers have had time to register at this home.
+/// Returns whether a sticky queue has lost its worker. `settled` means that pollers have had time to register at this
+/// home since the last leader change; before that, a missing poller proves nothing.
 fn is_unpolled(queue: Option<&Queue>, now: i64, settled: bool) -> bool {
     match queue.and_then(|queue| queue.last_poll(now)) {
         Some(last) => settled && last + span::STICKY_WINDOW <= now,

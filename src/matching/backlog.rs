@@ -1,10 +1,16 @@
-//! The waiting tasks of one queue at its home, in dispatch order: by priority, then in turns by fairness key, then by age.
+//! A queue's waiting tasks at its home, in dispatch order: by priority, then taking turns by fairness key, then by age.
 //!
-//! The tasks of one priority and fairness key form a *lane*. Every lane is in memory, but only the tasks whose turn is near. The others
-//! stay in the ready tables of their shards, and are pulled from there shortly before their turn (docs/internals/adr/0013-backlogs.md).
+//! The tasks of one priority and fairness key form a *lane*. A backlog may be far larger than memory, so the home keeps
+//! every lane but only the tasks whose turn is near. The rest stay in their shards' ready tables, and are *pulled* from
+//! the shard leaders shortly before their turn (docs/internals/adr/0013-backlogs.md). Each lane has a *bound*: the
+//! position from which the tables may hold tasks that are not loaded. A lane dispatches only tasks before its bound. If
+//! it has none when its turn comes, the whole queue waits for the pull, because letting another lane go first would
+//! break the order.
 //!
-//! Lanes take turns by self-clocked fair queueing: the lane with the lowest pass value is next. Its following turn, like the first one
-//! of a new lane, comes one stride after the latest turn of its priority. So an empty lane needs no memory, and earns no credit.
+//! Lanes take turns by self-clocked fair queueing. Each lane has a *pass*, a virtual time, and the lane with the lowest
+//! pass goes next. After its turn, or when it is new, a lane's pass is set one *stride* after the latest pass served at
+//! its priority. The stride is inversely proportional to the lane's weight, so heavier lanes get more turns. An empty
+//! lane needs no state, and saves up no turns for later.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
@@ -12,10 +18,10 @@ use std::hash::BuildHasher;
 
 use super::types::{LaneKey, Place, Task};
 
-/// Stride of a lane of weight 1. Weights range from 0.001 to 1000.
+/// Virtual time between two turns of a lane with weight 1. Other lanes divide it by their weight (0.001 to 1000).
 const STRIDE: f64 = 1e9;
 
-/// A request for the tasks of a lane from a place on.
+/// A request for up to `max` tasks of one lane from the ready tables, starting at position `from`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Page {
     pub lane: LaneKey,
@@ -23,31 +29,31 @@ pub struct Page {
     pub max: usize,
 }
 
-/// Says whether the rate limit of a lane with this weight allows a task.
+/// Given a lane and its weight, returns whether the lane's rate limit allows another task.
 pub(super) type Allows<'a> = &'a mut dyn FnMut(&LaneKey, f32) -> bool;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     lanes: HashMap<LaneKey, Lane>,
     turns: BTreeSet<Turn>,
-    /// Pass value of the latest turn of each priority.
+    /// For each priority, the pass (virtual time) of the latest dispatched task.
     passes: BTreeMap<i32, u128>,
     loaded: usize,
-    /// Number of lanes that have tasks in the tables only.
+    /// Number of lanes that may have more tasks in the ready tables than are loaded.
     incomplete: usize,
     taken_since_pull: usize,
     is_pulling: bool,
 }
 
-/// Priority, pass value, ready time of the first task, and lane.
+/// A lane's sort key in the dispatch order: priority, pass, ready time of its first task, and the lane itself.
 type Turn = (i32, u128, i64, LaneKey);
 
 #[derive(Debug, Default)]
 struct Lane {
     tasks: BTreeMap<Place, Box<Task>>,
-    /// The tables may have tasks from here on that are not loaded.
+    /// Position from which the ready tables may hold tasks of this lane that are not loaded.
     unloaded: Option<Place>,
-    /// The same for the tasks that are being pulled.
+    /// Position at which the pull in progress starts. Tasks from there on cannot be dispatched until the pull returns.
     pulling: Option<Place>,
     pass: u128,
     weight: f32,
@@ -58,7 +64,8 @@ impl Lane {
         self.unloaded.iter().chain(&self.pulling).min()
     }
 
-    /// Returns the tasks that no unloaded one can be ahead of.
+    /// Returns the tasks that can be dispatched in order: those before the first position that may hold an unloaded
+    /// task.
     fn ready(&self) -> impl Iterator<Item = &Task> {
         let is_ready = |(place, _): &(&Place, _)| self.bound().is_none_or(|bound| *place < bound);
         self.tasks.iter().take_while(is_ready).map(|(_, task)| task.as_ref())
@@ -77,7 +84,7 @@ impl Lane {
         self.unloaded = self.unloaded.take().into_iter().chain([place]).min();
     }
 
-    /// Adds a task, unless the lane has a later version of it.
+    /// Adds a task, unless the lane already has it with the same or a later stamp and attempt.
     fn load(&mut self, place: Place, task: Task) {
         let version = |task: &Task| (task.task.stamp, task.task.attempt);
         if self.tasks.get(&place).is_none_or(|known| version(known) < version(&task)) {
@@ -109,12 +116,13 @@ impl Backlog {
         known.is_some_and(|known| known.key() == task.key())
     }
 
-    /// Returns the ready time of the task whose turn it is.
+    /// Returns the ready time of the next task to be dispatched.
     pub(super) fn next_ready_time(&self) -> Option<i64> {
         self.turns.first().map(|turn| turn.2)
     }
 
-    /// Adds a task. Without room, or behind tasks that are not loaded, it stays in its table.
+    /// Adds a task. If memory is full or older tasks of its lane are not loaded, the task is left in its ready table,
+    /// and the lane only remembers the position from which to pull.
     pub(super) fn insert(&mut self, task: Task, has_room: bool) {
         let place = task.place();
         self.edit(&task.lane(), task.fairness_weight, |lane| {
@@ -126,13 +134,14 @@ impl Backlog {
         });
     }
 
-    /// Notes that the tables may have unknown tasks behind this one.
+    /// Records that the ready tables may hold more tasks of this task's lane after it, so that they get pulled.
     pub(super) fn expect_more_after(&mut self, task: &Task) {
         self.edit(&task.lane(), task.fairness_weight, |lane| lane.leave_from(task.place().next()));
     }
 
-    /// Adds a lane that was found in the tables. Nobody remembers whose turn it was, so its first one comes at a random point of its
-    /// stride. Otherwise the same lanes would begin each time that the home moves.
+    /// Adds a lane that was found by listing the ready tables. A new home does not know whose turn it was, so the
+    /// lane's first turn comes at a random point within its stride. Otherwise the same lanes would go first each time
+    /// the home moves.
     pub(super) fn add_listed(&mut self, first: &Task) {
         let key = first.lane();
         let thousandths = if self.has_lane(&key) { 0 } else { u128::from(self.lanes.hasher().hash_one(&key) % 1000) };
@@ -142,7 +151,7 @@ impl Backlog {
         });
     }
 
-    /// Returns the lane whose turn it is, passing over those that their rate limit holds back.
+    /// Returns the lane that goes next, skipping lanes that are held back by their rate limit.
     fn current(&self, allows: Allows<'_>) -> Option<&Lane> {
         self.allowed(allows).next().map(|(_, lane)| lane)
     }
@@ -152,17 +161,18 @@ impl Backlog {
         lanes.filter(move |(turn, lane)| allows(&turn.3, lane.weight))
     }
 
-    /// Returns the task whose turn it is, unless it has to be pulled first.
+    /// Returns the next task to dispatch, or `None` if there is none or it has to be pulled from its ready table first.
     pub(super) fn next(&self, allows: Allows<'_>) -> Option<&Task> {
         self.current(allows)?.ready().next()
     }
 
-    /// Returns whether a task could be dispatched if it were loaded.
+    /// Returns whether dispatch is stalled because the next task is still in its ready table.
     pub(super) fn waits_for_pull(&self, allows: Allows<'_>) -> bool {
         self.incomplete > 0 && self.current(allows).is_some_and(|lane| lane.ready().next().is_none())
     }
 
-    /// Returns the next tasks, as far as they are loaded and no other lane has a turn between them.
+    /// Returns the loaded tasks that are certain to be dispatched next. If several lanes share the most urgent
+    /// priority, they take turns, so only one task is returned.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = &Task> {
         let mut turns = self.turns.iter();
         let (first, second) = (turns.next(), turns.next());
@@ -171,7 +181,7 @@ impl Backlog {
         tasks.take(if is_shared { 1 } else { usize::MAX })
     }
 
-    /// Removes a task, as the turn of its lane.
+    /// Removes a task for dispatch. This uses up its lane's turn.
     pub(super) fn take(&mut self, key: &LaneKey, place: &Place) -> Option<Task> {
         let Lane { pass, weight, .. } = *self.lanes.get(key)?;
         let latest = self.passes.entry(key.priority).or_default();
@@ -193,20 +203,22 @@ impl Backlog {
         }
     }
 
-    /// Drops a lane that has no loaded tasks, to make room for another. The scans of the tables find it again.
+    /// Drops a lane that has no loaded tasks, to free memory for another lane. The shard leaders' periodic scans offer
+    /// the dropped lane again.
     pub(super) fn evict(&mut self, key: &LaneKey) {
         if self.lanes.get(key).is_some_and(|lane| lane.tasks.is_empty()) {
             self.edit(key, 1.0, |lane| (lane.unloaded, lane.pulling) = (None, None));
         }
     }
 
-    /// Forgets everything but the queries, which have no table.
+    /// Drops all lanes and tasks except queries, which exist only in memory and could not be read again.
     pub(super) fn forget_lanes(&mut self) {
         let queries = std::mem::take(self).lanes.remove(&LaneKey::QUERIES).unwrap_or_default();
         self.edit(&LaneKey::QUERIES, 1.0, |lane| lane.tasks = queries.tasks);
     }
 
-    /// Leaves all tasks to the tables. Those that no longer exist are thereby forgotten.
+    /// Drops the loaded tasks but keeps the lanes and their turns. The tasks are pulled again when needed, except those
+    /// that have been deleted meanwhile.
     pub(super) fn unload(&mut self) {
         let is_loaded = |(key, lane): &(&LaneKey, &Lane)| **key != LaneKey::QUERIES && !lane.tasks.is_empty();
         let keys: Vec<LaneKey> = self.lanes.iter().filter(is_loaded).map(|(key, _)| key.clone()).collect();
@@ -219,7 +231,9 @@ impl Backlog {
         }
     }
 
-    /// Returns the pages that the next `turns` need, if it is time to pull them. [`Backlog::pulled`] must follow unless there are none.
+    /// Returns the pages to pull so that the next `turns` dispatches find their tasks in memory. A pull begins when
+    /// half that many tasks have been dispatched since the last pull, or when dispatch is stalled. Only one pull runs
+    /// at a time, so the caller must follow a non-empty result with [`Backlog::pulled`].
     pub(super) fn begin_pull(&mut self, turns: usize, allows: Allows<'_>) -> Vec<Page> {
         if self.incomplete == 0 || self.is_pulling {
             return Vec::new();
@@ -227,7 +241,7 @@ impl Backlog {
         if self.taken_since_pull * 2 < turns && !self.waits_for_pull(allows) {
             return Vec::new();
         }
-        // Lanes that came later have pushed the loaded tasks back.
+        // Newer lanes have overtaken the loaded tasks, which would occupy memory long before their turn.
         if self.loaded > 3 * turns {
             self.unload();
         }
@@ -239,7 +253,8 @@ impl Backlog {
         pages
     }
 
-    /// Plays the next turns through, assuming that no lane with unloaded tasks runs out.
+    /// Simulates the next `turns` dispatches, and returns a page for each lane that would run out of loaded tasks.
+    /// Assumes that a lane with unloaded tasks has enough of them.
     fn missing(&self, turns: usize, allows: Allows<'_>) -> Vec<Page> {
         let lanes: Vec<(&Turn, &Lane)> = self.allowed(allows).take(turns).collect();
         let mut needed = vec![0; lanes.len()];
@@ -260,7 +275,8 @@ impl Backlog {
         lanes.into_iter().zip(needed).filter_map(page).collect()
     }
 
-    /// Loads the answers of all leaders to a pull. `prepare` returns `false` for a task that has been dispatched meanwhile.
+    /// Loads the tasks that the shard leaders returned for a pull. `prepare` returns `false` to skip a task that has
+    /// been dispatched meanwhile.
     pub(super) fn pulled(&mut self, pages: &[Page], tasks: Vec<Task>, mut prepare: impl FnMut(&mut Task) -> bool) {
         self.is_pulling = false;
         for (page, tasks) in pages.iter().zip(merge_pages(pages, tasks)) {
@@ -281,7 +297,8 @@ impl Backlog {
         }
     }
 
-    /// Changes a lane, and keeps its turn and the counts up to date. A new lane gets `weight`, and an empty one is dropped.
+    /// Changes a lane, and keeps the dispatch order and the counters up to date. A missing lane is created with
+    /// `weight`, and a lane that ends up empty is dropped.
     fn edit<R>(&mut self, key: &LaneKey, weight: f32, change: impl FnOnce(&mut Lane) -> R) -> R {
         let mut lane = self.lanes.remove(key).unwrap_or_else(|| {
             let lane = Lane { weight, ..Lane::default() };
@@ -296,7 +313,7 @@ impl Backlog {
         self.loaded += lane.tasks.len();
         self.incomplete += usize::from(lane.bound().is_some());
         if lane.tasks.is_empty() {
-            // An emptied map keeps its memory.
+            // An emptied `BTreeMap` keeps its allocation, so it is replaced.
             lane.tasks = BTreeMap::new();
         }
         if let Some(turn) = lane.turn(key) {
@@ -307,7 +324,7 @@ impl Backlog {
     }
 }
 
-/// Returns the tasks of each page, given those that several tables have for the pages.
+/// Merges the tasks that several shards returned for the same pages. Returns each page's first `max` tasks, in order.
 pub fn merge_pages(pages: &[Page], tasks: Vec<Task>) -> Vec<Vec<Task>> {
     let mut lanes: HashMap<LaneKey, BTreeMap<Place, Task>> = HashMap::new();
     for task in tasks {

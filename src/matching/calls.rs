@@ -1,4 +1,4 @@
-//! Calls to the matching of other nodes.
+//! RPCs between the matching services of different nodes.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use tonic::Status;
 use super::service::Matching;
 use crate::cluster::Peer;
 
-/// Timeout of calls to peers, except for polls.
+/// Timeout for RPCs to peers, except long polls.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum message size. A query's answer may be as large as a client's message.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// A request from the matching of one node to that of another.
+/// A request from one node's matching service to another's.
 #[derive(Debug, Clone)]
 pub enum Call {
     PollTask(Box<peer::PollTaskRequest>),
@@ -31,7 +31,7 @@ pub enum Call {
     FindWorkers(peer::FindWorkersRequest),
 }
 
-/// The answer to the [`Call`] of the same name.
+/// The response to the [`Call`] variant of the same name.
 #[derive(Debug, Clone)]
 pub enum Reply {
     PollTask(Box<peer::PollTaskResponse>),
@@ -66,14 +66,14 @@ pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
 }
 
 impl Matching {
-    /// Calls another node. Returns `None` if it does not answer in time.
+    /// Sends a request to another node. Returns `None` if the request fails or times out.
     pub(super) async fn call(&self, node: u64, call: Call) -> Option<Reply> {
         let reply = timeout(CALL_TIMEOUT, self.shared.topology.call(node, call)).await;
         let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         reply.inspect_err(|status| tracing::debug!(node, %status, "a call to the matching of a peer failed")).ok()
     }
 
-    /// Calls all other nodes, and returns the replies of those that answer in time.
+    /// Sends a request to all other live nodes, and returns the responses that arrive in time.
     pub(super) async fn call_others(&self, call: Call) -> Vec<Reply> {
         let this = self.shared.topology.this_node();
         let others = self.shared.topology.alive_nodes().into_iter().filter(|&node| node != this);

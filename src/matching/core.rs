@@ -1,4 +1,11 @@
-//! The synchronous core of matching on one node: takes tasks and pollers, returns pairs. No I/O, no clock.
+//! The matching core: one node's task queues, parked pollers and reservations. It does no I/O and reads no clock. Each
+//! method takes the current time, changes the state, and leaves an [`Output`] for whatever the async shell has to do.
+//!
+//! This file handles polls and timers. `arrivals` handles tasks, and `reservations` handles polls that are set aside
+//! for proposals. All three rely on [`Core::revisit`] to pair waiting tasks with parked pollers after a change.
+//!
+//! There are two clocks, both in nanoseconds. `now` is this node's monotonic time, used for local timeouts and rate
+//! limits. *Shard time* is the wall-clock time in tasks' ready times and queries' deadlines, and equals `now + skew`.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,14 +19,17 @@ use super::reservations::{Holder, Reserved};
 use super::stranded::HeldElsewhere;
 use super::types::{span, Exhausted, LaneKey, Limits, Place, Task};
 
-/// Number of tasks, and of lanes, that a queue may have in memory even if the node has no room.
+/// Number of tasks, and of lanes, that each queue may keep in memory even when the node's buffer is full, so that large
+/// backlogs in other queues cannot stall it.
 pub(super) const SHARE_MIN: usize = 16;
 
+/// A long poll that waits on this node for a task.
 #[derive(Debug)]
 pub(super) struct ParkedPoller {
     pub(super) queue: QueueKey,
     pub(super) source: PollSource,
     pub(super) poller: op::Poller,
+    /// Set while a proposal has reserved this poller. A reserved poller gets no task from the backlog.
     pub(super) reservation: Option<u64>,
     pub(super) since: i64,
     /// The worker stopped while the poller was reserved: the poller must not be parked again.
@@ -32,26 +42,29 @@ pub(super) struct Core {
     pub(super) queues: HashMap<QueueKey, Queue>,
     pub(super) pollers: HashMap<PollerId, ParkedPoller>,
     pub(super) reservations: HashMap<u64, Reserved>,
-    /// Upper half of the reservation ids. It differs between nodes and between restarts of a node.
+    /// Random number that identifies this server process and forms the upper half of its reservation ids. Every replica
+    /// sees a task start, and uses the epoch to tell whether the reservation is its own.
     pub(super) epoch: u32,
-    /// Configuration of queues, whether or not they are in use here.
+    /// Task queue configurations, including those of queues that are not in this node's memory.
     pub(super) settings: HashMap<QueueKey, Settings>,
-    /// Workers that were shut down, with the time until which their polls return empty.
+    /// For each worker that was shut down (by namespace id and instance key), the time until which its polls return
+    /// empty.
     pub(super) stopped_workers: HashMap<(String, String), i64>,
-    /// Queues to revisit, by time.
+    /// Timers: each entry is the time at which a queue must be revisited, for a rate limit or an overdue held task.
     pub(super) due: BTreeSet<(i64, QueueKey)>,
-    /// Tasks and lanes of all backlogs.
+    /// Total number of tasks and lanes that all backlogs keep in memory.
     buffered: usize,
     pub(super) held_elsewhere: HeldElsewhere,
     queues_by_namespace: NamespaceUsage,
     pollers_by_namespace: NamespaceUsage,
     pub(super) next_id: u64,
     next_eviction: i64,
-    /// Time from which pollers are expected to be registered at their queue's current home.
+    /// Time by which pollers should have registered at their queues' new homes after a leader change. Until then, a
+    /// sticky queue without pollers does not prove that its worker is gone.
     pub(super) homes_settled_at: i64,
-    /// Difference between the shards' time (ready times, query deadlines) and the monotonic `now`.
+    /// Shard time (used by ready times and query deadlines) minus the monotonic `now`.
     pub(super) skew: i64,
-    /// This node is draining: polls of its own clients end empty.
+    /// Set once this node is shutting down. Polls from directly connected workers then return empty.
     pub(super) draining: bool,
     pub(super) outputs: Vec<Output>,
 }
@@ -88,12 +101,13 @@ impl Core {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Gives pollers time to register at new homes, which may have moved.
+    /// Starts the grace period in which pollers register at their queues' new homes after a leader change.
     pub(super) fn homes_moved(&mut self, now: i64) {
         self.homes_settled_at = now + span::HOME_SETTLE_TIME;
     }
 
-    /// Applies the configuration of a queue.
+    /// Applies a queue's configuration. If the fairness weights have changed, the backlog is rebuilt with the new
+    /// weights.
     pub(super) fn configure(&mut self, now: i64, key: QueueKey, settings: Settings) {
         if let Some(queue) = self.queues.get_mut(&key) {
             if queue.rate_limits.has_other_weights(&settings) {
@@ -111,11 +125,29 @@ impl Core {
 
     // ---- pollers ----
 
+    /// Handles a new poll: returns a task at once if one is available, and otherwise parks the poller.
+    ///
+    /// The poll may come from a worker connected to this node, or from a peer that registers its own parked poller here
+    /// because this node is the queue's home. The cases are tried in this order:
+    ///
+    /// * The poll returns empty if its worker was just shut down, or if it is local and this node is draining.
+    /// * A poll with `more_urgent_than` checks a normal queue on behalf of a sticky poll. It takes the next task only
+    ///   if that task is urgent enough, and never parks.
+    /// * A local poll takes a task that a proposal has already started for its worker (see `expected_polls`). Such a
+    ///   task goes before the backlog: if it stays unclaimed, it is returned and its workflow's history gets a timeout.
+    /// * The poll takes the backlog's next task, if that task is in memory and the rate limits allow it. Only the home
+    ///   has a backlog.
+    /// * Otherwise the poller is parked, and its result comes later as an [`Output::Serve`]. If the home is another
+    ///   node, the shell also registers the poller there (see `forward`).
+    ///
+    /// Fails if the poll needs a new queue or has to park, and the limit for that is reached. The limits on pollers are
+    /// checked last, so a poll that can be served at once never fails because too many others are parked.
     pub(super) fn poll(&mut self, now: i64, poll: Poll) -> Result<Polled, Exhausted> {
         let goes = self.draining && poll.source == PollSource::Local;
         if goes || self.is_shut_down(now, &poll.queue.namespace_id, &poll.poller) {
             return Ok(Polled::Empty);
         }
+        // At the limit on queues, those that nobody polls make way. Their tasks are safe in the ready tables.
         if !self.queues.contains_key(&poll.queue) && self.room_for_queue(&poll.queue).is_err() {
             self.evict_abandoned(now);
             self.room_for_queue(&poll.queue)?;
@@ -142,6 +174,7 @@ impl Core {
         let queue = self.queues.get_mut(&poll.queue).expect("made above");
         if let Some(served) = served {
             if is_local {
+                // A poll that is served without waiting shows a busy worker, whose next polls may be reserved.
                 queue.expected_polls.count_served(now, &poll.poller, 0);
             }
             return Ok(served);
@@ -159,6 +192,7 @@ impl Core {
         let queue = self.queues.get_mut(&poll.queue).expect("made above");
         queue.park(poll.source, id);
         let key = poll.queue.clone();
+        // Once the poller is parked, `revisit` has the backlog listed or pulled if it is not in memory yet.
         let parked = ParkedPoller {
             queue: poll.queue,
             source: poll.source,
@@ -173,7 +207,7 @@ impl Core {
         Ok(Polled::Parked(id))
     }
 
-    /// Takes the task whose turn it is, if it is more urgent than `priority`.
+    /// Takes the queue's next task, if that task is more urgent (has a lower priority number) than `priority`.
     fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
         let next = self.queues.get_mut(key)?.next(now).filter(|(lane, _)| lane.priority < priority);
         let task = next.and_then(|next| self.take(now, key, &next));
@@ -181,7 +215,8 @@ impl Core {
         task.map(Box::new)
     }
 
-    /// Takes a task out of a backlog. While there is no room for lanes, those that have had their turn make way for others.
+    /// Takes a task out of a backlog. If the node is at its limit on lanes, the task's lane is evicted once it has no
+    /// loaded tasks, so that lanes that did not fit in memory get a turn too.
     pub(super) fn take(&mut self, now: i64, key: &QueueKey, next: &(LaneKey, Place)) -> Option<Task> {
         let is_crowded = !self.has_room_for_lanes();
         let queue = self.queues.get_mut(key)?;
@@ -192,7 +227,10 @@ impl Core {
         task
     }
 
-    /// Returns the priority that a poll of this sticky queue should first look for tasks beyond, in the normal queue.
+    /// Decides whether a sticky poll should first check the normal queue for a more urgent task, and returns the
+    /// priority to beat: that of the sticky queue's latest task. Without this check, a steady flow of sticky tasks
+    /// would keep the worker from urgent ones. A check follows only a served sticky task, and at most once a second
+    /// unless it succeeds.
     pub(super) fn begin_look(&mut self, now: i64, sticky: &QueueKey) -> Option<i32> {
         let queue = self.queues.get_mut(sticky).filter(|queue| queue.next_look <= now)?;
         let priority = queue.last_priority.take().filter(|priority| *priority > 1)?;
@@ -200,17 +238,18 @@ impl Core {
         Some(priority)
     }
 
-    /// Notes that a look has found a task. While there are such tasks, every second poll of the sticky queue takes one.
+    /// Records that a sticky poll found a more urgent task in the normal queue, and allows the next check without
+    /// delay. While urgent tasks wait, the sticky queue's polls thus alternate between urgent and sticky tasks.
     pub(super) fn look_again(&mut self, now: i64, sticky: &QueueKey) {
         self.queues.get_mut(sticky).into_iter().for_each(|queue| queue.next_look = now);
     }
 
-    /// Notes the priority of the latest task of a sticky queue.
+    /// Records the priority of a sticky queue's latest task, for [`Core::begin_look`].
     pub(super) fn sticky_served(&mut self, sticky: &QueueKey, priority: i32) {
         self.queues.get_mut(sticky).into_iter().for_each(|queue| queue.last_priority = Some(priority));
     }
 
-    /// Returns the number of tasks that a backlog may load.
+    /// Returns how many tasks one backlog may keep in memory: only a few once the node's buffer is full.
     pub(super) fn tasks_max(&self) -> usize {
         let tasks = self.limits.buffered_per_queue;
         if self.buffered < self.limits.buffered {
@@ -220,17 +259,19 @@ impl Core {
         }
     }
 
+    /// Returns whether backlogs may add lanes. Lanes may fill twice the buffer that tasks may: a task that is left in
+    /// its table keeps its turn, but a lane that is not in memory has none.
     pub(super) fn has_room_for_lanes(&self) -> bool {
         self.buffered < 2 * self.limits.buffered
     }
 
-    /// Returns whether the worker was shut down a moment ago.
+    /// Returns whether the poller's worker announced its shutdown within the last `span::SHUT_DOWN`.
     pub(super) fn is_shut_down(&self, now: i64, namespace_id: &str, poller: &op::Poller) -> bool {
         let worker = (namespace_id.to_owned(), poller.worker_instance_key.clone());
         self.stopped_workers.get(&worker).is_some_and(|&until| until > now)
     }
 
-    /// Checks the limits on queues, of the node and of the namespace.
+    /// Checks that one more queue fits within the node's and the namespace's limits.
     pub(super) fn room_for_queue(&self, key: &QueueKey) -> Result<(), Exhausted> {
         if self.queues.len() >= self.limits.queues {
             Err(Exhausted::Queues)
@@ -241,7 +282,8 @@ impl Core {
         }
     }
 
-    /// Makes room for queues that workers poll. This visits all queues, so it happens at most once a second.
+    /// Drops the queues that nobody polls, to free capacity for a polled queue. This scans all queues, so it runs at
+    /// most once a second.
     fn evict_abandoned(&mut self, now: i64) {
         if self.next_eviction <= now {
             self.next_eviction = now + span::SECOND;
@@ -293,7 +335,9 @@ impl Core {
         self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_some())
     }
 
-    /// Shuts a worker down: ends its polls, now and for a while, and treats its sticky queue as unpolled.
+    /// Handles a worker's shutdown. Its parked polls end, its later polls return empty for `span::SHUT_DOWN`, and tasks
+    /// held for it are returned. Its sticky queue counts as unpolled at once, so that sticky tasks move to the normal
+    /// queue. A reserved poll ends only when its proposal has an outcome.
     pub(super) fn shut_down(&mut self, now: i64, namespace_id: &str, sticky_queue: &str, worker_instance_key: &str) {
         if !worker_instance_key.is_empty() && self.stopped_workers.len() < self.limits.pollers {
             let worker = (namespace_id.to_owned(), worker_instance_key.to_owned());
@@ -330,7 +374,8 @@ impl Core {
         }
     }
 
-    /// Treats these sticky queues as unpolled until their workers poll again: the node they polled is draining.
+    /// Treats these sticky queues as unpolled until their workers poll again, because the node to which the workers
+    /// were connected is draining.
     pub(super) fn forget_polls(&mut self, now: i64, keys: Vec<QueueKey>) {
         for key in keys {
             if self.queues.contains_key(&key) || self.room_for_queue(&key).is_ok() {
@@ -343,8 +388,9 @@ impl Core {
 
     // ---- time ----
 
-    /// Drops expired entries, and the tasks and remote pollers of queues whose home has moved away. Called every
-    /// second.
+    /// Does the housekeeping, once a second and after leader changes. Drops expired entries and unused queues. If a
+    /// queue's home has moved away, drops its backlog and ends the polls that peers registered here, so that they
+    /// follow the home.
     pub(super) fn tick(&mut self, now: i64, is_home: &dyn Fn(&QueueKey) -> bool) {
         self.stopped_workers.retain(|_, until| *until > now);
         let mut moved = Vec::new();
@@ -376,7 +422,7 @@ impl Core {
         }
     }
 
-    /// Returns the time of the next [`Core::wake`] that has something to do.
+    /// Returns when [`Core::wake`] must next be called, if any queue has a timer.
     pub(super) fn next_wake(&self) -> Option<i64> {
         self.due.first().map(|(time, _)| *time)
     }
@@ -413,7 +459,13 @@ impl Core {
         })
     }
 
-    /// Dispatches waiting tasks to parked pollers as far as the rate allows, then pulls those whose turn is near.
+    /// Brings a queue up to date after a change:
+    ///
+    /// * dispatches waiting tasks to parked pollers, as far as the rate limits allow;
+    /// * returns started tasks whose expected poll is overdue;
+    /// * at the home of a polled queue, asks the shard leaders for the queue's lanes or, once the lanes are known, for
+    ///   the tasks that will soon be dispatched;
+    /// * sets the queue's timer for the next rate limit token or overdue task.
     pub(super) fn revisit(&mut self, now: i64, key: &QueueKey) {
         let dispatchable = |queue: &mut Queue| Some((queue.first()?, queue.next(now)?));
         while let Some((poller, next)) = self.queues.get_mut(key).and_then(dispatchable) {
@@ -444,10 +496,12 @@ impl Core {
         }
     }
 
+    /// Removes a parked poller and tells the shell to end its poll with `delivery`.
     pub(super) fn serve(&mut self, now: i64, poller: PollerId, delivery: Delivery) {
         let served = self.remove_poller(now, poller).filter(|parked| parked.source == PollSource::Local);
         if let (Some(parked), Delivery::Task(task)) = (served, &delivery) {
             if let Some(queue) = self.queues.get_mut(&parked.queue) {
+                // The poll's wait counts only until the task became ready, not until it was delivered.
                 let waited = task.ready_time - self.skew - parked.since;
                 queue.expected_polls.count_served(now, &parked.poller, waited);
             }
@@ -461,7 +515,7 @@ impl Core {
     }
 }
 
-/// Brings the node's total up to date with the size of a backlog.
+/// Updates the node's count of buffered tasks and lanes with the current size of this queue's backlog.
 fn recount(total: &mut usize, queue: &mut Queue) {
     let size = queue.backlog.loaded() + queue.backlog.lanes().len();
     *total = *total + size - std::mem::replace(&mut queue.counted, size);

@@ -49,7 +49,8 @@ fn sum(one: QueueLevel, other: &QueueLevel) -> QueueLevel {
 }
 
 impl Core {
-    /// Returns this node's view of a queue, given the tasks in its tables. Times are those of the shards.
+    /// Describes a queue as this node sees it: adds pollers and rates to `levels`, the task counts from the shards that
+    /// this node leads. Reported times are in shard time, so that they compare across nodes.
     pub(super) fn describe(&self, now: i64, key: &QueueKey, mut levels: Levels) -> peer::DescribeQueueResponse {
         let mut view = peer::DescribeQueueResponse { epoch: self.epoch, ..Default::default() };
         if let Some(queue) = self.queues.get(key) {
@@ -68,7 +69,7 @@ impl Core {
 }
 
 impl Matching {
-    /// Describes the queue, merging the views of all nodes that answer.
+    /// Describes the queue, merging the descriptions from all nodes that respond.
     pub async fn describe(&self, queue: &QueueKey) -> QueueInfo {
         let request = peer::DescribeQueueRequest { queue: Some(wire::queue(queue)), polls_only: false };
         let (here, others) =

@@ -1,4 +1,8 @@
-//! Registers pollers parked on this node at the home of their queue.
+//! Registers this node's parked pollers at their queue's home.
+//!
+//! A poller waits in two places at once: locally, for tasks from shards that this node leads, and through a `PollTask`
+//! RPC at the home, for all other tasks. Both places may find a task at the same moment. The task from the home then
+//! goes to another local poller, or is offered again.
 
 use std::time::Duration;
 
@@ -14,7 +18,7 @@ use super::service::{Matching, Registered};
 use super::types::Task;
 use super::wire;
 
-/// Interval for checking where the home is. Known moves are noticed at once.
+/// Interval for checking whether a queue's home has moved, as a fallback to the leader change notifications.
 const HOME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is unreachable, or does not know yet that it is the home.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -46,7 +50,8 @@ impl Matching {
         }
     }
 
-    /// Registers the poller once. Returns when it can be registered again.
+    /// Sends one `PollTask` RPC for the poller. Returns when the RPC has ended and the poller is not reserved, so that
+    /// it can be registered again.
     async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
         let request = self.poll_request(id, poll, deadline.saturating_duration_since(Instant::now()));
         // The spawned task outlives a cancellation, so that it can return a task that the home is already sending.
@@ -59,7 +64,8 @@ impl Matching {
         }
     }
 
-    /// Returns whether the home has sent a task.
+    /// Runs a `PollTask` RPC and delivers its task. On cancellation, asks the home to end the poll and still waits for
+    /// the response, which may carry a task. Returns whether the home sent a task.
     async fn call_home(self, home: u64, id: PollerId, request: Call, mut cancelled: oneshot::Receiver<()>) -> bool {
         if !matches!(cancelled.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
             return false;
@@ -80,7 +86,8 @@ impl Matching {
         true
     }
 
-    /// Takes a task of the normal queue for a poll of a sticky queue, if it is more urgent than the latest sticky task.
+    /// Lets a sticky poll take the normal queue's next task, if that task is more urgent than the sticky queue's latest
+    /// task.
     pub(super) async fn take_urgent(&self, sticky: &Poll, normal_queue: &str) -> Option<Box<Task>> {
         let priority = self.with_inner(|inner, now| inner.core.begin_look(now, &sticky.queue))?;
         let queue = QueueKey { name: normal_queue.into(), ..sticky.queue.clone() };

@@ -1,4 +1,4 @@
-//! Inputs and outputs of the core.
+//! Inputs and outputs of the matching core.
 
 use statemachine::{op, QueueKey};
 
@@ -11,9 +11,9 @@ pub(super) struct PollerId(pub(super) u64);
 /// Where a poll comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PollSource {
-    /// Its worker called this node.
+    /// The worker is connected to this node.
     Local,
-    /// Another node registered it here.
+    /// The worker is connected to another node, which registered the poll here at the queue's home.
     Remote,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Poll {
     pub(super) sticky: bool,
     pub(super) poller: op::Poller,
     pub(super) rate: Option<f64>,
-    /// The poll does not wait, and takes only a task that is more urgent than this priority.
+    /// If set, the poll never waits, and takes only a task that is more urgent than this priority.
     pub(super) more_urgent_than: Option<i32>,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Polled {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
     Ready,
-    /// The task is the first of its lane in a shard, and the home may not know those behind it.
+    /// The task is its lane's first in one shard's ready table. The home may not know the tasks behind it.
     Listed,
     /// The task was dispatched to a poller and came back unstarted.
     Returned,
@@ -61,17 +61,17 @@ pub(super) enum Reason {
 /// Result of offering a task.
 #[derive(Debug, PartialEq)]
 pub(super) enum Offered {
-    /// A parked poller got it.
+    /// A parked poller got the task.
     Taken,
-    /// It waits in the backlog.
+    /// The task was added to the backlog.
     Kept,
-    /// It waits here already, or was dispatched a moment ago.
+    /// The task is already in the backlog, or was dispatched a moment ago.
     Known,
-    /// The home does not remember it. It finds the task in its table later.
+    /// The home did not keep the task in memory, and will read it from its ready table later.
     Full,
     /// Nobody polls this sticky queue.
     Unpolled(Box<Task>),
-    /// No poller of this node takes it, and the queue's home is another node.
+    /// No local poller took the task, so it must be sent to the queue's home on another node.
     Away(Box<Task>),
 }
 
@@ -85,19 +85,20 @@ pub(super) enum Delivery {
     Moved,
 }
 
+/// Work that the matching core leaves to the async shell.
 #[derive(Debug, PartialEq)]
 pub(super) enum Output {
     Serve {
         poller: PollerId,
         delivery: Delivery,
     },
-    /// The leaders are to be asked for these pages, and [`Core::pulled`](super::core::Core::pulled) must follow.
+    /// Fetch these pages from all shard leaders, then call [`Core::pulled`](super::core::Core::pulled).
     Pull {
         queue: QueueKey,
         pages: Vec<Page>,
     },
-    /// The leaders are to be asked for the lanes of the queue, and [`Core::listed`](super::core::Core::listed) must follow.
+    /// Fetch the queue's lanes from all shard leaders, then call [`Core::listed`](super::core::Core::listed).
     List(QueueKey),
-    /// The task was started for an expected poll that did not arrive.
+    /// Return this task to its queue: it was started for an expected poll that did not arrive.
     ReturnTask(Box<Started>),
 }

@@ -1,6 +1,8 @@
-//! Pairs ready tasks with waiting pollers, in memory only. A task lost here is still in the ready table of its shard
-//! and is offered again from there. Matching never proposes an op and never reads a table. A paired task is only a
-//! candidate: the API handler of the poll proposes `StartTask`, and that op decides.
+//! Pairs ready tasks with waiting pollers, in memory only. A task that is lost here is still a row in its shard's ready
+//! table, and is offered again from there. Matching neither proposes ops nor reads tables itself; it asks its
+//! [`TaskSource`] for both. Pairing a task with a poll decides nothing: the poll's API handler proposes `StartTask`,
+//! and only that log entry assigns the task. So pairing a task twice costs a rejected op, but never gives one attempt
+//! to two workers.
 //!
 //! ```text
 //!   api: poll ──► this node: Core ◄── effects: offer (tasks of the shards this node leads)
@@ -10,19 +12,22 @@
 //!               home of the queue: Core: the backlog, ordered by priority, fairness and age
 //! ```
 //!
-//! The home of a queue is the node that leads the shard the queue's name hashes to. Pollers and tasks without a match
-//! on their own node meet there. When a home moves, polls and queries follow it at once, and it reads the backlog anew
-//! (docs/internals/adr/0013-backlogs.md).
+//! A queue's *home* is the node that leads the shard to which the queue's name hashes. Pollers and tasks that find no
+//! match on their own node meet at the home. A poll that finds no task is *parked*: it waits in memory for a task or
+//! its deadline. When a home moves, polls and queries follow at once, and the new home rebuilds the backlog from the
+//! ready tables (docs/internals/adr/0013-backlogs.md).
 //!
-//! Starting a task in the entry of another op saves the `StartTask` (docs/internals/adr/0006-expected-polls.md). Each part answers one question:
+//! A proposal can *reserve* a poll and start a task for it in the proposal's own log entry, which saves the entry for
+//! `StartTask` (docs/internals/adr/0006-expected-polls.md). Four modules implement this, each answering one question:
 //!
 //! * `reservations`: which poll gets the task that a proposal starts?
-//! * `expected_polls`: how many polls that have not arrived yet may be reserved?
+//! * `expected_polls`: how many of a busy worker's future polls may be reserved?
 //! * `overtaking`: which waiting tasks may a proposal start?
-//! * `stranded`: which tasks did a node hold for such polls when it died?
+//! * `stranded`: which tasks did a node hold for future polls when it died?
 //!
-//! [`core`] and the modules it uses (such as `queue` and `backlog`) are synchronous and take the time as an argument.
-//! [`Matching`] is the async shell: it waits, calls peers and keeps deadlines.
+//! The matching core ([`core`] and the modules it uses, such as `queue` and `backlog`) is synchronous and takes the
+//! time as an argument. [`Matching`] is the async shell around it, which waits, sends RPCs to peers and enforces
+//! deadlines.
 
 mod arrivals;
 mod backlog;

@@ -1,4 +1,5 @@
-//! Counts what each namespace uses of this node's matching. Limits on it keep one namespace from starving the others.
+//! Counts each namespace's queues or pollers on this node, for the quotas that keep one namespace from starving the
+//! others.
 
 use std::collections::HashMap;
 

@@ -16,13 +16,13 @@ use super::wire;
 const BATCH_MAX: usize = 256;
 
 impl Matching {
-    /// Offers tasks that became ready on shards led by this node. Never waits. An offer may be lost, so the first task of each lane must
-    /// be offered again while it waits; offering a known task is cheap.
+    /// Offers tasks that became ready on shards that this node leads. Never waits. An offer may be lost, so the caller
+    /// must periodically offer each lane's first task again. Offering a known task is cheap.
     pub fn offer(&self, tasks: Vec<Task>) {
         self.offer_each(tasks, Reason::Ready);
     }
 
-    /// Offers the first tasks of lanes after leaders have changed, so that their homes read the lanes anew.
+    /// Offers each lane's first task after a leader change, which makes the queues' homes read these lanes again.
     pub fn offer_anew(&self, tasks: Vec<Task>) {
         self.offer_each(tasks, Reason::Listed);
     }
@@ -48,7 +48,7 @@ impl Matching {
         }
     }
 
-    /// Queues a message for a peer. Drops it when the queue is full.
+    /// Queues a message for a peer, or drops it if the peer's send queue is full.
     pub(super) fn send_to(&self, node: u64, outgoing: Outgoing) {
         if self.shared.stopped.is_cancelled() {
             return;
@@ -105,7 +105,7 @@ impl Matching {
         }
     }
 
-    /// Offers tasks to another node. Returns one answer per task, or none if the call failed.
+    /// Offers tasks to another node. Returns one result per task, or no results if the RPC failed.
     pub(super) async fn call_offer(&self, node: u64, tasks: &[(Task, Reason)]) -> Vec<WireOffered> {
         let request = peer::OfferTasksRequest {
             node: self.shared.topology.this_node(),
@@ -135,8 +135,8 @@ impl SendQueues {
         Self { capacity, senders: Mutex::default() }
     }
 
-    /// Returns the sender of a peer's queue. If the queue is new, also returns the receiver, which needs a task to read
-    /// it.
+    /// Returns the sender for a peer's send queue. If the queue is new, also returns its receiver, which the caller
+    /// must drain.
     fn get(&self, node: u64) -> (mpsc::Sender<Outgoing>, Option<mpsc::Receiver<Outgoing>>) {
         let mut senders = self.senders.lock();
         if let Some(sender) = senders.get(&node) {

@@ -1,7 +1,8 @@
-//! Limits how far a task that a proposal starts may overtake those that wait.
+//! Limits how far a backlog task may jump the queue when a proposal starts it for an expected poll.
 //!
-//! A proposal can start only tasks of its own shard, and the shards never advance at quite the same pace. Whenever one is too far ahead,
-//! its workers get tasks of the others, each at the price of a log entry. So the limit grows with the time that tasks wait anyway.
+//! A proposal can start only tasks of its own shard, and the backlog's oldest task often belongs to another shard. In
+//! strict order, such tasks would each need a `StartTask` entry of their own. So a proposal may pick a slightly younger
+//! task. The allowance grows with the time that tasks wait anyway.
 
 use statemachine::QueueKey;
 
@@ -9,13 +10,14 @@ use super::backlog::Backlog;
 use super::core::Core;
 use super::types::{span, Task};
 
-/// A task may be younger than the oldest by half of the time that the oldest has waited, within these bounds, ns.
+/// Bounds on how much younger than the backlog's oldest task an overtaking task may be, ns. Within these bounds, the
+/// allowance is half the time that the oldest task has waited.
 const YOUNGER_MIN: i64 = span::SECOND / 20;
 const YOUNGER_MAX: i64 = span::SECOND / 2;
-/// Only so many of the oldest tasks are looked at.
+/// Number of tasks at the head of the backlog that a proposal may choose from.
 const CANDIDATES_MAX: usize = 256;
 
-/// Returns the tasks that may be dispatched now, the oldest first. Queries never are. `time` is the shards' time.
+/// Returns the backlog tasks that a proposal may start, oldest first. Queries are never included. `time` is shard time.
 pub(super) fn candidates(backlog: &Backlog, time: i64) -> impl Iterator<Item = &Task> {
     let oldest = backlog.next_ready_time().unwrap_or(time);
     let youngest = oldest + ((time - oldest) / 2).clamp(YOUNGER_MIN, YOUNGER_MAX);
@@ -24,8 +26,9 @@ pub(super) fn candidates(backlog: &Backlog, time: i64) -> impl Iterator<Item = &
 }
 
 impl Core {
-    /// Returns whether an activity may start eagerly, without passing through its queue. A short backlog does not forbid it: under load,
-    /// the declined activities would keep that backlog from ever ending.
+    /// Returns whether an activity may start eagerly, bypassing its queue. It may not if the queue has a rate limit or
+    /// its tasks have waited for a second. A shorter backlog is tolerated: under load, the declined activities would
+    /// join that backlog and keep it from ever draining.
     pub(super) fn allows_eager(&self, now: i64, key: &QueueKey) -> bool {
         let Some(queue) = self.queues.get(key) else {
             return !self.settings.get(key).is_some_and(|settings| settings.has_rate());

@@ -1,4 +1,4 @@
-//! Answers the calls of other nodes.
+//! Serves the matching RPCs that other nodes send.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::service::{Matching, Registered};
 use super::topology::Lanes;
 use super::wire;
 
-/// Maximum wait of a poll registered by a peer; as long as the longest poll of a client.
+/// Maximum wait of a poll that a peer registers here. It matches the longest poll that a client can make.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Implements the `Matching` service of peer.proto, which is served on the peer port.
@@ -120,7 +120,7 @@ impl MatchingRpc for PeerService {
 }
 
 impl Matching {
-    /// Parks a poller of another node here. If that node drops the call, a task on its way is returned to the queue.
+    /// Parks a poller of another node here. If that node cancels the RPC, an unsent task returns to the queue.
     async fn poll_for_peer(&self, request: peer::PollTaskRequest) -> Result<peer::PollTaskResponse, Status> {
         let queue = wire::queue_from(request.queue)?;
         if self.home_of(&queue) == QueueHome::Elsewhere {

@@ -45,7 +45,7 @@ impl PollerHistory {
         self.by_identity.retain(|_, seen| seen.poller.worker_instance_key != worker_instance_key);
     }
 
-    /// `skew` is added to the times.
+    /// Returns the recent pollers. `skew` converts their last access times from this node's clock to shard time.
     pub(super) fn describe(&self, now: i64, skew: i64) -> Vec<PollerInfo> {
         let describe = |seen: &RecentPoller| {
             let op::Poller { identity, version, deployment, .. } = seen.poller.clone();

@@ -1,4 +1,4 @@
-//! Reads the backlog of a queue from the ready tables of all leaders, for the queue's home.
+//! Reads a queue's backlog into its home, from the ready tables on all shard leaders.
 
 use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
@@ -14,11 +14,11 @@ use super::topology::Lanes;
 use super::types::Task;
 use super::wire;
 
-/// Maximum number of tasks in one answer.
+/// Maximum number of tasks in one `PullTasks` response.
 const TASKS_MAX: usize = 1024;
 
 impl Matching {
-    /// Fetches the tasks whose turn is near.
+    /// Fetches these pages from all shard leaders, and adds their tasks to the backlog.
     pub(super) async fn pull(self, queue: QueueKey, pages: Vec<Page>) {
         let request = peer::PullTasksRequest { pages: pages.iter().map(wire::page).collect(), ..request(&queue) };
         let answers = self.shared.topology.leaders().into_iter().map(|node| self.ask(node, request.clone()));
@@ -47,7 +47,8 @@ impl Matching {
         }
     }
 
-    /// Returns no tasks if the node does not answer, so that it holds up those of the others only once.
+    /// Sends a pull to one shard leader. A failure or timeout counts as an empty result and is not retried, so that an
+    /// unresponsive node delays the other leaders' tasks only once.
     async fn ask(&self, node: u64, request: peer::PullTasksRequest) -> Lanes {
         if node == self.shared.topology.this_node() {
             return timeout(CALL_TIMEOUT, self.read_tables(request))
@@ -63,7 +64,7 @@ impl Matching {
         Lanes { tasks: tasks.collect(), next: response.next.map(Into::into) }
     }
 
-    /// Answers a pull from the tables of the shards that this node leads.
+    /// Serves a pull from the ready tables of the shards that this node leads.
     pub(super) async fn read_tables(&self, request: peer::PullTasksRequest) -> Result<Lanes, Status> {
         let (queue, source) = (wire::queue_from(request.queue)?, &self.shared.source);
         if let Some(from) = request.list_from {
@@ -79,7 +80,8 @@ impl Matching {
     }
 }
 
-/// Nodes of version 0.2.0 and earlier know only this part of a request, and answer with their first tasks.
+/// Returns the fields that every pull request has. Nodes of version 0.2.0 and earlier understand only these, and
+/// respond with the queue's first tasks.
 fn request(queue: &QueueKey) -> peer::PullTasksRequest {
     peer::PullTasksRequest { queue: Some(wire::queue(queue)), max: TASKS_MAX as u32, ..Default::default() }
 }

@@ -21,7 +21,7 @@ pub type QueryAnswer = RespondQueryTaskCompletedRequest;
 
 const STICKY_WINDOW: Duration = Duration::from_nanos(span::STICKY_WINDOW as u64);
 const QUERY_WINDOW: Duration = Duration::from_nanos(span::QUERY_WINDOW as u64);
-/// Shortest wait for a sticky worker after which the run leaves it.
+/// A sticky worker must get at least this long to answer a query before a timeout makes the run drop its sticky queue.
 const STICKY_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Interval for checking whether the sticky worker has gone.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const NO_POLLER_MARGIN: Duration = Duration::from_secs(1);
 /// A query for a worker. The sticky queue is tried first, then the normal queue.
 #[derive(Debug, Clone)]
 pub struct QueryRequest {
-    /// With the time that its worker has to take a task.
+    /// The run's sticky queue, if it has one, and how long the sticky worker may take to pick up a task.
     pub sticky: Option<(QueueKey, Duration)>,
     pub normal: QueueKey,
     /// The query itself. `origin_node`, `id`, `sticky` and `deadline` are set by matching.
@@ -43,7 +43,7 @@ pub struct QueryRequest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// Temporal answers FAILED_PRECONDITION with this text.
+    /// Temporal responds with FAILED_PRECONDITION and this text.
     #[error("no poller seen for task queue recently, worker may be down")]
     NoPoller,
     #[error("the query was not answered in time")]
@@ -74,7 +74,7 @@ impl Matching {
                 // With a short deadline, a timeout does not mean that the worker is gone.
                 QueryOutcome::TimedOut if sticky_wait < STICKY_WAIT_MIN => {}
                 QueryOutcome::TimedOut | QueryOutcome::Unpolled => {
-                    // Spares the next query and the next task the wait for this worker.
+                    // Drop the run's sticky queue, so that its next query or task does not wait for this worker too.
                     self.shared.source.unanswered(task.clone());
                 }
             }
@@ -125,7 +125,8 @@ impl Matching {
         }
     }
 
-    /// Keeps the query in one queue until it is answered, the time is up, or nobody polls the queue and it is sticky.
+    /// Offers the query to one queue, and again whenever the queue's home moves. Returns when the query is answered, at
+    /// `until`, or when the queue is sticky and has no poller.
     async fn query_at(
         &self,
         queue: &QueueKey,
@@ -212,7 +213,7 @@ impl Drop for PendingQuery {
     }
 }
 
-/// Pending queries of this node's callers.
+/// Queries whose clients wait on this node for a worker's answer.
 pub(super) struct Queries {
     limit: usize,
     inner: Mutex<Waiting>,

@@ -17,7 +17,8 @@ const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;
 /// Maximum number of times per second that workers are advised to add pollers.
 const ADVICE_RATE: f64 = 10.0;
 
-/// Whether the home has asked the leaders for the lanes of the queue. Until then it cannot tell whose turn it is.
+/// Progress of a queue's listing, in which the home asks all shard leaders for the queue's lanes. Until the listing is
+/// done, the home cannot tell which task is next, and dispatches only queries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Listing {
     #[default]
@@ -29,16 +30,17 @@ pub(super) enum Listing {
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     home: QueueHome,
-    /// Empty unless this node is the home.
+    /// The waiting tasks. Empty unless this node is the queue's home.
     pub(super) backlog: Backlog,
     pub(super) listing: Listing,
-    /// Earliest time at which the backlog is read anew because a task was gone.
+    /// Earliest time at which dispatching an already deleted task may trigger another reload of the backlog.
     pub(super) next_reload: i64,
-    /// Size of the backlog that the node's total includes.
+    /// The backlog's size as last added to the node's count of buffered tasks and lanes.
     pub(super) counted: usize,
-    /// The latest task from the home on another node left others behind.
+    /// The queue's home on another node had more tasks waiting when it last sent one here. New local tasks must then go
+    /// through the home, so that they do not overtake the waiting ones.
     pub(super) home_has_backlog: bool,
-    /// That task had also waited for a second or more.
+    /// The queue's home on another node has a backlog, and the last task it sent here had waited for a second or more.
     pub(super) home_is_behind: bool,
     pub(super) recent_tasks: RecentTasks,
     pub(super) poller_history: PollerHistory,
@@ -47,23 +49,25 @@ pub(super) struct Queue {
     pub(super) rate_limits: RateLimits,
     /// Limits how often workers are advised to add pollers.
     advice: Option<TokenBucket<i64>>,
-    /// Parked pollers of this node, and those that other nodes registered here. They are served in this order, each set in order of
-    /// arrival.
+    /// Parked pollers: `local` for workers connected to this node, `remote` for polls that other nodes registered here.
+    /// Local pollers are served first, and each set in order of arrival.
     local: BTreeSet<PollerId>,
     remote: BTreeSet<PollerId>,
+    /// Number of this queue's pollers that proposals have reserved. They are in neither `local` nor `remote` meanwhile.
     pub(super) reserved: usize,
     pub(super) expected_polls: ExpectedPolls,
     /// Set for a worker's own sticky queue that was polled on this node.
     pub(super) sticky: bool,
-    /// Of a sticky queue: the priority of its latest task, and the time from which a poll looks for more urgent ones in the normal queue.
+    /// Sticky queues only: the priority of the latest task served.
     pub(super) last_priority: Option<i32>,
+    /// Sticky queues only: the earliest time at which a poll may check the normal queue for a more urgent task.
     pub(super) next_look: i64,
     created: i64,
     last_poll: Option<i64>,
     pub(super) last_use: i64,
     /// The worker of this sticky queue was shut down or its node is draining, and nobody has polled since.
     pub(super) worker_gone: bool,
-    /// Time of the next visit by the core.
+    /// Time at which the matching core's timer revisits this queue.
     pub(super) due: Option<i64>,
 }
 
@@ -83,7 +87,7 @@ impl Queue {
         self.home == QueueHome::Here
     }
 
-    /// Leaves all tasks and lanes to the tables. The next poll has them listed again.
+    /// Drops the backlog's tasks and lanes from memory, except queries. They are listed again when the queue is polled.
     pub(super) fn forget_lanes(&mut self) {
         self.backlog.forget_lanes();
         self.listing = Listing::Due;
@@ -93,13 +97,13 @@ impl Queue {
         (self.backlog, self.listing) = Default::default();
     }
 
-    /// Drops the queries whose callers have given up. `time` is the shards' time.
+    /// Drops the queries whose callers have given up. `time` is shard time.
     pub(super) fn expire_queries(&mut self, time: i64) {
         self.backlog.retain(&LaneKey::QUERIES, |task| task.query.as_ref().is_some_and(|query| time < query.deadline));
     }
 
-    /// Returns whether a new task may go to a poller of this node without passing through the backlog. A rate limit holds for the whole
-    /// queue, so only the backlog applies it.
+    /// Returns whether a new task may go straight to a local poller. It may not if older tasks might be waiting, or if
+    /// the queue has a rate limit, which only the home's backlog can enforce across all nodes.
     pub(super) fn may_skip_backlog(&self) -> bool {
         let nothing_waits = match self.home {
             QueueHome::Here => self.listing == Listing::Done && self.backlog.is_empty(),
@@ -177,7 +181,7 @@ impl Queue {
         self.dispatched.count(now, priority);
     }
 
-    /// Returns the task whose turn it is, if it is loaded and the rate limits allow it now.
+    /// Returns the lane and position of the next task, if that task is loaded and the rate limits allow it now.
     pub(super) fn next(&mut self, now: i64) -> Option<(LaneKey, Place)> {
         if self.backlog.is_empty() || !self.rate_limits.allows(now) {
             return None;
@@ -186,7 +190,7 @@ impl Queue {
         (self.listing == Listing::Done || task.query.is_some()).then(|| (task.lane(), task.place()))
     }
 
-    /// Takes a task out of the backlog to dispatch it. `time` is the shards' time.
+    /// Takes a task out of the backlog to dispatch it. `time` is shard time.
     pub(super) fn take(&mut self, now: i64, time: i64, (lane, place): &(LaneKey, Place)) -> Option<Task> {
         let mut task = self.backlog.take(lane, place)?;
         self.count_dispatched(now, &task);
@@ -195,7 +199,7 @@ impl Queue {
         Some(task)
     }
 
-    /// Returns the pages that are to be pulled for the next `turns`.
+    /// Returns the pages to pull from the ready tables for the next `turns` dispatches, if a pull is due.
     pub(super) fn begin_pull(&mut self, now: i64, turns: usize) -> Vec<Page> {
         self.backlog.begin_pull(turns, &mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))
     }
@@ -234,7 +238,8 @@ impl Queue {
         !self.is_polled(now) && self.expected_polls.is_idle() && !self.backlog.has_lane(&LaneKey::QUERIES)
     }
 
-    /// Leaves the tasks to the tables if no worker has come for them lately, or none may have them.
+    /// Drops the backlog's tasks from memory if no worker has polled lately, or if a rate limit of zero pauses the
+    /// queue. The tasks stay in their ready tables.
     pub(super) fn unload_if_unused(&mut self, now: i64) {
         if self.rate_limits.is_paused() && !self.backlog.is_empty() {
             self.forget_lanes();

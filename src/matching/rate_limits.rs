@@ -1,4 +1,4 @@
-//! Rate limits of a queue and of its fairness keys. The configured limit of a queue overrides the one that its workers
+//! Rate limits for a queue and its fairness keys. A queue's configured limit overrides the limit that its workers
 //! request.
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,7 @@ const KEYS_MAX: usize = 10_000;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Settings {
     rate: Option<f64>,
-    /// Rate of a fairness key of weight 1. Other keys get it times their weight.
+    /// Rate limit for a fairness key with weight 1. Each key's limit is this rate times its weight.
     key_rate: Option<f64>,
     weights: BTreeMap<String, f32>,
 }
@@ -82,8 +82,8 @@ impl RateLimits {
         }
     }
 
-    /// Returns whether a limit exists. It holds for the whole queue, so only the home dispatches tasks of a limited
-    /// queue.
+    /// Returns whether the queue or its fairness keys have a rate limit. A limit applies across all nodes, so only the
+    /// home dispatches a limited queue's tasks.
     pub(super) fn is_limited(&self) -> bool {
         self.queue.is_some() || self.settings.key_rate.is_some()
     }
@@ -93,18 +93,19 @@ impl RateLimits {
         self.settings.rate.or(self.requested) == Some(0.0) || self.settings.key_rate == Some(0.0)
     }
 
-    /// Returns whether the limit of the queue allows a task now.
+    /// Returns whether the queue-wide rate limit allows a task now.
     pub(super) fn allows(&mut self, now: i64) -> bool {
         self.queue.as_mut().is_none_or(|bucket| bucket.has_token(now))
     }
 
-    /// Returns whether the limit of the fairness key allows a task of this lane now. Queries are never delayed.
+    /// Returns whether the lane's per-key rate limit allows a task now. Queries are never delayed.
     pub(super) fn allows_lane(&mut self, now: i64, lane: &LaneKey, weight: f32) -> bool {
         *lane == LaneKey::QUERIES
             || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.has_token(now))
     }
 
-    /// Counts a task against the limits: 1 when it is dispatched, and -1 if it turns out not to exist.
+    /// Charges a task to the rate limits. `count` is 1 for a dispatch, and -1 to refund a task that turned out not to
+    /// exist.
     pub(super) fn count(&mut self, now: i64, task: &Task, count: f64) {
         self.queue.iter_mut().for_each(|bucket| bucket.take(count));
         if task.query.is_none() {

@@ -10,7 +10,7 @@ const SECONDS: usize = 30;
 #[derive(Debug, Default, Clone)]
 pub(super) struct RateMeter {
     counts: [u32; SECONDS],
-    /// The latest second counted.
+    /// The second to which the newest counter belongs.
     last: i64,
 }
 
@@ -45,7 +45,7 @@ impl RateMeter {
     }
 }
 
-/// Rates by priority.
+/// One rate meter for each task priority.
 #[derive(Debug, Default, Clone)]
 pub(super) struct PriorityRates(BTreeMap<i32, RateMeter>);
 

@@ -1,4 +1,5 @@
-//! Tasks dispatched a moment ago. Repeated offers of them are ignored.
+//! Remembers recently dispatched tasks. A task stays in its ready table until its `StartTask` is applied, so a scan or
+//! pull may find it again meanwhile, and it must not be dispatched a second time.
 
 use std::collections::{HashMap, VecDeque};
 

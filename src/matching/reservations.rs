@@ -1,5 +1,23 @@
-//! Reservations: pollers set aside for a proposal that may start a task for them. The poller is either parked here or
-//! expected to arrive (see `expected_polls`).
+//! Reservations: polls that are set aside for a proposal, so that a single log entry both creates a task and starts it.
+//!
+//! Without a reservation, a task needs a second entry: the first makes the task ready, matching pairs it with a poll,
+//! and `StartTask` assigns it. Every replica appends and applies each entry, so the second entry is a large part of a
+//! task's cost. Instead, the shard's leader reserves a poll on its own node before it proposes an op that may create a
+//! task, and names the poller in the proposal. If the op does create a task in that queue, the state machine starts the
+//! task for that poller. The poll is either parked here or expected to arrive shortly (see `expected_polls`).
+//!
+//! Until the proposal has an outcome, a reserved poll gets no other task, because a poll can carry only one. The
+//! reservation then ends in one of four ways:
+//!
+//! * [`Core::fulfil`]: the entry started a task, which goes to the poll.
+//! * [`Core::release`]: the entry started no task, and the poller is parked again.
+//! * [`Core::give_up`]: the proposal was not committed. The poller is parked again, and a backlog task that the
+//!   proposal was to start is offered again.
+//! * [`Core::abandon`]: the outcome is unknown, for example after a leader change. The poll returns empty.
+//!
+//! The client may leave or the reservation may be abandoned before the entry is applied. The task is then started in
+//! the log, but no worker has it. If no other poll can take it, the shell proposes `ReturnTask`, so that the task does
+//! not have to wait for its timeout.
 
 use statemachine::{op, QueueKey, TaskType};
 
@@ -10,7 +28,8 @@ use super::overtaking;
 use super::queue::{Listing, Queue};
 use super::types::{Reservation, Started, Task};
 
-/// The bit of a reservation's id that marks an expected poll. Above it is the node's epoch, below it a counter.
+/// The bit that marks a reservation id as belonging to an expected poll. The 32 bits above it are the process's epoch,
+/// and the bits below it are a counter.
 const EXPECTED: u64 = 1 << 31;
 
 /// A reservation whose proposal has no outcome yet.
@@ -22,10 +41,11 @@ pub(super) struct Reserved {
     waiting: Option<Box<Task>>,
 }
 
+/// The poll that a reservation has set aside.
 #[derive(Debug)]
 pub(super) enum Holder {
     Parked(PollerId),
-    /// The client of the poller left.
+    /// The poller was parked when it was reserved, but its client has left since.
     Gone,
     /// The next poll of this worker, which has not arrived yet.
     Expected(op::Poller),
@@ -44,7 +64,10 @@ impl Reservation {
 }
 
 impl Core {
-    /// Reserves a parked poller of this node, or else an expected poll, for a proposal that may create a task.
+    /// Reserves this node's longest-parked poller, or else an expected poll, for a proposal that may create a task.
+    ///
+    /// A task that starts in the entry that creates it bypasses the backlog, and with it priorities, fairness and rate
+    /// limits. So nothing is reserved while other tasks wait or the queue has a rate limit.
     pub(super) fn reserve(&mut self, now: i64, key: &QueueKey, home: QueueHome) -> Option<Reservation> {
         let id = self.new_reservation_id();
         let queue = self.queues.get_mut(key)?;
@@ -65,7 +88,12 @@ impl Core {
         Some(Reservation { id, queue: key.clone(), poller: parked.poller.clone(), task: None })
     }
 
-    /// Reserves an expected poll for a proposal that starts the first waiting task that `may_start` accepts.
+    /// Reserves an expected poll together with a backlog task, for a proposal that starts the task along with its own
+    /// op.
+    ///
+    /// This saves the `StartTask` entry even when a backlog rules out [`Core::reserve`]. A proposal can start only
+    /// tasks of its own shard, which `may_start` selects, and `overtaking` limits how many older tasks the chosen task
+    /// may pass. The task leaves the backlog at once, so that no other poll gets it meanwhile.
     pub(super) fn reserve_for_waiting(
         &mut self,
         now: i64,
@@ -83,7 +111,7 @@ impl Core {
 
     fn reserve_expected(&mut self, key: &QueueKey, worker: op::Poller, waiting: Option<Box<Task>>) -> Reservation {
         let id = self.new_reservation_id() | EXPECTED;
-        // Each start needs a request id of its own.
+        // The poll has not arrived, so it has no request id yet. Each task start needs a unique one.
         let poller = op::Poller { request_id: format!("{id:016x}"), ..worker.clone() };
         let task = waiting.as_ref().map(|waiting| waiting.task.clone());
         self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker), waiting });
@@ -95,7 +123,8 @@ impl Core {
         (u64::from(self.epoch) << 32) | (self.next_id % EXPECTED)
     }
 
-    /// Releases a reservation of a proposal that was not committed. Returns the waiting task that it should have started.
+    /// Releases a reservation whose proposal was not committed. Returns the backlog task that the proposal was to
+    /// start, if any, which the caller must offer again.
     pub(super) fn give_up(&mut self, now: i64, reservation: u64) -> Option<Task> {
         let waiting = self.reservations.get_mut(&reservation).and_then(|reserved| reserved.waiting.take());
         self.release(now, reservation);
@@ -128,7 +157,8 @@ impl Core {
         None
     }
 
-    /// Removes a reservation from the core, its queue and its poller. Returns `None` if it or its queue is unknown.
+    /// Removes a reservation, and clears it from its queue and its poller. Returns `None` if the reservation or its
+    /// queue is unknown.
     fn remove_reservation(&mut self, reservation: u64) -> Option<Reserved> {
         let reserved = self.reservations.remove(&reservation)?;
         let queue = self.queues.get_mut(&reserved.queue)?;
@@ -143,8 +173,12 @@ impl Core {
         Some(reserved)
     }
 
-    /// Delivers the task that a proposal started for a reservation. If the poller left, another poller of the queue
-    /// gets the task; if there is none on this node, it is returned.
+    /// Delivers the task that an applied entry started for a reservation.
+    ///
+    /// Every replica applies the entry and calls this method, but only the process whose epoch is in the reservation id
+    /// has the poll. Other processes just remember tasks for expected polls, in case the holder dies (see `stranded`).
+    ///
+    /// Returns the task as an error if no poll here can take it. The caller must then return the task to its queue.
     pub(super) fn fulfil(&mut self, now: i64, mut started: Started) -> Result<(), Box<Started>> {
         let epoch = (started.answer.id >> 32) as u32;
         if epoch != self.epoch {
@@ -175,6 +209,9 @@ impl Core {
         Ok(())
     }
 
+    /// Chooses the poll that gets a started task. If the reserved poller's client has left, any local poller of the
+    /// queue will do. A task for an expected poll goes only to the worker named in the proposal: to its parked poll if
+    /// it has one, and otherwise to its next poll, unless the worker or this node is shutting down.
     fn recipient<'r>(&self, now: i64, reserved: &'r Reserved) -> Option<Recipient<'r>> {
         let queue = &self.queues[&reserved.queue];
         match &reserved.holder {
@@ -196,7 +233,8 @@ impl Core {
         }
     }
 
-    /// Starts to drain this node: no polls are expected any more. Returns the sticky queues of its workers.
+    /// Begins this node's shutdown: stops expecting polls and returns all held tasks. Returns the sticky queues of the
+    /// workers connected here, whose homes must be told that these queues are unpolled.
     pub(super) fn drain(&mut self, now: i64) -> Vec<QueueKey> {
         self.draining = true;
         let mut sticky = Vec::new();
@@ -212,8 +250,11 @@ impl Core {
     }
 }
 
-/// Returns whether tasks of a queue may be started for polls that have not arrived. Only the home sees what else these polls are
-/// needed for. An activity that dies with its node waits for its timeout, so it is never held.
+/// Returns whether this queue's tasks may be started for polls that have not arrived yet.
+///
+/// Only a home that has listed its backlog knows whether other tasks need those polls. Only workflow tasks qualify: if
+/// this node dies while holding a task, the next leader cannot tell whether a worker received it. Retrying a workflow
+/// task is harmless, but an activity might run twice, and would have to wait for its timeout instead.
 fn expects_polls(key: &QueueKey, queue: &Queue) -> bool {
     key.task_type == TaskType::Workflow && queue.listing == Listing::Done && !queue.rate_limits.is_limited()
 }

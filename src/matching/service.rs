@@ -1,5 +1,5 @@
-//! The async shell of matching: parks polls, runs the core's timers, executes its outputs. All decisions are the
-//! core's.
+//! The async shell around the matching core. It keeps polls waiting, runs the matching core's timers and executes its
+//! outputs, but makes no matching decisions itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ use super::wire;
 use super::workers::Workers;
 use crate::periodic;
 
-/// Extra time for a poll that is reserved at its deadline to get the outcome of the proposal.
+/// Extra time that a reserved poll waits for its proposal's entry to be applied: beyond the poll's deadline, or after
+/// the proposal's outcome has become unknown.
 const RESERVED_GRACE: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum number of queues in a `ForgetPolls` request.
@@ -48,16 +49,17 @@ pub(super) struct Shared {
     pub(super) queries: Queries,
     pub(super) workers: Workers,
     clock: Clock,
-    /// Runtime for spawned tasks; the core is also called from apply threads, which have none.
+    /// Runtime on which to spawn futures. Matching is also called from Raft apply threads, which are outside any
+    /// runtime.
     runtime: Handle,
     changed: Notify,
-    /// Notifies tasks that wait for a home to move.
+    /// Signals that queue homes may have moved.
     home_moves: watch::Sender<()>,
     draining: CancellationToken,
     pub(super) stopped: CancellationToken,
 }
 
-/// State behind the lock, which is held for a step of the core only and never across an await.
+/// State behind matching's lock. The lock is held for one step of the matching core, and never across an await.
 pub(super) struct Inner {
     pub(super) core: Core,
     pub(super) waiting: HashMap<PollerId, oneshot::Sender<Delivery>>,
@@ -65,7 +67,7 @@ pub(super) struct Inner {
     pub(super) registered: HashMap<(u64, u64), PollerId>,
     /// Set when homes have moved since the last tick.
     moved: bool,
-    /// Wake-up time for which the ticker currently sleeps.
+    /// The matching core's wake-up time that `run_ticks` is currently sleeping towards.
     sleeps_until: Option<i64>,
 }
 
@@ -109,9 +111,9 @@ impl Matching {
         matching
     }
 
-    /// Prepares this node's shutdown: polls of its own clients return empty from now on, and the other nodes learn
-    /// which sticky queues lost their worker. Everything else continues, as this node may still lead shards and be a
-    /// home.
+    /// Prepares this node's shutdown. Polls from directly connected workers return empty from here on, and the other
+    /// nodes learn which sticky queues lost their worker. Everything else continues, because this node may still lead
+    /// shards and be the home of queues.
     pub async fn drain(&self) {
         self.shared.draining.cancel();
         let sticky = self.with_inner(|inner, now| inner.core.drain(now));
@@ -136,7 +138,7 @@ impl Matching {
         });
     }
 
-    /// Reports that a shard has another leader or none, so that homes may have moved. Polls follow them at once.
+    /// Reports that a shard's leader has changed or is unknown, so queue homes may have moved. Polls follow at once.
     pub fn homes_moved(&self) {
         self.with_inner(|inner, now| {
             inner.core.homes_moved(now);
@@ -146,7 +148,8 @@ impl Matching {
         self.shared.changed.notify_one();
     }
 
-    /// Returns a receiver of later moves. Offers may have been lost meanwhile, so [`Matching::offer_anew`] must follow.
+    /// Subscribes to moves of queue homes. A move may lose offers, so a shard leader must call [`Matching::offer_anew`]
+    /// after each move.
     pub fn home_moves(&self) -> watch::Receiver<()> {
         self.shared.home_moves.subscribe()
     }
@@ -231,7 +234,7 @@ impl Matching {
             sticky_queue: sticky_queue.to_owned(),
             worker_instance_key: worker_instance_key.to_owned(),
         };
-        // Nodes that cannot be reached find out by themselves.
+        // Best effort: on an unreachable node, the worker's polls end at their deadline.
         self.call_others(Call::EndWorkerPolls(request)).await;
     }
 
@@ -274,8 +277,9 @@ impl Matching {
         }
     }
 
-    /// Delivers a task that a proposal, of this node or another, started for a reservation. If the poller left, another
-    /// poller that waits here gets the task, or it returns to its queue.
+    /// Handles a task that an applied entry started for a reservation, whichever node proposed the entry. If the
+    /// reservation is this node's, its poll gets the task. If that poll's client has left, another local poller gets
+    /// the task, or the task returns to its queue.
     pub fn fulfil(&self, started: Started) {
         if let Err(started) = self.with_inner(|inner, now| inner.core.fulfil(now, started)) {
             self.give_back_started(*started);
@@ -296,14 +300,15 @@ impl Matching {
         });
     }
 
-    /// Tells the queue's home that a dispatched task no longer existed.
+    /// Tells the queue's home that a dispatched task turned out not to exist, so that the home refunds its rate limit
+    /// token.
     pub(super) fn refund(&self, task: Task) {
         let Some(home) = self.home_elsewhere(&task.queue) else {
             return self.with_inner(|inner, now| inner.core.refund(now, &task));
         };
         let request = peer::RefundTaskRequest { task: Some(wire::task(&task, Reason::Ready)) };
         let matching = self.clone();
-        // A call that is lost only delays the next task.
+        // The RPC is not retried: a lost refund only delays the next task.
         self.shared.runtime.spawn(async move { matching.call(home, Call::RefundTask(Box::new(request))).await });
     }
 
@@ -326,7 +331,7 @@ impl Matching {
         self.shared.clock.now()
     }
 
-    /// Returns the shards' time, which other nodes share.
+    /// Returns shard time: the wall-clock time that ready times use, which is comparable across nodes.
     pub(super) fn time(&self) -> i64 {
         self.shared.topology.time()
     }
@@ -344,7 +349,8 @@ impl Matching {
         self.shared.topology.home(queue).filter(|&home| home != self.shared.topology.this_node())
     }
 
-    /// Runs one step of the core and executes its outputs.
+    /// Runs one step of the matching core under the lock, and executes the step's outputs. Polls get their results
+    /// under the lock; pulls, listings and task returns begin after it is released.
     pub(super) fn with_inner<R>(&self, step: impl FnOnce(&mut Inner, i64) -> R) -> R {
         let mut inner = self.shared.inner.lock();
         let now = self.now();
@@ -366,7 +372,8 @@ impl Matching {
         result
     }
 
-    /// Runs the core's timers: a tick every second, and wake-ups, for example when a rate limit allows the next task.
+    /// Runs the matching core's timers: a tick every second, and wake-ups, for example when a rate limit allows the
+    /// next task.
     async fn run_ticks(self) {
         let mut next_tick = periodic::next(TICK);
         loop {
@@ -403,14 +410,15 @@ impl Matching {
 }
 
 impl Inner {
-    /// Answers polls as the core decided; returns its other outputs.
+    /// Sends each served poller its result, and returns the matching core's other outputs.
     fn flush(&mut self) -> Vec<Output> {
         let mut others = Vec::new();
         for output in self.core.take_outputs() {
             match output {
                 Output::Serve { poller, delivery } => {
                     let sender = self.waiting.remove(&poller).expect("every parked poller has a sender");
-                    // A ticket leaves the waiting list, under this lock, before it drops its receiver.
+                    // The send cannot fail: a `Ticket` removes its sender from `waiting`, under this lock, before it
+                    // drops its receiver.
                     sender.send(delivery).expect("a waiting ticket has its receiver");
                 }
                 other => others.push(other),
@@ -442,7 +450,8 @@ pub(super) enum Registered {
     Parked(Ticket),
 }
 
-/// A parked poller. Dropping the ticket removes the poller from the core and returns a task that arrived meanwhile.
+/// Handle to a parked poller. Dropping the ticket unparks the poller. If a task had already been sent to the poller,
+/// the task goes back to its queue, so a cancelled poll loses nothing.
 pub(super) struct Ticket {
     matching: Matching,
     pub(super) id: PollerId,

@@ -1,7 +1,10 @@
-//! Returns the workflow tasks that a node may have held for expected polls when it died. They would otherwise wait for their timeouts.
+//! Recovers the workflow tasks that a node was holding for expected polls when it died. Such tasks are started in the
+//! log but never reach a worker, so they would otherwise wait for their timeouts.
 //!
-//! Every replica sees these tasks start. The next leader of their shard returns those that are still unanswered, unless the process that
-//! started them is still running. It cannot tell which of them have reached a worker, so those are tried again too.
+//! Every replica applies the entries that start these tasks, and remembers the tasks for a few seconds. When a replica
+//! becomes the shard's leader, it asks all nodes for their process epochs. It then returns to their queues the
+//! uncompleted tasks of processes that did not respond. It cannot tell which of these tasks did reach a worker, so
+//! those are retried too.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,13 +16,14 @@ use super::service::Matching;
 use super::types::{span, Started};
 use super::wire;
 
-/// Time for which a task is remembered, ns: that for which it may be held, and that of an election.
+/// How long a replica remembers a task that another process started for an expected poll, ns: long enough for the hold
+/// timeout plus a leader election.
 const REMEMBERED: i64 = 5 * span::SECOND;
 const TASKS_MAX: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct Held {
-    /// Epoch of the process that holds it.
+    /// Epoch of the server process that holds the task.
     epoch: u32,
     shard: u32,
     started_time: i64,
@@ -40,7 +44,7 @@ impl HeldElsewhere {
         self.0.extend(answer.task.map(|task| Held { epoch, shard, started_time, task }));
     }
 
-    /// Removes and returns the tasks of the shards that this node leads now. `time` is the shards' time.
+    /// Removes and returns the tasks of the shards that this node leads now. `time` is shard time.
     pub(super) fn take_inherited(&mut self, time: i64, leads: impl Fn(u32) -> bool) -> Vec<Held> {
         self.0.retain(|held| time < held.started_time.saturating_add(REMEMBERED));
         let (inherited, others): (VecDeque<_>, _) = self.0.drain(..).partition(|held| leads(held.shard));

@@ -19,7 +19,8 @@ impl UnstartedTask {
         Self { task: Some(task), matching }
     }
 
-    /// Takes the task out for good: `StartTask` was answered, or the query is on its way to the worker.
+    /// Disarms the guard and returns the task. Call this once `StartTask` has an answer, or a query is on its way to
+    /// the worker.
     pub fn done(mut self) -> Task {
         *self.task.take().expect("a task is taken once")
     }
@@ -55,8 +56,8 @@ impl std::fmt::Debug for UnstartedTask {
     }
 }
 
-/// A started task whose answer has not been sent yet. Dropping it returns the task to its queue at once instead of
-/// leaving it to its timeout, unless [`UndeliveredTask::delivered`] was called.
+/// A started task whose poll response has not been sent yet. Unless [`UndeliveredTask::delivered`] was called, dropping
+/// the guard returns the task to its queue at once, instead of leaving the task to time out.
 pub struct UndeliveredTask {
     shard: u32,
     task: Option<TaskRef>,
@@ -68,7 +69,7 @@ impl UndeliveredTask {
         Self { shard, task, matching }
     }
 
-    /// Marks the task as delivered: the answer is being sent.
+    /// Marks the task as delivered: the poll response is being sent.
     pub fn delivered(mut self) {
         self.task = None;
     }

@@ -1,4 +1,4 @@
-//! Interfaces that matching needs to the cluster and to the shards' tables. Implemented by `effects`.
+//! Matching's interfaces to the cluster and to the shards' tables. Implemented by `effects`.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use super::calls::{Call, Reply};
 use super::describe::Levels;
 use super::types::Task;
 
-/// Locates queues and calls other nodes.
+/// Locates queue homes and shard leaders, and sends RPCs to other nodes.
 pub trait Topology: Send + Sync + 'static {
     fn this_node(&self) -> u64;
 
-    /// Returns the shards' time in nanoseconds since the epoch. It may go back when this node's clock is corrected.
+    /// Returns shard time in nanoseconds since the epoch. It may go back when this node's clock is corrected.
     fn time(&self) -> i64;
 
     /// Returns the node that leads the shard the queue hashes to, or `None` while its leader is unknown.
@@ -31,13 +31,14 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns the nodes believed to be up, including this one.
     fn alive_nodes(&self) -> Vec<u64>;
 
-    /// Calls another node, using `matching::send`. Dropping the future cancels the call.
+    /// Sends an RPC to another node, using `matching::send`. Dropping the future cancels the RPC.
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>>;
 }
 
 /// Reads the ready tables of the shards that this node leads, and proposes ops that matching needs.
 pub trait TaskSource: Send + Sync + 'static {
-    /// Returns the first task of at most `max` lanes, in each shard. `from` is empty, or the `next` of the previous answer.
+    /// Lists up to `max` of the queue's lanes, returning each lane's first task in each shard. `from` is empty at
+    /// first, and then the previous result's `next`.
     fn lanes(&self, queue: &QueueKey, from: Vec<u8>, max: usize) -> BoxFuture<'static, Lanes>;
 
     /// Returns the tasks of these pages.
@@ -46,13 +47,13 @@ pub trait TaskSource: Send + Sync + 'static {
     /// Returns the first `max` tasks of the queue. Only homes of version 0.2.0 and earlier ask for this.
     fn first_tasks(&self, queue: &QueueKey, max: usize) -> BoxFuture<'static, Vec<Task>>;
 
-    /// Returns whether this attempt of a workflow task has started, and has no answer yet.
+    /// Returns whether this attempt of a workflow task has started, and its worker has not responded yet.
     fn is_started(&self, shard: u32, task: &TaskRef) -> bool;
 
     /// Proposes to move the task from its sticky queue, which nobody polls, to its normal queue.
     fn unpolled(&self, task: Task);
 
-    /// Proposes that the run leaves its sticky queue, because its worker did not answer a query in time.
+    /// Proposes to reset the run's sticky queue, because its worker did not answer a query in time.
     fn unanswered(&self, query: QueryTask);
 
     /// Proposes `ReturnTask` for a started task whose poller left, when no other poller waits here.
@@ -62,7 +63,7 @@ pub trait TaskSource: Send + Sync + 'static {
     fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, Levels>;
 }
 
-/// Tasks from the ready tables, and where a list of lanes continues.
+/// Tasks read from the ready tables. If a lane listing is incomplete, `next` is the position at which to continue.
 #[derive(Debug, Default)]
 pub struct Lanes {
     pub tasks: Vec<Task>,

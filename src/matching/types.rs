@@ -61,7 +61,8 @@ impl Task {
         Self { priority: 0, ready_time: now, query: Some(Box::new(query)), ..task }
     }
 
-    /// Returns whether the task has been ready for so long that it must come from the ready table, which may hold more.
+    /// Returns whether the task has been ready for a second or more. An offer of such a task must come from a scan of
+    /// the ready table, which may hold more tasks behind it.
     pub(super) fn is_aged(&self, now: i64) -> bool {
         self.query.is_none() && self.ready_time + span::SECOND <= now
     }
@@ -89,7 +90,7 @@ impl Task {
     }
 }
 
-/// What the tasks of a lane have in common. Within a lane, they are dispatched by age.
+/// Identifies a lane: a queue's tasks with one priority and fairness key. Within a lane, the oldest task goes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LaneKey {
     pub priority: i32,
@@ -100,7 +101,7 @@ impl LaneKey {
     pub(super) const QUERIES: Self = Self { priority: 0, fairness_key: String::new() };
 }
 
-/// Position of a task in its lane. Places have the order of the keys in the ready tables.
+/// A task's position in its lane. Positions sort like the keys of the ready tables.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub ready_time: i64,
@@ -125,11 +126,11 @@ pub enum TaskKey {
 /// One long poll of a worker.
 #[derive(Debug, Clone)]
 pub struct PollRequest {
-    /// For a sticky queue its own name, not that of the normal queue.
+    /// The polled queue. For a sticky poll this is the sticky queue, not the normal queue.
     pub queue: QueueKey,
     /// Set for a worker's own sticky queue.
     pub sticky: bool,
-    /// Name of the normal queue that belongs to a sticky one. Empty if the worker does not say it.
+    /// For a sticky poll, the name of the worker's normal queue. Empty if the worker does not send it.
     pub normal_queue: String,
     pub poller: op::Poller,
     /// Activity queues only: `task_queue_metadata.max_tasks_per_second`.
@@ -143,7 +144,7 @@ pub struct Reservation {
     pub id: u64,
     pub queue: QueueKey,
     pub poller: op::Poller,
-    /// A waiting task that the proposal starts for the poller instead.
+    /// If set, the proposal starts this backlog task for the poller, rather than a task that its op creates.
     pub task: Option<op::TaskRef>,
 }
 
@@ -154,7 +155,7 @@ pub struct Started {
     pub answer: op::ReservationAnswer,
     /// Queries delivered to the worker with a workflow task.
     pub queries: BTreeMap<String, WorkflowQuery>,
-    /// As in [`Task`], for a task that had been waiting.
+    /// Advises the worker to add a poller. Like `backlog`, it is set only for a task that came from the backlog.
     pub more_pollers: bool,
     pub backlog: u32,
 }
@@ -164,7 +165,7 @@ impl Started {
         Self { shard, answer, queries, more_pollers: false, backlog: 0 }
     }
 
-    /// Returns the reference that the task token contains.
+    /// Returns the reference to the started workflow or activity task, as it appears in the task token.
     pub fn task(&self) -> Option<&op::TaskRef> {
         let workflow = self.answer.workflow_task.as_ref().and_then(|started| started.task.as_ref());
         workflow.or_else(|| self.answer.activity_task.as_ref().and_then(|started| started.task.as_ref()))
@@ -196,16 +197,17 @@ pub struct Limits {
     pub pollers: usize,
     pub pollers_per_namespace: usize,
     pub pollers_per_queue: usize,
-    /// Tasks and lanes of all backlogs. Beyond it only a few tasks of a queue are loaded, and beyond twice as many only a few lanes.
+    /// Number of tasks and lanes that all backlogs together may keep in memory. Above this number, each queue loads
+    /// only a few tasks; above twice this number, each queue also keeps only a few lanes.
     pub buffered: usize,
     pub buffered_per_queue: usize,
-    /// Messages queued for one peer.
+    /// Capacity of each peer's send queue.
     pub offers_per_peer: usize,
     pub queries: usize,
 }
 
 impl Limits {
-    /// Returns the defaults with other limits for a single namespace.
+    /// Returns the default limits with the given per-namespace quotas.
     pub fn with_namespace_limits(queues_per_namespace: usize, pollers_per_namespace: usize) -> Self {
         Self { queues_per_namespace, pollers_per_namespace, ..Self::default() }
     }
@@ -227,10 +229,10 @@ impl Default for Limits {
     }
 }
 
-/// Durations used by the core, in nanoseconds.
+/// Durations used by the matching core, in nanoseconds.
 pub mod span {
     pub const SECOND: i64 = 1_000_000_000;
-    /// Time for which repeated offers of a dispatched task are ignored. A `StartTask` takes less.
+    /// Time for which repeated offers of a dispatched task are ignored. A `StartTask` normally commits sooner.
     pub const DISPATCH_MEMORY: i64 = 2 * SECOND;
     /// A sticky queue without a poller for this long is considered abandoned (Temporal: stickyPollerUnavailableWindow).
     pub const STICKY_WINDOW: i64 = 10 * SECOND;

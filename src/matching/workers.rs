@@ -1,5 +1,5 @@
 //! Registry of workers that send heartbeats. Each node remembers, in memory, the heartbeats that reached it, and drops
-//! workers that fall silent. Queries ask all nodes and use the latest heartbeat of each worker.
+//! workers that fall silent. A lookup asks all nodes and uses each worker's latest heartbeat.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -17,7 +17,7 @@ use super::types::span;
 const SILENCE_MAX: i64 = 300 * span::SECOND;
 /// Maximum number of workers remembered on one node. At the limit those silent for longest are dropped.
 const WORKERS_MAX: usize = 100_000;
-/// Maximum number of workers in a node's answer.
+/// Maximum number of workers in one node's response.
 const PAGE_MAX: usize = 1000;
 
 /// (namespace id, worker instance key)
@@ -100,7 +100,7 @@ impl Matching {
         merge(self.find_everywhere(request).await, 1).workers.pop()
     }
 
-    /// Returns the workers of the namespace that follow `after`, as known to all nodes that answer.
+    /// Returns the workers of the namespace that follow `after`, as known to all nodes that respond.
     pub async fn workers(&self, namespace_id: &str, after: &str) -> WorkerPage {
         let max = PAGE_MAX as u32;
         let request = peer::FindWorkersRequest {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_heartbeat_of_each_worker_is_kept_apart_by_namespace_until_it_falls_silent() {
+    fn the_latest_heartbeat_is_kept_per_namespace_and_worker_until_it_expires() {
         let workers = Workers::default();
         workers.record(1, "a", vec![heartbeat("w1", "1"), heartbeat("w2", "1")]);
         workers.record(2, "a", vec![heartbeat("w1", "2")]);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_several_nodes_make_one_and_the_latest_heartbeat_counts() {
+    fn merged_pages_keep_the_latest_heartbeat_of_each_worker() {
         let seen = |key, version, at| WireSeen { heartbeat: Some(heartbeat(key, version)), at };
         let here = vec![seen("a", "1", 1), seen("b", "1", 5)];
         let there = vec![seen("b", "2", 9), seen("d", "1", 1), seen("e", "1", 1)];

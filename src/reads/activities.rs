@@ -25,8 +25,8 @@ pub fn resolve(kv: &dyn Kv, namespace_id: &str, activity_id: &str, run_id: &str)
     found.ok_or_else(|| standalone::missing(activity_id).into())
 }
 
-/// Describes an execution, without a token for waiting. As on Temporal 1.31, heartbeat details and the last failure are
-/// always included.
+/// Describes a standalone activity, leaving the long-poll token unset. As on Temporal 1.31, heartbeat details and the
+/// last failure are always included.
 pub fn describe(
     kv: &dyn Kv,
     (key, execution): (RunKey, Execution),
@@ -97,8 +97,8 @@ fn info(execution: Execution, activity: Activity, definition: Definition) -> Act
     }
 }
 
-/// Returns the failure that closed an execution together with its last attempt. Other timeouts, a cancellation and a
-/// termination close it without one.
+/// Returns the last attempt's failure, if that failure also closed the activity. Schedule timeouts, cancellation and
+/// termination close an activity without failing an attempt.
 fn failure_of_last_attempt(execution: &Execution) -> Option<&Failure> {
     let Some(Value::Failure(failure)) = execution.outcome.as_ref()?.value.as_ref() else { return None };
     let ended = match &failure.failure_info {
@@ -113,7 +113,7 @@ fn failure_of_last_attempt(execution: &Execution) -> Option<&Failure> {
 /// The wait before the current attempt. As on Temporal 1.31, it stays visible while the attempt runs.
 struct Retry {
     at: i64,
-    /// 0 if it is not a retry but a start delay.
+    /// The retry interval, or 0 if the wait is a start delay rather than a retry.
     interval: i64,
 }
 
@@ -131,7 +131,7 @@ pub fn outcome(execution: &Execution) -> Option<ActivityExecutionOutcome> {
     execution.outcome.clone()
 }
 
-/// Converts an entry of the list of activities.
+/// Converts an activity's visibility record, which is stored in the form of a workflow's, to its list entry.
 pub fn listed(entry: WorkflowExecutionInfo) -> ActivityExecutionListInfo {
     let execution = entry.execution.clone().unwrap_or_default();
     ActivityExecutionListInfo {

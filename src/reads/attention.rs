@@ -1,4 +1,4 @@
-//! Finds the open workflows of a namespace that make no progress, and groups them by their reason.
+//! Finds a namespace's open workflows that make no progress, and groups them by cause, for the web UI.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::pending::{root_cause, task_failure};
 use super::query::Query;
 use super::records::Records;
 
-/// An activity keeps retrying from this attempt on.
+/// An activity is reported as stuck in retries once it reaches this attempt.
 const RETRYING_ATTEMPT: i32 = 3;
 /// A task that has waited this long may have no worker.
 const WAIT_MIN: i64 = 5 * SECOND;
@@ -22,14 +22,15 @@ const WAIT_MIN: i64 = 5 * SECOND;
 const POLL_AGE_MAX: i64 = 70 * SECOND;
 /// Maximum number of groups in one [`Usage`].
 const GROUPS_MAX: usize = 500;
-/// Number of runs that a group names, and that the groups of one [`Usage`] name together. Further ones are only counted.
+/// Maximum number of runs listed per group, and (`RUNS_MAX`) in all groups of one [`Usage`]. Further runs are only
+/// counted.
 const GROUP_RUNS_MAX: usize = 1000;
 const RUNS_MAX: usize = 10_000;
 const MESSAGE_BYTES_MAX: usize = 300;
-/// Number of quarantines that are read in each shard.
+/// Maximum number of quarantine rows read per shard.
 const QUARANTINES_MAX: usize = 10_000;
 
-/// What the runs of a group have in common, the most serious first.
+/// Why a group's runs are stuck. Variants are ordered from most to least serious.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
     Quarantined,
@@ -55,7 +56,7 @@ pub struct StuckRun {
     pub workflow_type: String,
     /// The innermost cause of the failure, if there is one.
     pub message: String,
-    /// 0 if nothing is tried.
+    /// Attempt number of the failing workflow task or activity; 0 if the run is stuck for another reason.
     pub attempt: i32,
 }
 
@@ -65,18 +66,19 @@ pub struct Group {
     pub runs: Vec<StuckRun>,
 }
 
-/// Each run is in one group.
+/// A namespace's stuck runs, grouped by cause. Each run is in only one group.
 #[derive(Debug, Clone, Default)]
 pub struct Attention {
     pub groups: BTreeMap<Reason, Group>,
     /// True if there are more runs or reasons than could be looked at.
     pub is_partial: bool,
     failing: Usage,
-    /// Waiting tasks count apart. Most of their queues turn out to have workers, and must not crowd out the failures.
+    /// Runs with waiting tasks have separate limits. Most of their queues turn out to have workers, and these runs must
+    /// not crowd out real failures.
     waiting: Usage,
 }
 
-/// How much of the limits one kind of groups has taken.
+/// Number of groups and listed runs that count against one set of limits.
 #[derive(Debug, Clone, Default)]
 struct Usage {
     groups: usize,
@@ -109,7 +111,7 @@ pub fn is_recent_poll(time: i64, now: i64) -> bool {
     now.saturating_sub(time) <= POLL_AGE_MAX
 }
 
-/// Looks at the running workflows of a shard, the newest first, for as long as `in_time` allows.
+/// Adds a shard's stuck workflows to `found`. Examines running workflows newest first, until `in_time` returns false.
 pub fn search(
     rows: &dyn Kv,
     namespace: &state::Namespace,
@@ -149,7 +151,7 @@ fn stuck(info: WorkflowExecutionInfo, message: &str, attempt: i32) -> StuckRun {
     StuckRun { workflow_id: execution.workflow_id, run_id: execution.run_id, workflow_type, message, attempt }
 }
 
-/// Returns the most serious problem of a run, with the message of its failure and the attempt.
+/// Returns a run's most serious problem, with its failure message and attempt number.
 fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, String, i32)>, Fault> {
     let Some(run) = tables::run(rows, key)? else { return Ok(None) };
     if let Some(failure) = task_failure(rows, key, &run)? {
@@ -174,7 +176,8 @@ fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, Strin
     Ok(longest.map(|(_, queue, task_type)| (Reason::NoWorker { queue: queue.clone(), task_type }, String::new(), 0)))
 }
 
-/// Leaves out the ids and amounts in a message: words with a digit, except three digits alone, which are often a status code.
+/// Masks ids and amounts in a failure message, so that similar failures fall into one group. Every word with a digit is
+/// masked, except numbers from 400 to 599, which are often HTTP status codes.
 fn pattern(message: &str) -> String {
     let words = truncate(message, MESSAGE_BYTES_MAX).split_whitespace().map(|word| {
         let core = word.trim_matches(|sign: char| !sign.is_alphanumeric());
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_bounded_and_say_so() {
+    fn exceeding_the_group_limit_marks_the_result_as_partial() {
         let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
         (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
         assert_eq!((found.count(), found.failing.runs, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));

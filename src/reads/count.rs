@@ -21,7 +21,7 @@ use super::search_attributes::type_name;
 type Counts = BTreeMap<i32, i64>;
 
 /// Counts the executions that match a query, grouped by status if the query asks for it. `in_time` returns false once the caller
-/// has left or its time is over.
+/// has disconnected or its deadline has passed.
 pub fn count(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),

@@ -164,7 +164,7 @@ fn extended_info(run: &state::Run) -> WorkflowExecutionExtendedInfo {
     }
 }
 
-/// Returns the time at which the run times out, or would have. Its timeout starts with its first workflow task.
+/// Returns the time at which the run times out, or would have. The run timeout counts from the first workflow task.
 fn run_expiration(run: &state::Run) -> prost_types::Timestamp {
     match (run.run_deadline, run.run_timeout) {
         (0, 0) => YEAR_ONE,

@@ -202,7 +202,7 @@ fn a_running_activity_can_be_cancelled_or_paused() {
 }
 
 #[test]
-fn backoffs_grow_without_bound_but_fit() {
+fn backoffs_saturate_instead_of_overflowing() {
     let policy = RetryPolicy { backoff_coefficient: 10.0, ..Default::default() };
     assert_eq!(backoff(&policy, 1), SECOND);
     assert_eq!(backoff(&policy, 3), 100 * SECOND);

@@ -25,12 +25,12 @@ const PAGE_BYTES_MAX: usize = 2 << 20;
 pub struct Token {
     #[prost(string, tag = "1")]
     pub run_id: String,
-    /// Forwards: the first event of the next page. Backwards: the event after the first one of the next page.
+    /// Reading forwards, the next page starts at this event id. Reading backwards, it starts just below this id.
     #[prost(int64, tag = "2")]
     pub event_id: i64,
 }
 
-/// Makes a request for a history start at this event, instead of the first one.
+/// Request extension with which the web UI starts a history read at this event id instead of the first event.
 #[derive(Debug, Clone, Copy)]
 pub struct FromEvent(pub i64);
 
@@ -38,16 +38,17 @@ pub struct FromEvent(pub i64);
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Request {
     pub workflow_id: String,
-    /// Empty: the current run, or the token's.
+    /// If empty, the page token's run is read, or without a token the workflow's current run.
     pub run_id: String,
     pub page_size: i32,
     /// Return only the event that closed the run.
     pub close_event_only: bool,
-    /// The client finds the next run in that event by itself.
+    /// The client can follow a close event's `new_execution_run_id` to the next run. Other clients need the event
+    /// rewritten as ContinuedAsNew.
     pub follows_next_run: bool,
     /// At the end of an open run's history, wait for new events.
     pub wait: bool,
-    /// Add the events of a transient workflow task; false for the CLI and the UI.
+    /// Add the events of a transient workflow task; false for the CLI and the web UI.
     pub transient: bool,
     /// Return encoded batches instead of a history.
     pub raw: bool,
@@ -68,7 +69,8 @@ pub enum Step {
     Wait { run: RunKey, run_id: String, next_event_id: i64, token: Token },
 }
 
-/// Estimates the size of a page before it is read. The event that closed a run counts as small, as it mostly is.
+/// Estimates a page's size before it is read. A request for only the close event counts as 0, because that event is
+/// usually small.
 pub fn page_bytes(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<usize> {
     if request.close_event_only {
         return Ok(0);

@@ -134,7 +134,7 @@ fn waiting_for_the_close() {
 }
 
 #[test]
-fn of_a_paused_run_the_last_event_is_shown_and_the_close_waited_for() {
+fn a_close_event_read_of_a_paused_run_returns_its_last_event_or_waits() {
     let (mut kv, mut run) = store(&[2, 1], 0);
     run.status = Status::Paused as i32;
     let empty = MemoryKv::default();
@@ -285,7 +285,7 @@ fn raw_pages_are_batches_as_they_are_stored() {
 }
 
 #[test]
-fn of_a_closed_run_the_last_batch_is_raw() {
+fn a_raw_close_event_read_returns_the_last_batch() {
     let (kv, _) = store(&[2, 1, 3], 9);
     let close = Request { close_event_only: true, ..request() };
     assert_eq!(raw_page(&kv, &close), (vec![vec![4, 5, 6]], None));

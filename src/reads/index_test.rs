@@ -206,7 +206,7 @@ fn the_index_finds_the_same_records_as_a_full_scan() {
             let size = 1 + random.below(30) as i32;
             let (mut paged, mut token) = (Vec::new(), Vec::new());
             loop {
-                // Both must accept each other's page tokens.
+                // Indexed and unindexed shards must accept each other's page tokens.
                 let shards = random.of(&[&plain, &indexed, &indexed]);
                 let next = page(shards, size, &token);
                 paged.extend(next.executions);

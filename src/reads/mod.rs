@@ -1,9 +1,9 @@
-//! Answers reads from the tables: history, describe, lists and counts, namespaces. Every function takes one or more consistent
-//! snapshots (`&dyn Kv`, taken by the caller after a read barrier) and returns a response or a Reject. Nothing here writes, waits
-//! or uses the network.
+//! Serves reads from the tables: history, describe, lists and counts, namespaces. Every function takes one or more read
+//! views (`&dyn Kv`, taken by the caller after a read barrier) and returns a response or a Reject. Nothing here writes,
+//! waits or uses the network.
 //!
 //! ```text
-//!   api ─► router.read(shard) ─► snapshot ─┬─► describe      one run's state
+//!   api ─► router.read(shard) ─► read view ┬─► describe      one run's state
 //!                                          ├─► history       pages of events, and the event to wait for at the end
 //!                                          ├─► visibility ◄── query (text → tree → checked filter → evaluator)
 //!                                          │     └─ page, count ─► records ─► plan (uses the index) ─► postings

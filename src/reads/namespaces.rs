@@ -31,8 +31,8 @@ pub fn describe(row: &state::Namespace, cluster_name: &str) -> DescribeNamespace
     }
 }
 
-/// Returns a page of the namespaces that `shows` accepts, ordered by name, and its last name if there are more. `token` is the last
-/// name of the previous page.
+/// Returns a page of the namespaces that `shows` accepts, ordered by name. If more follow, also returns the page's last
+/// name, which is the `token` for the next page.
 pub fn list(
     kv: &dyn Kv,
     page_size: i32,
@@ -61,7 +61,7 @@ pub fn list(
     }
 }
 
-/// Lists the search attributes of a namespace, its own separately from those of every namespace.
+/// Lists a namespace's custom search attributes, and separately the built-in ones that every namespace has.
 pub fn list_search_attributes(row: &state::Namespace) -> ListSearchAttributesResponse {
     let system = SYSTEM.iter().copied().chain(PREDEFINED.iter().map(|(name, kind, _)| (*name, *kind)));
     ListSearchAttributesResponse {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_told_apart() {
+    fn custom_and_system_attributes_are_listed_separately() {
         let mut namespace = row(1, "one", NamespaceState::Registered);
         namespace.search_attributes.insert("Color".into(), 2);
         let listed = list_search_attributes(&namespace);

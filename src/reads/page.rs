@@ -1,7 +1,9 @@
 //! Builds one page of a list from the records of several shards.
 //!
-//! A page ends when it is full, when there are no more records, or when the caller's time is over. Each step reads some rows of
-//! the shard that is furthest behind, until all shards have passed the end of the page, so that none reads far beyond it.
+//! The shards are merged by position in the list. Each step reads a bounded number of rows from the shard that is
+//! furthest behind, until all shards have passed the end of the page, so that no shard reads far beyond it. A page ends
+//! when it is full, when there are no more records, or at the caller's deadline. In the last case it keeps only the
+//! matches before the position that all shards have reached, so that the next page skips nothing.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ pub struct PageRequest<'a> {
     pub size: i32,
     /// Token of the previous page; empty for the first page.
     pub after: &'a [u8],
-    /// Returns false once the caller has left or its time is over.
+    /// Returns false once the caller has disconnected or its deadline has passed.
     pub in_time: &'a dyn Fn() -> bool,
 }
 
@@ -68,7 +70,7 @@ struct Progress<'a> {
 /// First matches in list order: one more than the page holds, which shows whether there is a next page.
 #[derive(Default)]
 struct Found {
-    /// With their sizes.
+    /// The matching records by list position, each with its encoded size.
     matches: BTreeMap<Place, (WorkflowExecutionInfo, usize)>,
     bytes: usize,
 }
@@ -88,7 +90,8 @@ impl Found {
         self.matches.last_key_value().map(|(place, _)| *place)
     }
 
-    /// Returns true if a page of so many entries is full without the last `extra` matches.
+    /// Returns true if the matches, not counting the last `extra`, fill a page: by reaching `entries` or the size
+    /// limit.
     fn is_full_without(&self, extra: usize, entries: usize) -> bool {
         let extra_bytes: usize = self.matches.values().rev().take(extra).map(|(_, bytes)| bytes).sum();
         self.matches.len() >= entries + extra || self.bytes - extra_bytes >= PAGE_BYTES_MAX
@@ -154,7 +157,8 @@ impl Merge<'_> {
         found.is_full_without(1, self.entries) && found.last().is_some_and(|last| last < *place)
     }
 
-    /// Prepares a record for the response: removes attributes that the namespace no longer has, and the totals of an open run.
+    /// Prepares a record for the response. Removes search attributes that were deleted from the namespace and, for an
+    /// open run, the history length, history size, transition count and duration.
     fn shown(&self, mut info: WorkflowExecutionInfo) -> WorkflowExecutionInfo {
         info.memo.get_or_insert_with(Memo::default);
         info.root_execution = info.root_execution.or_else(|| info.execution.clone());

@@ -1,4 +1,4 @@
-//! What a run waits for, beyond DescribeWorkflowExecution: its timers, and why its workflow task fails.
+//! Details of an open run that DescribeWorkflowExecution lacks: its timers, and why its workflow task keeps failing.
 
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -10,18 +10,18 @@ use statemachine::{state, Fault, Kv};
 
 use super::describe::resolve;
 
-/// Number of open steps whose first events are returned.
+/// Maximum number of pending activities, children and timers whose initiating events are returned.
 const FIRST_EVENTS_MAX: usize = 20;
-/// Number of batches at the end of a history in which the failure of a workflow task is looked for.
+/// How many event batches are searched, from the end of the history, for the workflow task's failure.
 const BATCHES_MAX: usize = 200;
 
 #[derive(Debug, Clone, Default)]
 pub struct Pending {
-    /// The earliest first.
+    /// The pending timers, earliest first.
     pub timers: Vec<state::Timer>,
     /// The events that began the oldest open activities, children and timers.
     pub first_events: Vec<HistoryEvent>,
-    /// Present while the workflow task keeps failing.
+    /// The latest recorded workflow task failure, if the task keeps failing.
     pub task_failure: Option<Failure>,
 }
 
@@ -43,7 +43,7 @@ pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str)
 
 /// Returns why the workflow task of a run keeps failing, if it does.
 pub(super) fn task_failure(kv: &dyn Kv, key: RunKey, run: &state::Run) -> Result<Option<Failure>, Fault> {
-    // New events give a failing task its first attempt again.
+    // New events reset a failing task's attempt to 1, so `problem_tasks` is checked as well.
     if !run.task.as_ref().is_some_and(|task| task.attempt > 1 || run.problem_tasks > 1) {
         return Ok(None);
     }

@@ -10,7 +10,8 @@ use super::query::literal::STATUSES;
 use super::query::{has_part, Comparison, Field, Filter, Query, System, DIVISION};
 use super::search_attributes::Value;
 
-/// Maximum number of runs to sort for a condition whose postings are not in list order. With more runs, all records are read.
+/// Maximum number of runs sorted in memory for a range, prefix or substring condition, whose postings are ordered by
+/// value rather than in list order. If more runs match, the index is not used for that condition.
 const SORTED_MAX: usize = 10_000;
 
 /// Runs that may match a condition.
@@ -32,7 +33,8 @@ impl Plan {
         Index { rows, list: *list }.plan(query.filter())
     }
 
-    /// Returns the candidates by status, or all of them under status 0 if the status does not matter and the postings are known.
+    /// Returns the candidate runs for each execution status. If the caller does not group by status (`is_wanted` is
+    /// false) and the plan has postings, returns them as a single group under status 0.
     pub(super) fn by_status(&self, list: &ListId, is_wanted: bool) -> Vec<(i32, Postings)> {
         if let Some(postings) = self.postings.as_ref().filter(|_| !is_wanted) {
             return vec![(0, postings.clone())];
@@ -45,7 +47,8 @@ impl Plan {
         STATUSES.into_iter().map(of).collect()
     }
 
-    /// Returns the plan that reads these places, which are in the order of their values. `None` means too many.
+    /// Returns a plan for these runs, after sorting them into list order. `None` stands for too many runs to sort, and
+    /// gives a plan that reads every record.
     fn of_places(places: Option<Vec<Place>>) -> Self {
         places.map_or(Self::UNKNOWN, |mut places| {
             places.sort_unstable();
@@ -68,7 +71,7 @@ impl Plan {
     }
 }
 
-/// Index of a list on one shard.
+/// One shard's index for one list, such as a namespace's workflows.
 struct Index<'a> {
     rows: &'a dyn Kv,
     list: ListId,
@@ -146,7 +149,8 @@ impl Index<'_> {
         Ok(Plan::of_places(Term::places_in(self.rows, (&self.list, name), range, SORTED_MAX)?))
     }
 
-    /// Covers the condition that hides runs of divisions. It is exact if the namespace has no such runs, which is the usual case.
+    /// Plans the implicit `TemporalNamespaceDivision IS NULL` condition, which hides system workflows. The plan is
+    /// exact if no run has that attribute, which is the usual case.
     fn undivided(&self) -> Result<Plan, Fault> {
         let divided = Term::any(&self.list, DIVISION).places_of_all(self.rows, 0)?;
         Ok(Plan { postings: None, is_exact: divided.is_some() })

@@ -1,12 +1,13 @@
-//! Postings: runs found by the index, in list order.
+//! Iterates over postings, the index entries that name the runs with an attribute value, in list order.
 //!
-//! The only operation is to find the next run from a position on. For an AND of several values, each list skips to the next run
-//! of the others, so the cost depends on the shortest list.
+//! The only operation is to seek the next run at or after a position. An OR takes the earliest next run of its parts.
+//! An AND leapfrogs: each posting list seeks to the run that the previous list found, until all agree, so the cost
+//! depends on the shortest list.
 
 use statemachine::tables::{Place, Term};
 use statemachine::{Fault, Kv};
 
-/// Bounds for the number of positions read ahead. It grows while a list is read without gaps.
+/// Bounds for the number of postings read ahead. The number doubles while most postings are used rather than skipped.
 const AHEAD_MIN: usize = 8;
 const AHEAD_MAX: usize = 1024;
 
@@ -15,7 +16,7 @@ pub(super) const FIRST: Place = [0; 27];
 
 #[derive(Debug, Clone)]
 pub(super) enum Postings {
-    /// Runs that have a value.
+    /// The runs that have one particular attribute value.
     Of(Reader),
     /// A fixed set of runs, in list order.
     Fixed(Vec<Place>),
@@ -27,7 +28,7 @@ pub(super) enum Postings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     Run(Place),
-    /// There is no run before this position; the search stopped there.
+    /// The search ran out of effort at this position, and found no run before it.
     NotBefore(Place),
     End,
 }
@@ -96,7 +97,7 @@ fn next_of_any(parts: &mut Vec<Postings>, rows: &dyn Kv, from: &Place, effort: &
     })
 }
 
-/// Reads the runs of one value, some of them ahead.
+/// Reads the posting list of one attribute value, with read-ahead.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
     term: Term,
@@ -113,7 +114,7 @@ impl Reader {
     fn next(&mut self, rows: &dyn Kv, from: &Place) -> Result<Option<Place>, Fault> {
         self.at += self.ahead[self.at..].iter().take_while(|place| *place < from).count();
         if self.at == self.ahead.len() && !self.is_last {
-            // Read less ahead if most of it was skipped.
+            // Shrink the read-ahead if most of the previous batch was skipped.
             let is_used = self.given * 4 >= self.ahead.len();
             let max = if is_used { (self.ahead.len() * 2).clamp(AHEAD_MIN, AHEAD_MAX) } else { AHEAD_MIN };
             self.ahead = self.term.places(rows, from, max)?;

@@ -31,7 +31,8 @@ impl<'a> Records<'a> {
         Ok(Self { rows, list, query, parts, plan: Plan::of(rows, &list, query)? })
     }
 
-    /// Returns the matches by status, or all of them under status 0, if the index is exact for the query.
+    /// Returns the postings of the matching runs, split by status if `is_wanted`, so that they can be counted without
+    /// reading records. Returns `None` if the index is not exact for the query.
     pub(super) fn by_status(&self, is_wanted: bool) -> Option<Vec<(i32, Postings)>> {
         self.plan.is_exact.then(|| self.plan.by_status(&self.list, is_wanted))
     }
@@ -49,7 +50,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Visits all matches, in list order. Returns false if the time was over before the last one.
+    /// Visits all matches, in list order. Returns false if the deadline passed before the last match.
     pub(super) fn visit_all(&mut self, in_time: &dyn Fn() -> bool, visit: &mut Visit<'_>) -> Result<bool, Fault> {
         let mut from = FIRST;
         while in_time() {
@@ -113,7 +114,8 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Returns the first and last position of open or closed runs with these times, latest first. `None` if there can be none.
+/// Returns the first and last list position of the open or closed runs in this time range, or `None` if the range is
+/// empty. Lists are ordered newest first.
 fn part(closed: bool, times: Times) -> Option<(Place, Place)> {
     let place = |time: i64, run| VisibleKey { list: [0; 16], closed, time, run }.place();
     let first = place(times.to, RunKey { slot: 0, run: [0; 16] });

@@ -21,14 +21,14 @@ use statemachine::{Fault, Kv, Reject};
 
 /// Number of future times in a description.
 const FUTURE_MAX: usize = 10;
-/// Number of recent actions and of future times in a list.
+/// Number of recent actions, and of future action times, in a schedule's list entry.
 const LISTED_MAX: usize = 5;
-/// Number of calendars, intervals and exclusions in a list, of each kind.
+/// Maximum number of calendars, of intervals and of exclusions in a schedule's list entry.
 const LISTED_SPECS_MAX: usize = 10;
 /// Maximum number of times that ListScheduleMatchingTimes returns.
 pub const MATCHING_TIMES_MAX: usize = 1000;
-/// Steps of an entry's budget that the search for the future times of a description may take, and that of a list's entry. Times
-/// that are harder to find are left out.
+/// Work limits for computing a schedule's future action times, in a description and in a list entry. They count the
+/// same steps as a log entry's budget. Times that are not found within the limit are left out.
 const DESCRIBED_STEPS: u64 = 2_000_000;
 const LISTED_STEPS: u64 = 100_000;
 
@@ -111,7 +111,8 @@ pub fn matching_times(
     Ok(ListScheduleMatchingTimesResponse { start_time: found })
 }
 
-/// Returns a specification that is not stored yet in its canonical form, and its next times without jitter.
+/// Previews a schedule spec that is not stored yet: returns its canonical form and its next action times, without
+/// jitter.
 pub fn preview(spec: &ScheduleSpec, now: i64) -> Result<(ScheduleSpec, Vec<i64>), Reject> {
     let spec = spec::canonical(spec).map_err(Reject::invalid_argument)?;
     let times = Times::new(&spec, "").map_err(Reject::invalid_argument)?;
@@ -151,8 +152,8 @@ pub fn list_entries(
     Ok(entries)
 }
 
-/// Returns the entry of a schedule in a list: its visibility record with what changes too often to be stored there. `None`
-/// if the schedule was deleted meanwhile.
+/// Returns a schedule's list entry, which combines its visibility record with fields that change too often to be stored
+/// in that record. Returns `None` if the schedule was deleted meanwhile.
 fn list_entry(
     shards: &[&dyn Kv],
     key: RunKey,

@@ -1,4 +1,5 @@
-//! Types of search attributes, and decoding of their values. The core holds the list of system and predefined attributes.
+//! Search attribute types, and decoding of their values. The state machine defines the system and predefined
+//! attributes.
 //!
 //! System attributes are fields of a run. Predefined ones are stored like custom ones but exist in every namespace. Values are
 //! JSON payloads; their metadata may name a type, but the attribute's own type decides.
@@ -11,7 +12,7 @@ use proto::temporal::api::enums::v1::IndexedValueType as Kind;
 use statemachine::rfc3339;
 pub use statemachine::visibility::attributes::{type_name, PREDEFINED, SYSTEM};
 
-/// Reserved names of Temporal that are not search attributes, and its reserved prefix.
+/// Names that Temporal reserves although they are not search attributes.
 const RESERVED: [&str; 4] = ["NamespaceId", "MemoEncoding", "Memo", "VisibilityTaskKey"];
 pub const RESERVED_PREFIX: &str = "Temporal";
 
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_names_its_own_types() {
+    fn attribute_types_resolve_for_custom_predefined_and_system_names() {
         let custom = BTreeMap::from([("Color".to_owned(), Kind::Keyword as i32), ("Bad".to_owned(), 0)]);
         assert_eq!(kind_of(&custom, "Color"), Some(Kind::Keyword));
         assert_eq!(kind_of(&custom, "BuildIds"), Some(Kind::KeywordList));

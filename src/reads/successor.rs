@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     #[expect(deprecated, reason = "Temporal still fills the failure")]
-    fn a_run_with_a_successor_leads_there() {
+    fn a_close_event_with_a_next_run_becomes_continued_as_new() {
         let next = || "next".to_owned();
         let (result, failure) =
             (Some(Payloads::default()), Some(Failure { message: "no".into(), ..Default::default() }));

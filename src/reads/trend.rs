@@ -13,15 +13,15 @@ use super::records::Records;
 pub const PERIOD: i64 = 10 * MINUTE;
 pub const PERIODS: usize = 36;
 
-/// Numbers for each period, the oldest first.
+/// A namespace's workflow starts, failures and backlog in each of the last `PERIODS` periods, oldest first.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trend {
-    /// Beginning of the first period. The last one contains the present.
+    /// Start time of the first period. The last period contains the current time.
     pub from: i64,
     pub started: [u64; PERIODS],
     /// Runs that failed or timed out.
     pub failed: [u64; PERIODS],
-    /// The most tasks that were seen waiting; absent if nobody looked.
+    /// The largest task backlog sampled in each period; `None` for periods without a sample.
     pub backlog: [Option<u64>; PERIODS],
     /// Starts and failures before this time are incomplete, because there were too many to count.
     pub counted_from: i64,

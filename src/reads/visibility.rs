@@ -2,7 +2,7 @@
 //!
 //! Every shard stores its records in list order, under keys that compare across shards (`VisibleKey`): open runs by start time,
 //! then closed ones by close time, newest first. A page token is the last key read, which gives the position in every shard. A
-//! call may read every record; only its caller's timeout limits it.
+//! request may read every record; only its deadline limits it.
 
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::filter::v1::StartTimeFilter;
@@ -26,7 +26,7 @@ use super::search_attributes::Value;
 /// Maximum and default number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 1000;
 
-/// Lists the executions of a namespace that match a query. `shards` are snapshots of all data shards.
+/// Lists the executions of a namespace that match a query. `shards` are read views of all data shards.
 pub fn list(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),

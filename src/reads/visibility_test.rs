@@ -26,7 +26,7 @@ fn payload(json: &str) -> Payload {
     Payload { data: json.as_bytes().to_vec().into(), ..Default::default() }
 }
 
-/// Run number `n` of `namespace`: closed at `close` seconds, open if that is 0.
+/// Stores run number `n` of `namespace`. The run closed at `close` seconds, or is open if `close` is 0.
 fn put(kv: &mut MemoryKv, namespace: [u8; 16], n: u8, start: i64, close: i64) {
     let status = if close == 0 { Status::Running } else { Status::Completed };
     let attributes = [("Color", "\"red\""), ("Removed", "1"), ("BuildIds", "[]")];
@@ -54,7 +54,7 @@ fn put(kv: &mut MemoryKv, namespace: [u8; 16], n: u8, start: i64, close: i64) {
     kv.write(txn.into_writes());
 }
 
-/// Runs 0..n spread over the shards; every third is closed, the later it started the earlier.
+/// Spreads runs 0..n over `count` shards. Every third run is closed, and runs that started later closed earlier.
 fn shards(count: usize, n: u8) -> Vec<MemoryKv> {
     let mut shards = vec![MemoryKv::default(); count];
     for at in 0..n {
@@ -175,7 +175,7 @@ fn after_the_deadline_a_list_returns_earlier_matches_or_an_error() {
 }
 
 #[test]
-fn entries_show_what_the_namespace_has() {
+fn entries_show_only_registered_search_attributes() {
     let page = list(&snapshots(&shards(2, 4)), (&namespace(), List::Workflows), "", &asked(0, &[])).expect("a page");
     for info in &page.executions {
         let fields = &info.search_attributes.as_ref().expect("attributes").indexed_fields;

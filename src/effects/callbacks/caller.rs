@@ -1,5 +1,5 @@
 //! HTTP client for completion callbacks. Limits the number of concurrent requests, in total and per destination, and
-//! their duration. Interprets answers like Nexus: errors that a retry cannot fix are final.
+//! their duration. Interprets responses as Nexus does: errors that a retry cannot fix are final.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -23,11 +23,11 @@ use super::completion::Completion;
 use crate::config::Callbacks;
 use crate::http_client::HttpClient;
 
-/// Maximum size of an answer that is read.
+/// Maximum number of bytes read from a response body.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of an error message that is stored.
 const MESSAGE_BYTES_MAX: usize = 2000;
-/// Scheme of addresses inside Temporal. They belong to Nexus operations, which are not supported yet.
+/// URL scheme of Temporal-internal callbacks. These belong to Nexus operations, which are not supported yet.
 const OWN_SCHEME: &str = "temporal://";
 
 /// The callback client of a node, shared by all shards.
@@ -182,7 +182,7 @@ pub fn request(completion: &Completion) -> Result<Request<Full<Bytes>>, String> 
     Ok(request)
 }
 
-/// Splits a URL into the URL without user and password, and these.
+/// Removes the `user:password` part from a URL. Returns the remaining URL and the removed part.
 fn without_user(url: &str) -> (String, Option<&str>) {
     let Some((scheme, rest)) = url.split_once("://") else { return (url.to_owned(), None) };
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -192,7 +192,7 @@ fn without_user(url: &str) -> (String, Option<&str>) {
     }
 }
 
-/// Decodes user and password for a Basic authorization header: without escapes, separated by a colon.
+/// Percent-decodes a URL's credentials into the `user:password` form of a Basic authorization header.
 fn unescaped(user: &str) -> Vec<u8> {
     let mut bytes: Vec<u8> = percent_decode_str(user).collect();
     if !user.contains(':') {
@@ -201,7 +201,7 @@ fn unescaped(user: &str) -> Vec<u8> {
     bytes
 }
 
-/// Converts an unsuccessful answer to the error of a Nexus handler, using its body or else its status.
+/// Converts an HTTP error response to a Nexus handler error, using its body or else its status code.
 pub fn failure_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Outcome {
     let answer = headers
         .get(http::header::CONTENT_TYPE)
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_judged_as_nexus_does() {
+    fn error_responses_are_classified_as_in_nexus() {
         let failed = |message: &str, retryable| Outcome::Failed { message: message.into(), retryable };
         assert_eq!(answered(503, &[], "busy"), failed("handler error (UNAVAILABLE)", true));
         assert_eq!(answered(429, &[], ""), failed("handler error (RESOURCE_EXHAUSTED)", true));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_sent_as_a_header() {
+    fn url_credentials_are_extracted_for_basic_auth() {
         assert_eq!(without_user("http://me:p%40ss@h:1/x?y"), ("http://h:1/x?y".to_owned(), Some("me:p%40ss")));
         assert_eq!(without_user("http://h/x@y"), ("http://h/x@y".to_owned(), None));
         assert_eq!(unescaped("me:p%40ss"), b"me:p@ss");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_destination_is_one_however_it_is_spelt() {
+    fn destinations_ignore_case_and_credentials() {
         assert_eq!(normalized("HTTP://me:secret@Example.com:80"), "http://example.com:80");
         assert_ne!(normalized("http://a"), normalized("https://a"));
     }
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_of_an_answer_is_short() {
+    fn stored_error_messages_are_truncated() {
         let Outcome::Failed { message, .. } = Outcome::failed("ä".repeat(5000), true) else { unreachable!() };
         assert_eq!(message.len(), MESSAGE_BYTES_MAX);
     }

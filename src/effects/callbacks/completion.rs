@@ -1,6 +1,6 @@
-//! Builds the HTTP request of a completion callback: the one that completes an operation in the Nexus protocol
-//! (Temporal: common/nexus/nexusrpc/completion.go, GetNexusCompletion). It contains the message of a failure, but not
-//! the reason of a termination.
+//! Builds a completion callback's HTTP request, which completes an operation in the Nexus protocol (Temporal:
+//! common/nexus/nexusrpc/completion.go, GetNexusCompletion). The request includes a failure's message, but not a
+//! termination's reason.
 
 use std::fmt::Write;
 
@@ -24,7 +24,7 @@ const STATE: HeaderName = HeaderName::from_static("nexus-operation-state");
 const START_TIME: HeaderName = HeaderName::from_static("nexus-operation-start-time");
 const CLOSE_TIME: HeaderName = HeaderName::from_static("nexus-operation-close-time");
 const LINK_TYPE: &str = "temporal.api.common.v1.Link.WorkflowEvent";
-/// Headers of the connection and the message framing. A callback's own headers cannot override them.
+/// Connection and message framing headers, which a callback's own headers cannot override.
 const RESERVED_HEADERS: &[&str] = &[
     "connection",
     "content-length",
@@ -39,14 +39,14 @@ const RESERVED_HEADERS: &[&str] = &[
 ];
 const PRODUCT: &str = concat!("everstep/", env!("CARGO_PKG_VERSION"));
 
-/// Request of one callback.
+/// The HTTP request for one completion callback.
 pub struct Completion {
     pub namespace_id: String,
     pub workflow_id: String,
     pub run_id: String,
     pub attempt: i32,
     pub url: String,
-    /// An error means that the request can never be sent.
+    /// The request's headers, or an error if one is invalid, in which case the request can never be sent.
     pub headers: Result<HeaderMap, String>,
     pub body: Bytes,
 }
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_do_not_frame_the_message() {
+    fn callbacks_cannot_override_framing_headers() {
         assert!(["Host", "Content-Length", "transfer-encoding", "TE"].iter().all(|name| is_reserved(name)));
         assert!(["Authorization", "content-type", "X-Host"].iter().all(|name| !is_reserved(name)));
     }

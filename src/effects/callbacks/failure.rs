@@ -9,11 +9,12 @@ use serde_json::{json, Map, Value};
 
 use crate::effects::json::to_json;
 
-/// Maximum size of the encoded details of all levels together. The details of each level repeat its causes.
+/// Maximum total size of the encoded details in a failure chain. Each failure's details repeat all its causes, so the
+/// size would otherwise grow quadratically.
 const DETAILS_BYTES_MAX: usize = 4 << 20;
 
-/// Converts a failure and its causes. Beyond the size limit, the details leave out the causes, which are converted
-/// anyway.
+/// Converts a failure and its causes. Beyond the size limit, `details` omits the causes, which still appear under
+/// `cause`.
 pub fn to_nexus(failure: &Failure) -> Value {
     level(failure, &mut { DETAILS_BYTES_MAX })
 }
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_and_trace_stand_in_the_open() {
+    fn message_and_stack_trace_are_top_level_fields() {
         let info = ApplicationFailureInfo { r#type: "Golden".into(), ..Default::default() };
         let failure = Failure {
             message: "it broke".into(),
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_errors_have_a_form_of_their_own() {
+    fn handler_errors_use_the_nexus_handler_error_type() {
         let info =
             NexusHandlerFailureInfo { r#type: "NOT_FOUND".into(), retry_behavior: Behavior::NonRetryable as i32 };
         let failure = Failure { failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)), ..Default::default() };

@@ -3,7 +3,7 @@
 //! delivery is at least once.
 //!
 //! ```text
-//!   CallbackReady ─► table, some of each destination ─► Caller: permit ─► POST ─► propose SettleCallback
+//!   CallbackReady ─► table, a few per destination ─► Caller: permit ─► POST ─► propose SettleCallback
 //! ```
 
 pub mod caller;
@@ -30,16 +30,16 @@ use crate::cluster::{Router, Target};
 
 /// Number of rows read at a time.
 const PAGE_ROWS: usize = 1024;
-/// Interval of scans of the table. New callbacks also wake the delivery.
+/// Interval between scans of the callback table, in case a new callback's Effect was lost.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout of one proposal of an outcome.
+/// Timeout for proposing a callback's outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay after a failed read or an outcome that was not committed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of requests per shard without a committed outcome.
 const UNDER_WAY_MAX: usize = 1024;
 
-/// Runs while this node leads the shard.
+/// Delivers the shard's pending callbacks. Runs while this node leads the shard.
 pub(super) async fn call_back(shard: u32, router: Arc<Router>, caller: Arc<CallbackCaller>, ready: Arc<Notify>) {
     let mut sender = CallbackSender {
         shard,
@@ -55,7 +55,7 @@ pub(super) async fn call_back(shard: u32, router: Arc<Router>, caller: Arc<Callb
         let caller = sender.caller.clone();
         let released = caller.released();
         tokio::pin!(released);
-        // From here on, no released permit is missed.
+        // Subscribe before acquiring permits, so that a permit released in between still wakes this loop.
         released.as_mut().enable();
         if let Err(fault) = sender.start_requests() {
             tracing::error!(shard, %fault, "cannot read the callbacks");
@@ -76,7 +76,8 @@ struct CallbackSender {
     shard: u32,
     router: Arc<Router>,
     caller: Arc<CallbackCaller>,
-    /// Last destination served when the node ran out of permits. The next scan begins after it.
+    /// The last destination served before the node ran out of permits. The next scan begins after it, so that
+    /// destinations take turns.
     after: Option<String>,
     known: HashSet<CallbackKey>,
     under_way: FuturesUnordered<BoxFuture<'static, CallbackKey>>,
@@ -85,7 +86,7 @@ struct CallbackSender {
 impl CallbackSender {
     /// Starts as many requests as there are permits.
     fn start_requests(&mut self) -> Result<(), Fault> {
-        // No request is sent whose outcome could not be stored.
+        // With a full disk the outcome could not be stored, and the request would be sent again.
         if self.router.disk_is_full() {
             return Ok(());
         }
@@ -165,8 +166,8 @@ async fn deliver(shard: u32, router: &Arc<Router>, key: &CallbackKey, permit: Pe
     settle(shard, router, settlement(completion, key.number, outcome)).await
 }
 
-/// Proposes an outcome until it is committed, as long as this node leads the shard. So a missing quorum does not cause
-/// a second request.
+/// Proposes a callback's outcome until it is committed or this node loses the shard's leadership. Retrying only the
+/// proposal keeps a temporary loss of quorum from repeating the HTTP request.
 async fn settle(shard: u32, router: &Arc<Router>, settle: SettleCallback) -> bool {
     let (namespace_id, workflow_id) = (settle.namespace_id.as_str(), settle.workflow_id.as_str());
     let target = Target::Workflow { namespace_id, workflow_id };

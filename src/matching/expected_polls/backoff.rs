@@ -1,11 +1,13 @@
-//! Pauses the reservation of polls after one did not arrive, because each wrong guess costs a task an attempt.
+//! Pauses the reservation of expected polls after a *miss*, an expected poll that did not arrive. Each miss costs a
+//! workflow task one attempt.
 
 use crate::matching::types::span;
 
-/// Limits of a pause, which doubles with each repeated miss, ns.
+/// Shortest and longest pause after a missed poll, ns. The pause doubles with each repeated miss.
 const PAUSE_MIN: i64 = span::SECOND;
 const PAUSE_MAX: i64 = 3600 * span::SECOND;
-/// A miss is forgotten this long after its pause (ns), or after so many polls that did arrive.
+/// The pause drops back to its minimum once this much time has passed since it ended (ns), or once `FORGET_AFTER_POLLS`
+/// expected polls have arrived.
 const FORGET_AFTER: i64 = 60 * span::SECOND;
 const FORGET_AFTER_POLLS: u32 = 200;
 
@@ -25,7 +27,8 @@ impl Backoff {
         self.arrived_since = self.arrived_since.saturating_add(1);
     }
 
-    /// Begins a pause. Misses during a pause have the same cause, and do not prolong it.
+    /// Records a missed poll and begins a pause. Further misses during the pause have the same cause, and do not
+    /// prolong it.
     pub(super) fn poll_missed(&mut self, now: i64) {
         if self.is_paused(now) {
             return;

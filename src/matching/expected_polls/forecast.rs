@@ -1,8 +1,8 @@
-//! Predicts how often a worker will poll from how often it just did.
+//! Predicts a worker's next polls from its recent poll rate.
 
 use crate::matching::types::span;
 
-/// Polls are counted in windows of this length; each window predicts the next, ns.
+/// Length of the windows in which polls are counted, ns. Each window's count is the forecast for the next window.
 const WINDOW: i64 = span::SECOND / 10;
 /// Minimum number of polls in a window for a worker to count as busy.
 const POLLS_MIN: usize = 4;
@@ -20,7 +20,8 @@ impl Forecast {
         *self = Self { window, polls: self.polls_in(window) + 1, polls_before: self.polls_in(window - 1) };
     }
 
-    /// Returns how many polls may be reserved: as many as came in the last window.
+    /// Returns how many future polls may be reserved: as many as were counted in the previous window, or none if the
+    /// worker is not busy.
     pub(super) fn expected(&self, now: i64) -> usize {
         match self.polls_in(now.div_euclid(WINDOW) - 1) {
             ..POLLS_MIN => 0,

@@ -1,5 +1,10 @@
-//! Starts workflow tasks for polls that have not arrived yet, which saves the log entry of a `StartTask` (docs/internals/adr/0006-expected-polls.md). A
-//! worker that polls dozens of times a second will poll again within milliseconds.
+//! Lets proposals start workflow tasks for polls that have not arrived yet (docs/internals/adr/0006-expected-polls.md).
+//!
+//! Reserving a poll saves the `StartTask` log entry, but under load hardly any poll is parked: an SDK has few pollers,
+//! and they are busy receiving tasks. A worker that polls dozens of times a second will poll again within milliseconds,
+//! though. So a proposal may reserve that *expected poll*, and the started task is *held* in memory until the poll
+//! arrives. If the poll does not arrive, the task is returned and loses an attempt, so the queue backs off from
+//! guessing.
 //!
 //! ```text
 //!  expected ── reserve ─► reserved ── hold ─► held ── take_held ─► the worker's poll has the task
@@ -18,12 +23,13 @@ use self::backoff::Backoff;
 use self::forecast::Forecast;
 use super::types::{span, Started};
 
-/// Maximum wait of a poll that counts as a sign of a busy worker, ns. After a longer one, its next poll may go to another node.
+/// A poll shows that its worker is busy only if it waited at most this long for a task, ns. After a longer wait, the
+/// worker's next poll may go to another node.
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
-/// Maximum number of workers counted per queue. With more workers, none of them is likely to be busy.
+/// Maximum number of workers tracked per queue. If more workers share a queue, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
-/// Time for which a started task is held for the poll, ns. Returning it adds a timeout to its history, so a worker that only pauses
-/// must not cause that.
+/// How long a started task is held for its expected poll, ns. Returning the task adds a timeout event to the workflow's
+/// history, so the hold must outlast a worker's brief pause.
 const HOLD_TIMEOUT: i64 = 2 * span::SECOND;
 
 #[derive(Debug, Default)]
@@ -36,7 +42,7 @@ pub(super) struct ExpectedPolls {
 struct Worker {
     poller: op::Poller,
     forecast: Forecast,
-    /// Number of polls that are reserved for proposals without an outcome.
+    /// Number of this worker's future polls that are reserved by proposals in flight.
     reserved: usize,
     /// Tasks started for polls that have not arrived yet, the oldest first.
     held: VecDeque<HeldTask>,
@@ -59,7 +65,7 @@ impl Worker {
     }
 }
 
-/// Returns whether two polls come from the same worker. Their request ids always differ.
+/// Returns whether two polls come from the same worker. Ignores the request id, which differs for every poll.
 pub(super) fn same_worker(a: &op::Poller, b: &op::Poller) -> bool {
     a.worker_instance_key == b.worker_instance_key
         && a.identity == b.identity
@@ -69,7 +75,8 @@ pub(super) fn same_worker(a: &op::Poller, b: &op::Poller) -> bool {
 }
 
 impl ExpectedPolls {
-    /// Counts a poll of this node that got a task or was reserved for a proposal, after it `waited` so long for the task.
+    /// Counts a local poll towards its worker's forecast, when the poll gets a task or is reserved. `waited` is how
+    /// long the poll had waited, ns.
     pub(super) fn count_served(&mut self, now: i64, poller: &op::Poller, waited: i64) {
         if waited > COUNTED_WAIT_MAX {
             return;
@@ -93,7 +100,8 @@ impl ExpectedPolls {
         self.workers.iter_mut().find(|worker| same_worker(&worker.poller, poller))
     }
 
-    /// Stops expecting polls of a worker that cancelled one: its connection may be broken, and answers to it lost.
+    /// Resets the forecast of a worker that cancelled a poll: its connection may be broken, so responses to it may be
+    /// lost.
     pub(super) fn poll_cancelled(&mut self, poller: &op::Poller) {
         if let Some(worker) = self.find(poller) {
             worker.forecast = Forecast::default();
@@ -110,7 +118,7 @@ impl ExpectedPolls {
         Some(busiest.poller.clone())
     }
 
-    /// Releases a reserved poll of this worker: its proposal has an outcome.
+    /// Releases one of this worker's reserved future polls, once the proposal that reserved it has an outcome.
     pub(super) fn release(&mut self, worker: &op::Poller) {
         self.find(worker).expect("a worker with reserved polls is known").reserved -= 1;
     }
@@ -146,7 +154,8 @@ impl ExpectedPolls {
         self.stop(|poller| poller.worker_instance_key == worker_instance_key)
     }
 
-    /// Stops expecting any polls and returns all held tasks: this node, or the worker of this sticky queue, shuts down.
+    /// Stops expecting any polls and returns all held tasks. Called when this node, or this sticky queue's worker,
+    /// shuts down.
     pub(super) fn stop_all(&mut self, now: i64) -> Vec<Started> {
         let held = self.stop(|_| true);
         if !held.is_empty() {

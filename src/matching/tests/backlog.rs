@@ -1,4 +1,4 @@
-//! The order of a backlog that is larger than the home's memory, and what it costs.
+//! Tests dispatch order and read costs for backlogs that do not fit in the home's memory.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ fn small() -> Bench {
     Bench::new(Limits { buffered_per_queue: ROOM, ..Limits::default() })
 }
 
-/// Adds a task, whose run is named after its key and its time.
+/// Adds a task whose run id is made of its fairness key and ready time.
 fn add(bench: &mut Bench, priority: i32, key: &str, weight: f32) -> String {
     bench.now += 1;
     let run = format!("{key} {}", bench.now);
@@ -26,7 +26,7 @@ fn take(bench: &mut Bench) -> String {
     bench.poll("w").expect("a task waits")
 }
 
-/// Takes tasks, and counts them by their keys.
+/// Dispatches `count` tasks, and counts them by fairness key.
 fn take_by_key(bench: &mut Bench, count: usize) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for _ in 0..count {
@@ -37,7 +37,7 @@ fn take_by_key(bench: &mut Bench, count: usize) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn new_tasks_overtake_neither_older_nor_more_urgent_ones_in_the_table() {
+fn new_tasks_do_not_overtake_older_or_more_urgent_unloaded_tasks() {
     for (old, new) in [(3, 3), (1, 5)] {
         let mut bench = small();
         let waiting: Vec<String> = (0..100).map(|_| add(&mut bench, old, "", 1.0)).collect();
@@ -95,7 +95,7 @@ fn a_changed_weight_holds_for_the_backlog_at_once() {
 }
 
 #[test]
-fn one_task_that_is_gone_has_all_others_forgotten_that_are() {
+fn dispatching_a_deleted_task_reloads_the_backlog() {
     let mut bench = Bench::new(Limits::default());
     let runs: Vec<String> = (0..200).map(|_| add(&mut bench, 3, "", 1.0)).collect();
     let Polled::Task(gone) = bench.try_poll("w", PollSource::Local, None) else { panic!("tasks wait") };
@@ -132,7 +132,7 @@ fn keys_keep_their_turns_while_nobody_polls() {
 }
 
 #[test]
-fn ever_new_keys_do_not_starve_an_old_one() {
+fn a_stream_of_new_keys_does_not_starve_an_old_key() {
     let mut bench = small();
     (0..10).for_each(|_| drop(add(&mut bench, 3, "old", 1.0)));
     let mut old = 0;
@@ -167,7 +167,7 @@ fn a_task_that_arrives_during_a_pull_is_not_forgotten() {
 }
 
 #[test]
-fn an_old_task_tells_that_its_table_has_more() {
+fn offering_an_old_task_pulls_the_rest_of_its_lane() {
     let mut bench = small();
     assert_eq!(bench.dispatched_at_once(), 0);
     bench.table.extend((1..20).map(|time| task(&queue("q"), &time.to_string(), 3, time)));
@@ -212,7 +212,7 @@ fn tasks_that_nobody_polls_for_leave_memory_and_are_found_again() {
 }
 
 #[test]
-fn queues_without_workers_make_room_for_one_that_is_polled() {
+fn unpolled_queues_are_evicted_for_a_polled_queue() {
     let mut bench = Bench::new(Limits { queues_per_namespace: 2, ..Limits::default() });
     bench.park("w", PollSource::Local);
     bench.offer_task(task(&queue("abandoned"), "a", 3, bench.now));
@@ -222,7 +222,7 @@ fn queues_without_workers_make_room_for_one_that_is_polled() {
 }
 
 #[test]
-fn more_keys_than_the_node_has_room_for_take_turns_too() {
+fn keys_take_turns_even_beyond_the_lane_limit() {
     let mut bench = Bench::new(Limits { buffered: 10, buffered_per_queue: 2, ..Limits::default() });
     for key in 0..60 {
         (0..5).for_each(|_| drop(add(&mut bench, 3, &key.to_string(), 1.0)));
@@ -230,7 +230,7 @@ fn more_keys_than_the_node_has_room_for_take_turns_too() {
     bench.pass(1000);
     let mut served = BTreeMap::new();
     for key in (0..60).cycle().take(180) {
-        // The scans of the table go through the keys.
+        // Imitates the leaders' periodic scans, which offer each fairness key's first task in turn.
         let first = bench.table.iter().find(|task| task.fairness_key == key.to_string()).cloned();
         first.map(|task| bench.core.offer(bench.now, task, Reason::Ready, QueueHome::Here));
         served.extend(take_by_key(&mut bench, 1));
@@ -267,7 +267,7 @@ fn eager_activities_overtake_only_tasks_that_have_waited_less_than_a_second() {
     assert_eq!(bench.dispatched_at_once(), 1);
     assert!(allows(&bench));
 
-    // Another node learns it from the tasks that its pollers get.
+    // A node other than the home learns of the backlog from the tasks that the home sends to its pollers.
     for (waited, backlog, allowed) in [(span::SECOND, 1, false), (span::SECOND, 0, true), (0, 1, true)] {
         let poll = Poll { home: QueueHome::Elsewhere, ..poll(&bench.queue, "w") };
         let Ok(Polled::Parked(id)) = bench.core.poll(bench.now, poll) else { panic!("the poll waits") };

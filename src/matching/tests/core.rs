@@ -1,4 +1,4 @@
-//! The synchronous core, step by step.
+//! Tests the matching core on its own, one step at a time.
 
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig, TaskQueueConfig};
@@ -10,7 +10,7 @@ use crate::matching::types::{span, Exhausted, Limits, Started, Task};
 use crate::matching::QueueLevel;
 
 #[test]
-fn the_same_task_waits_once() {
+fn a_task_offered_twice_is_queued_once() {
     let mut bench = Bench::new(Limits::default());
     assert_eq!(bench.offer("a"), Offered::Kept);
     assert_eq!(bench.offer("a"), Offered::Known);
@@ -19,7 +19,7 @@ fn the_same_task_waits_once() {
 }
 
 #[test]
-fn a_task_handed_out_is_known_for_two_seconds() {
+fn offers_of_a_dispatched_task_are_ignored_for_two_seconds() {
     let mut bench = Bench::new(Limits::default());
     bench.offer("a");
     assert_eq!(bench.poll("w").as_deref(), Some("a"));
@@ -39,7 +39,7 @@ fn another_attempt_is_another_task() {
 }
 
 #[test]
-fn first_priority_then_time_of_readiness() {
+fn tasks_are_dispatched_by_priority_then_ready_time() {
     let mut bench = Bench::new(Limits::default());
     for (run, priority, ready) in [("late", 3, 30), ("low", 5, 1), ("early", 3, 10), ("high", 1, 99), ("tie", 3, 30)] {
         assert_eq!(bench.offer_task(task(&queue("q"), run, priority, ready)), Offered::Kept);
@@ -49,7 +49,7 @@ fn first_priority_then_time_of_readiness() {
 }
 
 #[test]
-fn pollers_are_served_in_their_order_those_of_this_node_first() {
+fn pollers_are_served_local_first_then_in_arrival_order() {
     let mut bench = Bench::new(Limits::default());
     let far = bench.park("far", PollSource::Remote);
     let first = bench.park("first", PollSource::Local);
@@ -80,7 +80,7 @@ fn a_task_that_came_back_is_served_at_once() {
 }
 
 #[test]
-fn elsewhere_a_task_meets_only_pollers_of_that_node() {
+fn away_from_the_home_a_task_goes_only_to_local_pollers() {
     let mut bench = Bench::new(Limits::default());
     bench.park("far", PollSource::Remote);
     let fresh = task(&bench.queue, "a", 3, bench.now);
@@ -92,9 +92,9 @@ fn elsewhere_a_task_meets_only_pollers_of_that_node() {
     assert_eq!(bench.served(), [(near, "a".to_owned())]);
 }
 
-/// The clock of the node's machine was an hour ahead, or behind, when the node was started.
+/// The node's wall clock was an hour ahead, or behind, when the node started.
 #[test]
-fn how_long_tasks_wait_is_told_by_the_shards_time() {
+fn task_age_is_measured_in_shard_time() {
     for skew in [-3600, 3600] {
         let mut bench = Bench::new(Limits::default());
         bench.core.skew = skew * span::SECOND;
@@ -125,7 +125,7 @@ fn pollers_are_bounded() {
 }
 
 #[test]
-fn one_namespace_leaves_queues_and_pollers_to_others() {
+fn namespace_quotas_leave_queues_and_pollers_for_other_namespaces() {
     let limits = Limits { queues_per_namespace: 2, pollers_per_namespace: 3, ..Limits::default() };
     let mut bench = Bench::new(limits);
     let poll = |bench: &mut Bench, namespace: &str, name: &str| {
@@ -141,7 +141,8 @@ fn one_namespace_leaves_queues_and_pollers_to_others() {
     assert_eq!(poll(&mut bench, "greedy", "a"), Err(Exhausted::NamespacePollers));
     let Ok(Polled::Parked(id)) = poll(&mut bench, "modest", "c") else { panic!("another namespace has room") };
     assert!(waits(poll(&mut bench, "modest", "c")));
-    // A poller that leaves makes room at once, a queue only once it has been idle for a while.
+    // A poller that leaves frees its share of the quota at once; a queue does so only after it has been idle for a
+    // while.
     bench.core.leave(bench.now, id);
     assert!(waits(poll(&mut bench, "modest", "c")) && waits(poll(&mut bench, "modest", "c")));
     assert_eq!(poll(&mut bench, "modest", "c"), Err(Exhausted::NamespacePollers));
@@ -197,8 +198,8 @@ fn a_worker_shut_down_polls_no_more() {
     assert_eq!(bench.served(), [(other, "b".to_owned())]);
 }
 
-/// Otherwise the poll would last its full minute, and an SDK that relies on the server to end its polls would wait for
-/// it.
+/// If the released poll were parked again, it would last its full minute, and delay the shutdown of an SDK that relies
+/// on the server to end its polls.
 #[test]
 fn a_worker_shut_down_while_its_poll_is_reserved_does_not_wait_again() {
     let mut bench = Bench::new(Limits::default());
@@ -212,7 +213,7 @@ fn a_worker_shut_down_while_its_poll_is_reserved_does_not_wait_again() {
 }
 
 #[test]
-fn a_sticky_poll_that_ends_with_its_worker_does_not_count_as_one() {
+fn a_poll_ended_by_worker_shutdown_leaves_the_sticky_queue_unpolled() {
     let mut bench = Bench::new(Limits::default());
     bench.pass(4_000);
     bench.queue = sticky_queue("sticky");
@@ -261,7 +262,7 @@ fn a_reserved_poller_may_leave() {
 }
 
 #[test]
-fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
+fn a_task_started_for_a_poller_that_left_goes_to_another_poller() {
     let mut bench = Bench::new(Limits::default());
     let first = bench.park("first", PollSource::Local);
     let second = bench.park("second", PollSource::Local);
@@ -272,7 +273,7 @@ fn what_was_started_for_a_poller_that_left_goes_to_another_one() {
 }
 
 #[test]
-fn a_poller_whose_proposal_has_no_outcome_asks_again() {
+fn a_reserved_poll_returns_empty_if_the_proposal_outcome_is_unknown() {
     let mut bench = Bench::new(Limits::default());
     let poller = bench.park("w", PollSource::Local);
     let reserved = bench.reserve(&queue("q")).expect("one waits");
@@ -296,7 +297,7 @@ fn only_a_local_poller_of_a_queue_without_a_rate_is_reserved() {
 }
 
 #[test]
-fn a_queue_that_moved_away_lets_go() {
+fn a_former_home_drops_its_backlog_and_remote_pollers() {
     let mut bench = Bench::new(Limits::default());
     bench.offer("a");
     bench.core.tick(bench.now, &|_| false);
@@ -323,7 +324,7 @@ fn unused_queues_are_forgotten() {
 }
 
 #[test]
-fn a_queue_tells_who_polls_and_how_fast_it_moves() {
+fn a_queue_description_has_its_pollers_and_rates() {
     let mut bench = Bench::new(Limits::default());
     for number in 0..60 {
         bench.offer(&format!("{number}"));
@@ -362,7 +363,7 @@ fn fairness_keys_share_a_queue_by_their_weights() {
 }
 
 #[test]
-fn the_settings_of_a_queue_go_before_what_its_workers_ask_for() {
+fn a_configured_rate_limit_overrides_the_rate_that_workers_request() {
     let mut bench = Bench::new(Limits::default());
     let rate =
         |rate: f32| RateLimitConfig { rate_limit: Some(RateLimit { requests_per_second: rate }), ..Default::default() };
@@ -416,7 +417,7 @@ fn a_queue_that_is_behind_asks_for_more_pollers_but_not_too_often() {
 }
 
 #[test]
-fn a_task_tells_how_many_wait_behind_it() {
+fn a_dispatched_task_carries_the_backlog_size() {
     let mut bench = Bench::new(Limits::default());
     for number in 0..3 {
         bench.offer(&format!("{number}"));

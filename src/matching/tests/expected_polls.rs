@@ -6,8 +6,8 @@ use super::support::Bench;
 use crate::matching::messages::{Delivery, Offered, Output, PollSource, Polled, QueueHome};
 use crate::matching::types::{span, Limits, Reservation, Started};
 
-/// Returns a queue whose worker got this many tasks within the last tenth of a second, each at once, and is not polling
-/// now.
+/// Returns a queue with a busy worker: `polls` of its polls were served without waiting in the last tenth of a second,
+/// and none is parked.
 fn busy(polls: usize) -> Bench {
     let mut bench = Bench::of_workflow_tasks();
     polls_are_served(&mut bench, polls, 0);
@@ -73,7 +73,7 @@ fn no_poll_is_expected_of_a_slow_or_silent_worker() {
     assert_eq!(reserve(&mut bench), None);
 }
 
-/// Such polls are also registered at other nodes, and the next one may arrive there.
+/// A poll that waits is also registered at other nodes, and the worker's next poll may arrive at one of them.
 #[test]
 fn no_poll_is_expected_of_a_worker_whose_polls_have_to_wait() {
     let mut bench = Bench::of_workflow_tasks();
@@ -84,7 +84,7 @@ fn no_poll_is_expected_of_a_worker_whose_polls_have_to_wait() {
 }
 
 #[test]
-fn polls_that_go_along_with_proposals_count_too() {
+fn reserved_polls_count_towards_the_forecast() {
     let mut bench = Bench::of_workflow_tasks();
     for _ in 0..8 {
         bench.park("w", PollSource::Local);
@@ -116,7 +116,7 @@ fn a_started_task_waits_for_a_poll_of_the_same_worker() {
 }
 
 #[test]
-fn a_poll_that_came_before_the_entry_was_applied_gets_it() {
+fn a_poll_that_arrives_before_the_entry_is_applied_gets_the_task() {
     let mut bench = busy(20);
     let expected = reserve(&mut bench).expect("a poll is expected");
     bench.park("another", PollSource::Local);
@@ -127,7 +127,7 @@ fn a_poll_that_came_before_the_entry_was_applied_gets_it() {
 
 /// The poll was reserved for a proposal that created no task, while another proposal reserved the worker's next poll.
 #[test]
-fn a_poll_that_waits_again_gets_the_task_started_for_the_next_one() {
+fn a_released_poll_gets_the_task_held_for_its_worker() {
     let mut bench = busy(20);
     let poller = bench.park("w", PollSource::Local);
     let reserved = reserve(&mut bench).expect("one waits");
@@ -172,7 +172,7 @@ fn a_workflow_task_outlasts_a_pause_of_its_worker() {
 }
 
 #[test]
-fn polls_that_fail_to_come_together_count_as_one_failure() {
+fn simultaneous_missed_polls_count_as_one_miss() {
     let mut bench = busy(20);
     for _ in 0..5 {
         let expected = reserve(&mut bench).expect("a poll is expected");
@@ -187,7 +187,7 @@ fn polls_that_fail_to_come_together_count_as_one_failure() {
     assert!(reserve(&mut bench).is_some(), "the pause was a second");
 }
 
-/// Loses an expected poll, and returns for how many milliseconds no other is expected.
+/// Lets an expected poll fail to arrive, and returns the length of the resulting backoff in milliseconds.
 fn pause_after_a_loss(bench: &mut Bench) -> i64 {
     polls_are_served(bench, 20, 0);
     let expected = reserve(bench).expect("a poll is expected");
@@ -217,7 +217,7 @@ fn the_pause_doubles_unless_most_polls_come() {
     assert_eq!(pause_after_a_loss(&mut bench), 1000);
 }
 
-/// Older SDKs send only the name of the sticky queue.
+/// When a worker shuts down, older SDKs send only its sticky queue's name, not its instance key.
 #[test]
 fn no_poll_is_expected_on_a_sticky_queue_that_is_shut_down() {
     let mut bench = Bench::of_workflow_tasks();

@@ -1,4 +1,4 @@
-//! Tests of matching: the synchronous core by itself, and the shell with three nodes in one process.
+//! Tests the matching core by itself, and the async shell with three nodes in one process.
 
 mod backlog;
 mod core;

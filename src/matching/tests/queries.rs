@@ -100,7 +100,7 @@ async fn a_query_falls_back_to_the_normal_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_leaves_a_worker_that_had_time_to_answer() {
+async fn a_query_timeout_resets_the_sticky_queue_only_after_a_long_enough_wait() {
     let cluster = cluster(Limits::default());
     for (seconds, left) in [(1, 0), (10, 1), (60, 1)] {
         let silent = cluster.nodes[0].clone();
@@ -116,7 +116,7 @@ async fn a_run_leaves_a_worker_that_had_time_to_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_without_a_worker_says_so() {
+async fn a_query_without_a_worker_fails_with_no_poller() {
     let cluster = cluster(Limits::default());
     let begun = Instant::now();
     assert_eq!(cluster.nodes[2].query(query(None, 10)).await, Err(QueryError::NoPoller));

@@ -85,7 +85,7 @@ fn a_rate_of_zero_stops_dispatch() {
 }
 
 #[test]
-fn the_next_task_of_a_tiny_rate_may_lie_beyond_all_times() {
+fn a_tiny_rate_does_not_overflow_the_next_dispatch_time() {
     let mut bench = Bench::new(Limits::default());
     ["a", "b"].into_iter().for_each(|run| drop(bench.offer(run)));
     let polled = [(); 2].map(|()| bench.try_poll("w", PollSource::Local, Some(1e-10)));

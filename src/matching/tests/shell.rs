@@ -122,7 +122,7 @@ async fn pollers_follow_the_home() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_does_not_fit_is_pulled_later() {
+async fn tasks_that_do_not_fit_in_memory_are_pulled_later() {
     let cluster = cluster(Limits { buffered_per_queue: 4, ..Limits::default() });
     let q = queue("q");
     let tasks: Vec<Task> = (0..10).map(|number| task(&q, &format!("{number}"), 3, FRESH + number)).collect();
@@ -166,7 +166,7 @@ async fn a_worker_shut_down_ends_its_polls_everywhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_about_to_leave_ends_its_polls_but_still_brings_its_tasks() {
+async fn a_draining_node_ends_its_polls_but_still_offers_its_tasks() {
     let cluster = cluster(Limits::default());
     let third = cluster.nodes[2].clone();
     let polling = tokio::spawn(async move { take(&third, &queue("q"), "w", 60).await });
@@ -265,7 +265,7 @@ async fn tasks_that_no_longer_exist_use_up_no_rate_on_any_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_workers_last_word_is_found_wherever_clocks_were_wrong() {
+async fn the_latest_worker_heartbeat_wins_despite_wrong_clocks_at_startup() {
     for wrong in [[3600, 0, 0], [0, 0, -3600]] {
         let cluster = cluster_started_at(Limits::default(), wrong);
         for (node, word) in [(0, "first"), (2, "last")] {

@@ -21,11 +21,11 @@ use crate::matching::{LaneKey, Limits, Matching, PollResult, Reservation, Starte
 
 const SHARDS: usize = 3;
 const WORKERS: usize = 4;
-/// Time for which a task may be overtaken because it, or news of it, is on its way between nodes.
+/// How long a task may be overtaken while it, or its offer, is in transit between nodes.
 const IN_TRANSIT: i64 = SECOND / 10;
-/// The same for a task whose offer may have been lost.
+/// How long a task may be overtaken if its offer may have been lost.
 const AFTER_LOSS: i64 = 4 * SECOND;
-/// Age by which a task that starts along with an answer may be younger than the oldest.
+/// How much younger than the oldest waiting task a task may be, if it starts in the entry that completes another task.
 const YOUNGER: i64 = SECOND / 2;
 /// Time after an episode of faults until the order is checked again.
 const RECOVERY: i64 = 4 * SECOND;
@@ -47,13 +47,13 @@ struct State {
     random: StdRng,
     /// Index of the node that leads each shard.
     leaders: [usize; SHARDS],
-    /// The reference queue, by run.
+    /// The model against which dispatch order is checked: all waiting tasks, by run id.
     waiting: BTreeMap<String, Waiting>,
     /// Tasks that no worker has got yet.
     undelivered: BTreeSet<String>,
-    /// Turns that the second lane has had while the first has been waiting for its own.
+    /// For each pair of lanes, the turns that the second lane has had while the first was waiting for a turn.
     passed: BTreeMap<(LaneKey, LaneKey), f32>,
-    /// End of the latest faults; the greatest time while they last.
+    /// Time at which the latest fault episode ended; the maximum value during an episode.
     calm_since: i64,
     created: usize,
     is_over: bool,
@@ -72,7 +72,7 @@ impl World {
         &self.cluster.nodes[self.state.borrow().leaders[shard]]
     }
 
-    /// Creates a task as an entry does: started for a reserved poll, or else as a row that is offered.
+    /// Creates a task as a log entry would: either started for a reserved poll, or as a ready row that is then offered.
     async fn create(&self) {
         let (shard, priority, key) =
             (self.below(SHARDS), [2, 3, 3, 3, 4][self.below(5)], self.below(1 + self.seed as usize % 7));
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// Commits a worker's answer, which starts a waiting task of its shard.
+    /// Simulates the entry for a completed workflow task, which also starts a waiting task of the same shard.
     async fn answer(&self) {
         let shard = self.below(SHARDS);
         let is_here =
@@ -187,7 +187,7 @@ impl World {
                     .offer(first.into_iter().filter(|task| task.is_aged(self.cluster.time())).collect()),
             }
         }
-        // A task that was started for a poll that never came is tried again in a real shard.
+        // A real shard would retry a task that was started for a poll that never came.
         for task in self.cluster.tables.iter().flat_map(|table| std::mem::take(&mut *table.returned.lock())) {
             assert!(self.state.borrow_mut().undelivered.remove(&task.run_id), "seed {}: {task:?} was given", self.seed);
         }

@@ -1,4 +1,4 @@
-//! Helpers for the tests of matching: short constructors of tasks and pollers, and a core with its own clock.
+//! Helpers for the tests of matching: short constructors of tasks and pollers, and a matching core with a fake clock.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ pub(super) fn pages_of<'t>(tasks: impl Iterator<Item = &'t Task>, queue: &QueueK
     merge_pages(pages, tasks).into_iter().flatten().collect()
 }
 
-/// The core of a home, with its own clock and a ready table that answers at once.
+/// The matching core of a queue's home, with a fake clock and a ready table that responds at once.
 pub(super) struct Bench {
     pub(super) core: Core,
     pub(super) now: i64,
@@ -89,7 +89,7 @@ impl Bench {
         Self { queue: sticky_queue("q"), ..Self::new(Limits::default()) }
     }
 
-    /// Starts the dispatched tasks, and answers the requests for others.
+    /// Removes dispatched tasks from the ready table, and serves the matching core's pulls and listings.
     fn settle(&mut self) {
         loop {
             let (core, now) = (&mut self.core, self.now);
@@ -134,7 +134,8 @@ impl Bench {
     }
 
     pub(super) fn offer_task(&mut self, task: Task) -> Offered {
-        // Tests give tasks any ready time, also in queues that are not in use yet.
+        // Create the queue first: tests use arbitrary ready times, and an old task would not bring its queue into
+        // memory.
         if self.core.room_for_queue(&task.queue).is_ok() {
             self.core.queue(self.now, &task.queue);
         }
@@ -161,7 +162,7 @@ impl Bench {
 
     pub(super) fn try_poll(&mut self, identity: &str, source: PollSource, rate: Option<f64>) -> Polled {
         let poll = Poll { source, rate, ..poll(&self.queue, identity) };
-        // A poll that takes nothing has the backlog read, so that the next one need not wait for that.
+        // A poll that can take no task triggers the listing of the backlog, so that the real poll finds it loaded.
         self.core.poll(self.now, Poll { more_urgent_than: Some(0), ..poll.clone() }).expect("within the limits");
         self.settle();
         let polled = self.core.poll(self.now, poll).expect("within the limits");

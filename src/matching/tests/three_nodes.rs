@@ -22,7 +22,7 @@ use crate::matching::{
     TaskSource, Topology,
 };
 
-/// A node that never answers.
+/// Id of a node that never responds.
 pub(super) const FROZEN: u64 = 9;
 
 pub(super) struct Net {
@@ -66,7 +66,7 @@ impl Topology for View {
         Some(self.net.home.load(Ordering::SeqCst))
     }
 
-    /// The home leads the shards of started tasks.
+    /// In these tests, the queues' home leads every shard.
     fn leader_of(&self, _: u32) -> Option<u64> {
         Some(self.net.home.load(Ordering::SeqCst))
     }
@@ -88,7 +88,7 @@ impl Topology for View {
         async move {
             net.carry().await?;
             let matching = found.ok_or_else(|| tonic::Status::unavailable("no such node"))?;
-            // As on a network, the call ends at the server when the client drops it.
+            // As on a network, the RPC ends at the server when the client drops it.
             let reply = answer(PeerService::new(matching), call).await;
             net.carry().await.and(reply)
         }
@@ -212,7 +212,7 @@ impl Cluster {
         self.nodes.iter().for_each(Matching::homes_moved);
     }
 
-    /// Returns the shards' time.
+    /// Returns shard time.
     pub(super) fn time(&self) -> i64 {
         self.nodes[0].time()
     }
@@ -236,7 +236,7 @@ pub(super) fn request(queue: &QueueKey, identity: &str, seconds: u64) -> PollReq
     }
 }
 
-/// Polls and takes the task for good.
+/// Polls for a task and marks it as started, so that it does not return to the queue.
 pub(super) async fn take(matching: &Matching, queue: &QueueKey, identity: &str, seconds: u64) -> Option<String> {
     match matching.poll(request(queue, identity, seconds)).await.expect("within the limits") {
         PollResult::Task(task) => Some(task.done().task.run_id),

@@ -1,4 +1,4 @@
-//! Waiting tasks that start along with the answers of a worker.
+//! Tests backlog tasks that start in the log entry that completes another workflow task.
 
 use statemachine::op;
 

@@ -67,7 +67,7 @@ pub(super) enum Operator {
     NotRegexp,
     StartsWith,
     NotStartsWith,
-    /// Not part of Temporal's language.
+    /// An Everstep extension, which Temporal's query language lacks.
     Contains,
 }
 

@@ -85,7 +85,7 @@ pub(super) struct Checker<'n> {
     pub(super) names_division: bool,
 }
 
-/// Attribute of runs that only queries naming it can find.
+/// Search attribute that hides a run from all queries except those that name this attribute.
 pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
 
 impl<'n> Checker<'n> {
@@ -149,7 +149,8 @@ impl<'n> Checker<'n> {
             (Kind::KeywordList, Operation::Compare(Comparison::Equal | Comparison::NotEqual)) => true,
             (Kind::KeywordList, Operation::In { .. }) => true,
             (Kind::KeywordList, _) => false,
-            // Temporal compares with its stored text of the time, whose format clients cannot know.
+            // Temporal would match the prefix against its stored text form of the time, whose format clients cannot
+            // know.
             (Kind::Datetime, Operation::StartsWith { .. }) => false,
             _ => true,
         };

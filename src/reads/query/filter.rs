@@ -75,11 +75,11 @@ pub(crate) enum Filter {
     In(Field, Vec<Value<'static>>),
     Between(Field, Value<'static>, Value<'static>),
     StartsWith(Field, String),
-    /// The value contains this text, in upper or lower case.
+    /// The value contains this text, ignoring case.
     HasPart(Field, String),
-    /// The keyword list contains one of these.
+    /// The keyword list contains at least one of these keywords.
     Contains(Field, Vec<String>),
-    /// The text contains one of these words, in upper or lower case.
+    /// The text contains at least one of these words, ignoring case.
     HasWord(Field, Vec<String>),
 }
 
@@ -136,7 +136,8 @@ fn all(parts: &[Filter], record: &Record<'_>, decisive: bool) -> Option<bool> {
     outcome
 }
 
-/// Returns `None` if no literal equals the value and some have a type that cannot be compared.
+/// Evaluates `IN`. The result is unknown (`None`) if no literal equals the value and some literal has an incomparable
+/// type.
 fn is_one_of(value: &Value<'_>, literals: &[Value<'static>]) -> Option<bool> {
     let mut comparable = true;
     for literal in literals {

@@ -156,7 +156,7 @@ const RESERVED: &[&str] = &[
     "where",
 ];
 
-/// Longest first, so that `<=` is not read as `<`.
+/// Operators and punctuation, longest first, so that `<=` is not read as `<`.
 const SYMBOLS: &[&str] = &[
     "<=>", "->>", "&&", "||", "<>", "<<", "<=", ">=", ">>", "!=", "->", "=", ",", ";", "(", ")", "+", "-", "*", "/",
     "%", "^", "~", "&", "|", "<", ">", "!", ".",

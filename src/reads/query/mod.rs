@@ -92,7 +92,8 @@ impl Query {
         Self::checked(text, custom, list)
     }
 
-    /// Builds a query from conditions that must all hold, without runs of namespace divisions.
+    /// Builds a query from conditions that must all hold. Like any other query, it hides runs that have a namespace
+    /// division.
     pub(crate) fn of(mut conditions: Vec<Filter>) -> Self {
         conditions.push(undivided());
         Self { filter: Filter::And(conditions), grouped: false }

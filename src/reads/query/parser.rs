@@ -5,7 +5,7 @@ use super::ast::{Expr, Is, Operator, Statement};
 use super::lexer::{Kind, Lexer, Token, Word};
 use super::{Invalid, NESTING_MAX, QUERY_BYTES_MAX, TUPLE_VALUES_MAX};
 
-/// Lengths of the text that Temporal puts before a query, which positions in errors include.
+/// Lengths of the SQL prefixes that Temporal puts before a query. Positions in error messages include them.
 const STATEMENT: usize = "select * from table1 ".len();
 const WHERE: usize = "where ".len();
 
@@ -376,7 +376,7 @@ mod tests {
         parse(query).unwrap_or_else(|error| panic!("{query}: {error}")).condition.expect("a condition")
     }
 
-    /// The tree, every part in brackets.
+    /// Prints the syntax tree with every subexpression in brackets.
     fn shape(expr: &Expr) -> String {
         let all = |items: &[Expr]| items.iter().map(shape).collect::<Vec<_>>().join(" ");
         match expr {
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_reads_the_same() {
+    fn printed_queries_parse_to_the_same_tree() {
         for query in [
             "a = 'x' and b != 2 or c <= 3.5",
             "not (a in ('x', 'y')) and b is not null",
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_first_surprise() {
+    fn errors_name_the_first_unexpected_token() {
         for (query, expected) in [
             ("WorkflowId = ", "syntax error at position 40"),
             ("WorkflowId == 'x'", "syntax error at position 41"),

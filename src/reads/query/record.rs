@@ -52,7 +52,7 @@ impl<'i> Record<'i> {
         self.0.root_execution.as_ref().or(self.0.execution.as_ref())
     }
 
-    /// Returns a total of a closed run. Open runs have none.
+    /// Returns `total`, such as the history length, if the run is closed. An open run has no value for such attributes.
     fn closed(&self, total: i64) -> Option<Value<'i>> {
         self.0.close_time.is_some().then_some(Value::Integer(total))
     }

@@ -39,7 +39,7 @@ impl Times {
 pub(crate) struct Span {
     /// Start times of open runs.
     pub(crate) open: Times,
-    /// Close times of closed ones.
+    /// Close times of closed runs.
     pub(crate) closed: Times,
 }
 

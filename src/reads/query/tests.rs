@@ -299,7 +299,7 @@ fn parents_roots_and_divisions() {
 }
 
 #[test]
-fn a_namespace_hides_no_names_of_temporals_own() {
+fn a_custom_attribute_takes_precedence_over_a_prefixed_builtin() {
     // The namespace's own attribute comes first; without one, prefixes are tried.
     let mut custom = custom();
     custom.insert("ScheduleId".into(), Kind::Keyword as i32);
@@ -345,8 +345,8 @@ fn is_within(span: Span, info: &WorkflowExecutionInfo) -> bool {
     time.map(nanos_of_timestamp).is_some_and(|time| times.from <= time && time <= times.to)
 }
 
-/// Random texts out of the language's own pieces: nothing panics, the span never hides a match, and what is accepted
-/// means the same in parentheses.
+/// Builds random queries from the language's tokens, and checks that nothing panics, that a query's span never excludes
+/// a match, and that an accepted query means the same in parentheses.
 #[test]
 fn random_queries_never_panic() {
     const PIECES: &[&str] = &[

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_are_found_by_what_they_said() {
+    fn workers_match_on_their_heartbeat_fields() {
         for query in [
             "",
             "TaskQueue = 'orders' AND (SdkVersion STARTS_WITH '1.' OR SdkName = 'x')",
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_finds_nothing_and_only_syntax_is_refused() {
+    fn unknown_fields_match_nothing_and_only_syntax_errors_are_refused() {
         for query in ["Nope = 'x'", "NOT TaskQueue = 'orders'", "TaskQueue LIKE 'o%'", "StartTime > 'soon'"] {
             assert!(!finds(query), "{query}");
         }
