@@ -1,4 +1,4 @@
-//! Connections of the commands that call a server: TLS, and an API key.
+//! Connection setup for the commands that act as clients of a server: the TLS and API key flags, and the connector.
 
 use std::path::PathBuf;
 
@@ -15,10 +15,10 @@ use crate::tls::{authorities, ClientTls, Connector, Files};
 /// Flags for connections with TLS.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct TlsFlags {
-    /// Connect with TLS, to servers with a certificate from these authorities (PEM).
+    /// Connect with TLS, and trust the CA certificates in this file (PEM).
     #[arg(long, value_name = "FILE", env = "EVERSTEP_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
-    /// Certificate to present to the server (PEM).
+    /// Client certificate for mTLS (PEM).
     #[arg(long, value_name = "FILE", env = "EVERSTEP_TLS_CERT", requires = "tls_ca", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert (PEM).
@@ -46,10 +46,10 @@ impl TlsFlags {
     }
 }
 
-/// API key of a command. Other users of the machine see flags, but not the environment.
+/// The API key flag. The environment variable is safer, because other users of the machine can see a process's flags.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct KeyFlag {
-    /// API key or token to send with each call.
+    /// API key or token to send with each request.
     #[arg(long, value_name = "KEY", env = "TEMPORAL_API_KEY", hide_env_values = true)]
     pub api_key: Option<String>,
 }
@@ -64,7 +64,7 @@ pub struct ApiConnector {
 /// A connection to the API of a server.
 pub type ApiChannel = InterceptedService<Channel, Authorization>;
 
-/// Sends the API key, if there is one, with each call.
+/// A gRPC interceptor that adds the API key, if there is one, to each request.
 #[derive(Clone, Default)]
 pub struct Authorization(Option<AsciiMetadataValue>);
 

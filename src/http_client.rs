@@ -1,7 +1,7 @@
 //! HTTP client for identity providers, object storage and completion callbacks.
 //!
-//! It follows no redirect and sends each URL as it is given, so the host that a caller has checked is the host that it reaches.
-//! Callers set their own limits on the time and size of a response.
+//! It follows no redirect and sends each URL as it is given, so the host that a caller has checked is the host that it
+//! reaches. Callers set their own limits on the time and size of a response.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceExt};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which an unused connection is closed, and a silent one is probed.
+/// Idle time after which a pooled connection is closed, and after which TCP keepalive probes start.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_PER_HOST_MAX: usize = 8;
 
@@ -30,7 +30,7 @@ type Tcp = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
 pub struct HttpClient<B> {
     tcp: Tcp,
     plain: Client<Tcp, B>,
-    /// Created for the first https URL, so that plain HTTP works on a system without CA certificates.
+    /// The HTTPS client. Created on first use, so that plain HTTP works on a system without CA certificates.
     secure: OnceLock<Client<HttpsConnector<Tcp>, B>>,
 }
 
@@ -86,7 +86,7 @@ impl<B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static> HttpCl
 
 fn connector() -> HttpConnector {
     let mut connector = HttpConnector::new();
-    // The layer above adds TLS to https URLs.
+    // Accept https URLs too: `HttpsConnector` wraps this connector and adds TLS.
     connector.enforce_http(false);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     connector.set_keepalive(Some(IDLE_TIMEOUT));

@@ -1,4 +1,4 @@
-//! The Everstep server: storage and Raft at the bottom, the API and the web pages on top, connected by `node`. See
+//! The Everstep server: storage and Raft at the bottom, the API and the web UI on top, wired together by `node`. See
 //! ARCHITECTURE.md.
 
 pub mod api;

@@ -1,7 +1,8 @@
-//! Listens for connections and limits their number: each one is an open file, and a process that runs out of files fails.
+//! A TCP listener with a connection limit. Every connection is an open file, and a process that runs out of file
+//! descriptors fails.
 //!
-//! Connections beyond the limit are closed at once, because a client that has to wait would not try another node. TLS handshakes
-//! run at the same time, so that a slow client delays no other.
+//! Connections beyond the limit are closed at once, because a client that is kept waiting would not try another node.
+//! TLS handshakes run concurrently, so that a slow client does not delay other clients.
 
 use std::future::Future;
 use std::io;
@@ -29,7 +30,7 @@ use crate::tls::{self, ServerTls};
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum duration of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay after an error of `accept`, which would otherwise repeat in a tight loop.
+/// Delay after `accept` fails. Without it, a persistent error would cause a busy loop.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A TCP listener with a limit for open connections.
@@ -40,7 +41,7 @@ pub struct Listener {
     max: usize,
     free: Arc<Semaphore>,
     warnings: Throttle,
-    /// Ends the open connections.
+    /// When this token is cancelled, reads on all open connections fail.
     cut: Option<CancellationToken>,
     tls: Option<Arc<ServerTls>>,
     handshakes: FuturesUnordered<BoxFuture<'static, (io::Result<Option<Connection>>, SocketAddr)>>,
@@ -54,8 +55,8 @@ impl Listener {
         Ok(Self { name, tcp, max, free, warnings, cut: None, tls: None, handshakes: FuturesUnordered::new() })
     }
 
-    /// Makes all connections fail once `cut` is cancelled. A server waits for its clients to leave; one that is shut down must
-    /// not answer calls for ever.
+    /// Makes all connections fail once `cut` is cancelled. A graceful shutdown waits for clients to disconnect, so
+    /// without this a client could keep a stopped server handling requests forever.
     pub fn cut_by(self, cut: CancellationToken) -> Self {
         Self { cut: Some(cut), ..self }
     }
@@ -101,7 +102,7 @@ impl Listener {
                 }
             };
             match self.free.clone().try_acquire_owned() {
-                // An error here means that the client has disconnected, which the first read reports.
+                // `set_nodelay` fails only if the client has disconnected, which the first read reports.
                 Ok(permit) => {
                     let _closed_already = stream.set_nodelay(true);
                     let cut = self.cut.clone().map(|cut| Box::pin(cut.cancelled_owned()));
@@ -136,7 +137,8 @@ impl Listener {
     }
 }
 
-/// Which of these errors the end of a connection causes depends on whether it was being read or written.
+/// Returns true if the error means that the client closed the connection. The error kind depends on whether the
+/// connection was being read or written.
 fn has_hung_up(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
 }
@@ -158,11 +160,11 @@ impl axum::serve::Listener for Listener {
 #[derive(Debug, Clone)]
 pub struct Client {
     pub address: Option<SocketAddr>,
-    /// Common name of its certificate.
+    /// Common name in the client's certificate.
     pub certificate: Option<Arc<str>>,
 }
 
-/// An open connection. Dropping it makes room for another one.
+/// An open connection. Dropping it frees one slot of the listener's connection limit.
 pub struct Connection {
     stream: tls::Stream,
     cut: Option<Pin<Box<WaitForCancellationFutureOwned>>>,

@@ -1,9 +1,9 @@
-//! Entry point of the program. All code is in the library.
+//! Entry point of the binary. All code is in the library.
 
 use std::process::ExitCode;
 
-// Replaces `malloc` for the whole process (docs/internals/adr/0005-cheaper-calls.md). As Rust's global allocator, it would take its slower path for
-// aligned blocks every time.
+// Linking mimalloc replaces `malloc` for the whole process (docs/internals/adr/0005-cheaper-calls.md). It is not set as
+// Rust's global allocator, because every allocation would then take mimalloc's slower path for aligned blocks.
 use mimalloc as _;
 
 fn main() -> ExitCode {

@@ -1,8 +1,10 @@
-//! A node: builds all parts, each from those before it, and shuts them down. The only file that knows all parts.
+//! A node: builds all components in dependency order, and shuts them down. This is the only file that knows them all.
 //!
-//! Order of the start: listeners, directory, matching, effects, stores, router, peer server, bootstrap, which starts the
-//! Raft groups; then the API begins to serve. Order of the shutdown: report not serving, end long polls and transfer leaderships, stop the API,
-//! background tasks, Raft groups, peer server, stores.
+//! Startup order: listeners, directory, matching, effects, stores, router, peer server, and bootstrap, which starts the
+//! Raft groups. Only then does the API report that it is serving.
+//!
+//! Shutdown order: report "not serving", end long polls and transfer leaderships, then stop the API, the background
+//! tasks, the Raft groups, the peer server and the stores.
 
 mod api_keys;
 mod certificates;
@@ -58,13 +60,15 @@ use crate::tls::Connector;
 use crate::{telemetry, web};
 
 const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Maximum number of concurrent calls on a peer connection. Every poll registered at a queue's home is one.
+/// Maximum number of concurrent RPCs on a peer connection. The limit is high because every poll that is registered at a
+/// task queue's home node holds one RPC open.
 const PEER_STREAMS_MAX: u32 = 100_000;
-/// Maximum time for transferring leaderships.
+/// Maximum time for transferring leaderships at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for stopping background tasks, and for closing the stores.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time for open calls of other nodes, which cannot be served any more.
+/// How long a shutdown waits for other nodes' open RPCs. Short, because the Raft groups have stopped by then and the
+/// RPCs cannot be served.
 const PEERS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
@@ -191,7 +195,6 @@ impl Node {
         self.backend.dispatcher.watchers()
     }
 
-    /// Returns the address of the API.
     pub fn api_address(&self) -> SocketAddr {
         self.api_address
     }
@@ -201,8 +204,8 @@ impl Node {
         self.backend.tasks.failed().await
     }
 
-    /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving. Afterwards its data
-    /// directory is free, unless the caller still holds a part of the node.
+    /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving. Afterwards the
+    /// data directory can be opened again, unless the caller still holds a component, such as the router.
     pub async fn shutdown(self) {
         tracing::info!("stopping");
         self.phase.send_replace(Phase::Stopping);
@@ -227,7 +230,7 @@ fn open_backup(config: &Config) -> anyhow::Result<Option<Arc<Storage>>> {
     Ok(storage.context("backup.storage")?.map(Arc::new))
 }
 
-/// Warns if the configured number of data shards differs from that of the existing cluster, which never changes.
+/// Warns if `data_shards` differs from the existing cluster's shard count, which is fixed when the cluster is created.
 fn warn_about_data_shards(config: &Config, router: &Router) {
     let Some(cluster) = router.directory.cluster() else { return };
     let (wanted, kept) = (config.data_shards, cluster.data_shards);
@@ -249,7 +252,7 @@ impl Listeners {
         Ok(Self { api: api.with_tls(certificates.clients.clone()), peer: peer.with_tls(certificates.peers.clone()) })
     }
 
-    /// Returns the facts about this node. Replaces port 0 of the configuration with the port that was bound.
+    /// Builds this node's metadata. If the configuration asks for port 0, uses the port that was actually bound.
     fn metadata(&self, config: &Config) -> anyhow::Result<NodeMetadata> {
         let bound = |listener: &Listener| listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let advertised = config.advertised_peer_address();
@@ -271,8 +274,7 @@ impl Listeners {
     }
 }
 
-/// Returns the address under which other nodes reach a listener. If it listens on all addresses, uses the host of the
-/// peer address.
+/// Returns the address at which other machines reach a listener. For a wildcard address, uses the peer address's host.
 fn reachable_address(address: SocketAddr, peer_address: &str) -> String {
     match peer_address.rsplit_once(':') {
         Some((host, _)) if address.ip().is_unspecified() => format!("{host}:{}", address.port()),
@@ -280,7 +282,7 @@ fn reachable_address(address: SocketAddr, peer_address: &str) -> String {
     }
 }
 
-/// The parts below the API.
+/// The node's components below the API layer.
 struct Backend {
     groups: Arc<Groups>,
     peers: Arc<Peers>,
@@ -292,8 +294,11 @@ struct Backend {
 }
 
 impl Backend {
-    /// Builds each part from those before it. Effects lead to proposals, and the router, which proposes, needs the Raft
-    /// groups, which create the effects: so both `led` and `requests` are channels to tasks that have the router.
+    /// Builds the components in dependency order.
+    ///
+    /// The dependencies form a cycle: effects lead to proposals, proposals need the router, the router needs the Raft
+    /// groups, and the groups produce the effects. The channels `led` and `requests` break the cycle. Their senders
+    /// exist before the router does, and their receivers go to tasks that hold the router.
     async fn open(config: &Config, files: Files, metadata: NodeMetadata, connector: Connector) -> anyhow::Result<Self> {
         let tasks = Tasks::new();
         let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &metadata))
@@ -351,7 +356,7 @@ impl Backend {
         }
     }
 
-    /// Keeps the continuous backup up to date.
+    /// Starts the background task that keeps the continuous backup up to date.
     fn back_up(&self, config: &Config, storage: Arc<Storage>, connector: Connector) {
         let own = self.peers.node(config.node_id).unwrap_or_default();
         let source = Source::new(connector, vec![own.peer_address]);
@@ -392,7 +397,7 @@ fn plan(config: &Config) -> Bootstrap {
     let attributes = &config.bootstrap.search_attributes;
     let mut seeds = config.bootstrap.namespaces.clone();
     if seeds.is_empty() && !attributes.is_empty() {
-        // The attributes belong to the default namespace of a new cluster.
+        // Search attributes configured without a namespace belong to the `default` namespace.
         seeds.push(NamespaceSeed::named("default"));
     }
     let namespaces = seeds.into_iter().map(|seed| RegisterNamespaceRequest {
@@ -414,10 +419,11 @@ fn plan(config: &Config) -> Bootstrap {
     }
 }
 
-/// The server for other nodes and operators. The admin service needs no node headers, as operators' calls have none.
+/// The gRPC server on the peer port, for other nodes and operators. The admin service does not check the headers that
+/// identify a calling node, because operators' requests have none.
 struct PeerServer {
     stop: CancellationToken,
-    /// Ends the connections that are still open after that.
+    /// Closes the connections that are still open after the graceful `stop`.
     cut: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -462,7 +468,7 @@ impl PeerServer {
         Self { stop, cut, task }
     }
 
-    /// Ends the server. Afterwards its port is free, and no call is answered.
+    /// Stops the peer server. Afterwards its port is free and no RPC gets a response.
     async fn shutdown(self) {
         self.stop.cancel();
         if timeout(PEERS_TIMEOUT, self.task).await.is_err() {
@@ -484,7 +490,7 @@ async fn serve_api(
     }
 }
 
-/// Serves metrics, web pages and the placeholder of the HTTP API, as far as they are configured.
+/// Starts the configured listeners for metrics, the web UI and the HTTP API's placeholder.
 async fn serve_operators(
     config: &Config,
     files: Files,
@@ -521,7 +527,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_on_all_addresses_is_told_with_the_host_that_others_reach() {
+    fn a_wildcard_address_is_advertised_with_the_peer_host() {
         let reached_at = |listens: &str, peer: &str| reachable_address(listens.parse().expect("an address"), peer);
         assert_eq!(reached_at("0.0.0.0:7233", "10.0.0.2:7234"), "10.0.0.2:7233");
         assert_eq!(reached_at("[::]:7233", "[fd00::2]:7234"), "[fd00::2]:7233");

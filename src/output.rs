@@ -1,4 +1,4 @@
-//! What commands print: text, or JSON with the flag `--output`.
+//! Command output: text by default, or JSON with `--output json`.
 
 use std::io::{ErrorKind, Write};
 
@@ -34,7 +34,7 @@ impl Output {
         self.json || self.output == Format::Json
     }
 
-    /// Prints a result. The text ends with its line break.
+    /// Prints a command's result as text or as JSON. `text` must include its final newline.
     pub fn print(self, text: &str, json: &Value) -> anyhow::Result<()> {
         match self.is_json() {
             true => print(&format!("{json:#}\n")),
@@ -47,7 +47,7 @@ impl Output {
         self.print(&format!("{sentence}\n"), &json!({ "result": sentence }))
     }
 
-    /// Prints a line before the result. It never gets into the JSON.
+    /// Prints a progress line. In JSON mode the line goes to standard error, so that standard output stays valid JSON.
     pub fn step(self, line: &str) -> anyhow::Result<()> {
         if self.is_json() {
             eprintln!("{line}");

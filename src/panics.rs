@@ -1,4 +1,4 @@
-//! Turns a panic in the handler of a call into an error for its caller.
+//! Turns a panic in a request handler into an Internal error for the client.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -8,7 +8,8 @@ use http::Response;
 use tonic::body::Body;
 use tonic::Status;
 
-/// Runs a handler. The details of a panic go to the log only, because they may contain the data of others.
+/// Runs a handler and catches its panic. The panic's details go only to the log, because they may contain other users'
+/// data.
 pub async fn catch<T>(handler: impl Future<Output = T>) -> Result<T, Status> {
     AssertUnwindSafe(handler).catch_unwind().await.map_err(|_| {
         tracing::error!("the handler of a call panicked; the caller gets Internal");
@@ -17,7 +18,7 @@ pub async fn catch<T>(handler: impl Future<Output = T>) -> Result<T, Status> {
     })
 }
 
-/// Runs the handler of a gRPC call.
+/// Runs a gRPC handler, and responds with the status Internal if the handler panics.
 pub async fn answer_internal<E>(handler: impl Future<Output = Result<Response<Body>, E>>) -> Result<Response<Body>, E> {
     catch(handler).await.unwrap_or_else(|status| Ok(status.into_http()))
 }

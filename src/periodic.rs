@@ -1,5 +1,5 @@
-//! Timers of periodic checks. They end on whole seconds, so that an idle node wakes up once for all of them
-//! (docs/internals/adr/0002-idle-cost.md).
+//! Timers for periodic checks. They expire on common whole seconds, so that an idle node wakes up once for all its
+//! checks (docs/internals/adr/0002-idle-cost.md).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use tokio::time::{sleep_until, Instant, Sleep};
 
 static FIRST_SECOND: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Waits for `period`, or up to a tenth less. Repeated waits of whole seconds soon end on whole seconds.
+/// Sleeps for `period`, shortened by up to a tenth to move the wakeup towards a whole second. A loop whose period is a
+/// whole number of seconds is therefore soon aligned with the other loops.
 pub fn wait(period: Duration) -> Sleep {
     sleep_until(next(period))
 }

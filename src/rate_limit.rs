@@ -1,4 +1,5 @@
-//! Rate limits. [`TokenBucket`] only computes, and its caller decides what happens at the limit. [`Pacer`] makes tasks wait.
+//! Rate limits. [`TokenBucket`] only computes, and its caller decides what happens at the limit. [`Pacer`] makes tasks
+//! wait.
 //!
 //! Crates such as `governor` don't fit, because rates change while a bucket is in use, and matching puts tokens back.
 
@@ -9,7 +10,7 @@ use tokio::time::{sleep_until, Instant};
 
 /// A point in time: an [`Instant`], or nanoseconds as matching counts them.
 pub trait Time: Copy + Ord {
-    /// Returns 0 if `earlier` is in fact later.
+    /// Returns the seconds from `earlier` to `self`, or 0 if `earlier` is in fact later.
     fn seconds_since(self, earlier: Self) -> f64;
     fn plus_nanos(self, nanos: i64) -> Self;
 }
@@ -42,7 +43,8 @@ pub struct Limit {
 }
 
 impl Limit {
-    /// Returns a limit whose burst is one second's tokens, but at least one. A rate that is not a positive number allows nothing.
+    /// Returns a limit whose burst is one second's tokens, but at least one. A rate that is not a positive number
+    /// allows nothing.
     pub fn per_second(rate: f64) -> Self {
         match rate.is_finite() && rate > 0.0 {
             true => Self { per_second: rate, burst: rate.max(1.0) },
@@ -51,7 +53,8 @@ impl Limit {
     }
 }
 
-/// Gains tokens at a constant rate, up to its capacity. Taking more than it holds leaves a debt, which later tokens pay off.
+/// Gains tokens at a constant rate, up to its capacity. Taking more than it holds leaves a debt, which later tokens pay
+/// off.
 #[derive(Debug, Clone)]
 pub struct TokenBucket<T> {
     limit: Limit,
@@ -78,7 +81,7 @@ impl<T: Time> TokenBucket<T> {
 
     pub fn has_token(&mut self, now: T) -> bool {
         self.refill(now);
-        // Rounding must not deny the token at the time that `next_token` has named.
+        // Allow for rounding errors: a token must be available at the time that `next_token` returned.
         self.tokens >= 1.0 - 1e-9
     }
 
@@ -118,10 +121,10 @@ pub struct Pacer(Option<Mutex<TokenBucket<Instant>>>);
 impl Pacer {
     /// Lowest rate: one token an hour.
     const RATE_MIN: f64 = 1.0 / 3600.0;
-    /// Time whose tokens are kept during a pause, so that a late timer does not lower the rate.
+    /// How many seconds' worth of tokens an idle pacer saves up, so that a late timer does not lower the rate.
     const BURST_SECONDS: f64 = 0.1;
 
-    /// Without a positive rate, nobody waits.
+    /// Creates a pacer for `rate` tokens per second. A rate that is not positive means no limit.
     pub fn per_second(rate: f64) -> Self {
         let per_second = rate.clamp(Self::RATE_MIN, f64::MAX);
         let limit = Limit { per_second, burst: per_second * Self::BURST_SECONDS };

@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// A connection of any kind.
+/// A byte stream to another node, with or without TLS.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -37,9 +37,10 @@ pub async fn open_tcp(uri: &Uri) -> io::Result<TcpStream> {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// Covers TCP and TLS: up to three round trips.
+    /// Timeout for the TCP and TLS handshakes together, which take up to three round trips.
     pub connect_timeout: Duration,
-    /// Interval of pings while calls are open. The calls fail if one is not answered before the next.
+    /// Interval of HTTP/2 pings while RPCs are open. The RPCs fail if a ping is not acknowledged within the same
+    /// interval.
     pub keepalive: Duration,
 }
 
@@ -52,7 +53,8 @@ pub fn channel(address: &str, settings: Settings, open: Open) -> Result<Channel,
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let connect = move |uri| {
-        // A handshake goes on when its callers give up, so that the next call finds the connection open.
+        // Connect in a spawned task, so that the handshake continues when its caller gives up and the next RPC finds
+        // the connection open.
         let opening = tokio::spawn(timeout(settings.connect_timeout, open(uri)));
         async move { io::Result::Ok(TokioIo::new(opening.await???)) }
     };

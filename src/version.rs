@@ -6,7 +6,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Abbreviated hash of the commit, or `unknown`.
 pub const COMMIT: &str = env!("EVERSTEP_BUILT_FROM");
 
-/// Returns the data formats of a build whose newest one is `newest`, such as `1-3`. No format retires.
+/// Returns the range of data formats that a build supports, such as `1-3`, given its newest format. The range always
+/// starts at the oldest format, because support for a format is never dropped.
 pub fn formats(newest: u32) -> String {
     match Format::OLDEST.number() {
         oldest if newest <= oldest => oldest.to_string(),
@@ -19,7 +20,8 @@ pub fn own_formats() -> String {
     formats(Format::NEWEST.number())
 }
 
-/// Returns the release of a node that reports this version and newest format. Release 0.2.0 calls itself 0.1.0.
+/// Returns a node's actual release from the version and newest format that it reports. Release 0.2.0 reports its
+/// version as 0.1.0, and can be recognized only by format 2.
 pub fn release(reported: &str, newest_format: u32) -> &str {
     match (reported, newest_format) {
         ("0.1.0", 2) => "0.2.0",

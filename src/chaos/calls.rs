@@ -1,4 +1,4 @@
-//! Calls that are repeated until their outcome is known, as SDKs do while a shard has no leader.
+//! API requests that are retried until their outcome is known, as SDKs do while a shard has no leader.
 
 use std::error::Error;
 use std::future::Future;
@@ -17,7 +17,7 @@ use crate::client::{ApiChannel, ApiConnector};
 
 pub type Client = WorkflowServiceClient<ApiChannel>;
 
-/// Time after which a call without a known outcome has failed.
+/// How long a request is retried before it counts as failed.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Target of the load: addresses, namespace and task queue.
 #[derive(Debug, Clone)]
 pub struct Site {
-    /// API addresses (`host:port`). A client that gets no answer from one tries the next.
+    /// API addresses (`host:port`). A client that gets no response from one address tries the next.
     pub addresses: Vec<String>,
     pub namespace: String,
     pub queue: String,
@@ -34,13 +34,13 @@ pub struct Site {
     pub connector: ApiConnector,
 }
 
-/// Returns true if the outcome of a call is unknown, so that the same request must be sent again.
+/// Returns true if the status leaves the request's outcome unknown, so that the same request must be sent again.
 pub fn unknown(status: &Status) -> bool {
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown, Code::ResourceExhausted];
     codes.contains(&status.code()) || status.source().is_some()
 }
 
-/// A client for all addresses that records its calls in a journal.
+/// An API client that fails over between all addresses and records its operations in the chaos run's `Journal`.
 #[derive(Clone)]
 pub struct Caller {
     pub site: Arc<Site>,
@@ -68,7 +68,7 @@ impl Caller {
         self.at.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Repeats a call until its outcome is known, and records it in the journal.
+    /// Retries a request until its outcome is known, and records the operation in the `Journal`.
     pub async fn call_until_settled<T, F>(
         &self,
         operation: Operation,
@@ -83,7 +83,8 @@ impl Caller {
         let gone = |status: &Status| matches!(status.code(), Code::NotFound | Code::InvalidArgument);
         let (failed, stale) = match &settled {
             Ok(_) => (false, false),
-            // A task that has timed out meanwhile is no failure, because it is handed out again. A client's call is.
+            // A worker's task may have timed out meanwhile. That is not a failure, because the server dispatches the
+            // task again. An error for a start or a signal always is a failure.
             Err(status) => {
                 let task = matches!(operation, Operation::WorkflowTask | Operation::Activity);
                 (!(task && gone(status)), task && gone(status))
@@ -95,7 +96,7 @@ impl Caller {
         settled
     }
 
-    /// Like `persist`, but does not record the call; for reads.
+    /// Like `call_until_settled`, but does not record the request in the `Journal`. Used for reads.
     pub async fn read_until_settled<T, F>(&self, call: impl FnMut(Client) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,

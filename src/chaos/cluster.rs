@@ -1,4 +1,4 @@
-//! Access to the cluster under test: its status, and the injection of faults.
+//! Access to the cluster under test: reads its status and injects faults.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,14 +22,14 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
     connector: Connector,
-    /// Admin addresses: first those given, then those of all nodes.
+    /// Peer addresses for admin RPCs: the configured addresses at first, then every node's address once discovered.
     addresses: Vec<String>,
     pub nodes: BTreeMap<u64, admin::NodeStatus>,
     shards: usize,
 }
 
 impl Cluster {
-    /// Finds the nodes of a cluster, which must be complete.
+    /// Discovers the cluster's nodes. Fails unless the cluster is bootstrapped and has at least three nodes.
     pub async fn find(addresses: &[String], connector: Connector) -> anyhow::Result<Self> {
         let mut cluster = Self { connector, addresses: addresses.to_vec(), nodes: BTreeMap::new(), shards: 0 };
         let status = cluster.status().await?;
@@ -93,7 +93,8 @@ impl Cluster {
         }
     }
 
-    /// Injects a fault and ends it, early if the run is to stop. Returns a description.
+    /// Injects a fault and returns its description once the fault is over. Cancelling `stop` ends a pause or a drain
+    /// early.
     pub async fn inject(&self, fault: Fault, random: u64, stop: &CancellationToken) -> anyhow::Result<String> {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         let nth = |nth: usize| ids[nth % ids.len()];
@@ -141,7 +142,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends the drain of a node. Retries for a while, because a leader may be missing at the moment.
+    /// Ends a node's drain. Retries for a while, because the system shard may have no leader at the moment.
     async fn undrain(&self, node_id: u64) -> anyhow::Result<()> {
         let end = Instant::now() + CALL_TIMEOUT;
         loop {
@@ -155,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// Transfers the leadership of a shard, and then releases it to the balancer again.
+    /// Transfers a random data shard's leadership to another voter, then lets the balancer choose the leader again.
     async fn transfer(&self, random: u64) -> anyhow::Result<String> {
         let status = self.status().await?;
         let data: Vec<_> = status.shards.iter().filter(|shard| shard.shard != 0).collect();
@@ -210,7 +211,7 @@ impl Cluster {
     }
 }
 
-/// Waits for `time`, or until the run is to stop. Returns the seconds waited.
+/// Sleeps for `time`, or until `stop` is cancelled. Returns the seconds slept.
 async fn wait(time: Duration, stop: &CancellationToken) -> f64 {
     let began = Instant::now();
     tokio::select! {
@@ -220,7 +221,8 @@ async fn wait(time: Duration, stop: &CancellationToken) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// Returns true if the process is a node. No other process may be killed, whatever the cluster's status contains.
+/// Returns true if the process runs the `server` subcommand. The pid comes from the cluster's status, and a wrong pid
+/// must never get an unrelated process killed.
 fn is_node(pid: u32) -> bool {
     let command = fs_err::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut words = command.split('\0').skip(1);

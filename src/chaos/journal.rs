@@ -1,10 +1,10 @@
-//! Journal of everything that clients have seen: each operation from its first attempt to its final answer.
+//! An in-memory record of what the chaos clients saw: each operation from its first attempt to its final response.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Maximum operations of a run, more than a day's. Beyond it, the run fails.
+/// Maximum number of operations recorded in one chaos run, more than a day's worth. A run that reaches it fails.
 const ENTRIES_MAX: usize = 5_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,9 +33,9 @@ pub struct Entry {
     pub operation: Operation,
     pub begun: Instant,
     pub ended: Instant,
-    /// Number of attempts without a known outcome. After each, the same request was sent again.
+    /// Number of attempts with an unknown outcome. The same request was sent again after each such attempt.
     pub unknown: u32,
-    /// True for an error that a retry cannot solve.
+    /// True if the operation ended with an error that retries did not fix.
     pub failed: bool,
 }
 

@@ -16,17 +16,17 @@ use super::journal::{Journal, Operation};
 const SIGNALS: u32 = 12;
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Number of the last signal, after which the workflow completes.
+/// Payload of the last signal, which tells the workflow to complete.
 pub const DONE: u32 = 1_000_000;
 
-/// A client's record of one workflow.
+/// What the server has acknowledged to a client about one workflow.
 pub struct Record {
     pub workflow_id: String,
     pub run_id: String,
     pub started: Option<Instant>,
-    /// Numbers of the acknowledged signals, with the times of their acknowledgement.
+    /// The acknowledged signals: each signal's number and the time of its acknowledgement.
     pub signals: Vec<(u32, Instant)>,
-    /// An error that a retry cannot solve. None is expected.
+    /// The error that made the client abandon the workflow. A correct cluster never causes one.
     pub refused: Option<Status>,
 }
 

@@ -1,14 +1,14 @@
 //! `everstep chaos`: injects faults into a running cluster under load, and checks that clients lose nothing.
 //!
 //! ```text
-//!   load ── start, signal 1..n ──► any node's API ◄── worker (plain gRPC)     each call is repeated until it is answered
+//!   load ── start, signal 1..n ──► any node's API ◄── worker (plain gRPC)     every request is retried
 //!   schedule (seed) ─► cluster: kill -9, SIGSTOP, SIGTERM by pid │ transfer, drain, partition by the admin API
 //!   verify ── histories of every node ──► lost, duplicated or different events?
 //!   journal ─► report: calls, failures, unknown outcomes and the longest pause, for each fault
 //! ```
 //!
-//! `tests/cluster` uses the same load. It accesses the server only through its API and the operators' service, and never sends a signal to
-//! a process that is not a node.
+//! This module reaches the server only through the API and the admin service, and never sends a signal to
+//! a process that is not a node. `tests/cluster` uses the same load.
 
 mod calls;
 mod cluster;
@@ -45,17 +45,18 @@ pub use worker::Worker;
 /// Time without faults at the beginning and at the end of the load.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Exit codes other than 0.
+/// Exit codes of `everstep chaos`, besides 0 for success.
 const VIOLATION: u8 = 1;
 const COULD_NOT_RUN: u8 = 2;
 
-/// Inject faults into a running cluster under load, and check that clients lose nothing.
+/// Inject faults into a running cluster under load, and check that no acknowledged request is lost.
 ///
-/// Exit code 0: nothing was lost, duplicated or refused. 1: something was, or the cluster did not recover. 2: the test could not run, or a
-/// fault could not be injected. Ctrl-C ends the current fault and prints the report.
+/// Exit code 0: nothing was lost, duplicated or refused. 1: something was, or the cluster did not recover. 2: the test
+/// could not run, or a fault could not be injected. Ctrl-C ends the current fault and prints the report.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Peer addresses of nodes; one that answers is enough to find the others. Repeatable, or separated by commas.
+    /// Peer address of any node; the other nodes are discovered from it. Repeat the flag or separate addresses with
+    /// commas.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -71,16 +72,16 @@ pub struct Args {
     /// Faults to inject.
     #[arg(long, value_enum, default_value = "mix")]
     schedule: Schedule,
-    /// Duration of the faults in seconds.
+    /// How long to keep injecting faults, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Seed for the sequence of faults. By default it is random, and printed.
+    /// Seed for the sequence of faults. Default: a random seed, which the report shows.
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of parallel clients, each with one workflow after the other.
+    /// Number of concurrent clients. Each client runs one workflow at a time.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=1000))]
     clients: u16,
-    /// Namespace for the load, which must exist.
+    /// Existing namespace in which to run the test workflows.
     #[arg(long, default_value = "default")]
     namespace: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The final report.
+//! The report that `everstep chaos` prints at the end of a run, as text or JSON.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ pub struct InjectedFault {
     pub to: Instant,
 }
 
-/// Reason for the end of the faults.
+/// Why a chaos run stopped injecting faults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     Done,
@@ -63,7 +63,7 @@ pub struct Report {
 struct Tally {
     operations: usize,
     failed: usize,
-    /// Number of attempts with an unknown outcome. Each was repeated.
+    /// Number of attempts that had an unknown outcome and were retried.
     unknown: u64,
     longest: Duration,
 }
@@ -100,7 +100,7 @@ impl Report {
         }
     }
 
-    /// Returns the reason for an early end, if any.
+    /// Returns why the chaos run ended early, if it did.
     fn stopped(&self) -> Option<String> {
         match &self.end {
             End::Done if self.faults.is_empty() => Some("no fault was injected".into()),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_stops_early_is_told_as_that() {
+    fn a_run_that_stops_early_reports_why() {
         let ended = |end: End| Report { end, ..report() };
         assert_eq!(ended(End::Interrupted).verdict(), Verdict::Pass);
         let stuck = ended(End::NotRecovered("not recovered".into()));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_fault_did_is_counted_where_it_did_it() {
+    fn operations_that_overlap_a_fault_are_counted_for_it() {
         let report = report();
         let seen = report.during(&report.faults[0]);
         assert_eq!((seen.operations, seen.unknown, seen.longest), (2, 4, Duration::from_millis(1200)));

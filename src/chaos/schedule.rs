@@ -20,16 +20,16 @@ pub enum Schedule {
     Partitions,
     /// Stop each node in turn (SIGTERM), or drain it if it runs on another machine
     Rolling,
-    /// All of these that are possible here, and leadership transfers
+    /// Mix all of the above that this cluster allows, and leadership transfers
     Mix,
 }
 
-/// Kinds of faults that are possible in a cluster.
+/// The kinds of faults that can be injected into the cluster under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PossibleFaults {
     /// True if the nodes are processes on this machine.
     pub processes: bool,
-    /// True if all nodes accept partitions.
+    /// True if every node has `chaos = true`, and so can simulate a network partition.
     pub cuts: bool,
 }
 
@@ -46,7 +46,7 @@ pub enum Fault {
 }
 
 impl Schedule {
-    /// Returns an endless sequence of faults, or the reason why they are impossible here.
+    /// Returns an endless sequence of faults, or why this schedule cannot run on the cluster.
     pub fn faults(self, seed: u64, possible: PossibleFaults) -> Result<Faults, String> {
         let processes = "kills and pauses need nodes that run on this machine";
         let cuts = "partitions need `chaos = true` in the configuration of every node";
@@ -122,7 +122,7 @@ mod tests {
     const ALL: PossibleFaults = PossibleFaults { processes: true, cuts: true };
 
     #[test]
-    fn a_seed_is_a_list() {
+    fn the_same_seed_gives_the_same_faults() {
         let list = |seed| Schedule::Mix.faults(seed, ALL).expect("possible").take(40).collect::<Vec<_>>();
         assert_eq!(list(7), list(7));
         assert_ne!(list(7), list(8));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_said() {
+    fn impossible_schedules_are_refused_and_impossible_faults_left_out() {
         let none = PossibleFaults { processes: false, cuts: false };
         for schedule in [Schedule::KillLeaders, Schedule::Pauses, Schedule::Partitions] {
             assert!(schedule.faults(1, none).is_err(), "{schedule:?}");

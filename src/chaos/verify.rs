@@ -12,17 +12,18 @@ use super::calls::{self, Caller, Site};
 use super::journal::Journal;
 use super::load::Record;
 
-/// Time for all workflows to complete. A task that was lost with its node times out after 2 s, an activity after 3 s.
+/// How long to wait for all workflows to complete. A workflow task that was lost with its node times out after 2 s, an
+/// activity after 3 s.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Acknowledged, but missing.
+    /// An acknowledged start or signal is missing from the history.
     Lost,
     Doubled,
     /// Two nodes have different histories.
     Differs,
-    /// Anything else: a refused call, a gap in a history, a workflow that does not complete.
+    /// Any other violation: a rejected request, a gap in a history, or a workflow that does not complete.
     Other,
 }
 
@@ -35,8 +36,8 @@ pub struct Violation {
     pub at: Option<Instant>,
 }
 
-/// Returns all violations. `nodes` has the API addresses of all nodes, by id. Stops at the first history that cannot be read, because
-/// others would fail as well.
+/// Checks every workflow on every node and returns the violations. `nodes` maps node ids to API addresses. Stops at the
+/// first history that cannot be read, because the remaining reads would fail as well.
 pub async fn all(records: &[Record], site: &Site, nodes: &BTreeMap<u64, String>) -> anyhow::Result<Vec<Violation>> {
     let journal = Arc::new(Journal::default());
     let mut callers = Vec::new();
@@ -154,7 +155,7 @@ fn check(record: &Record, events: &[HistoryEvent], found: &mut Vec<Violation>) {
     }
     for (what, times) in counts.into_iter().filter(|(_, times)| *times != 1) {
         let kind = if times > 1 { Kind::Doubled } else { Kind::Other };
-        // After a refused call, a client does not send the last signal.
+        // A client whose request was rejected never sends the last signal, so missing events are expected then.
         if kind == Kind::Doubled || record.refused.is_none() {
             violation(kind, format!("{what} {times} times"), record.started);
         }

@@ -20,7 +20,7 @@ use super::journal::{Journal, Operation};
 use super::load::DONE;
 
 const POLLERS: usize = 4;
-/// Longer than the server's long polls.
+/// Timeout of a worker's poll. Must be longer than the server's long-poll timeout.
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 
 pub struct Worker {
@@ -31,7 +31,7 @@ impl Worker {
     pub fn start(site: &Arc<Site>, journal: &Arc<Journal>) -> anyhow::Result<Self> {
         let mut pollers = JoinSet::new();
         for nth in 0..POLLERS {
-            // Polls need a longer timeout than answers.
+            // Long polls need a longer timeout than task completions, so each gets its own `Caller`.
             let poller = || Caller::new(site, nth, POLL_TIMEOUT, journal);
             let answers = || Caller::new(site, nth, site.try_for, journal);
             pollers.spawn(run_workflow_tasks(poller()?, answers()?));
@@ -68,8 +68,8 @@ async fn run_workflow_tasks(poller: Caller, answers: Caller) {
             commands: decide(&task.history.unwrap_or_default().events, &poller.site),
             ..Default::default()
         };
-        // A refusal is normal: the task may have timed out, or a new signal prevents the completion. The server then hands out another
-        // task.
+        // The server may reject the completion: the task may have timed out, or a new signal may keep the workflow from
+        // closing. That is normal, and the server then dispatches another workflow task.
         let answered = answers.call_until_settled(Operation::WorkflowTask, |mut client| {
             let request = request.clone();
             async move { client.respond_workflow_task_completed(request).await }
@@ -144,7 +144,7 @@ async fn run_activity_tasks(poller: Caller, answers: Caller) {
             task_token: task.task_token,
             ..Default::default()
         };
-        // A refusal is normal: the attempt may have timed out. The server then hands out the activity again.
+        // The server may reject the completion if the attempt has timed out. It then dispatches the activity again.
         let answered = answers.call_until_settled(Operation::Activity, |mut client| {
             let request = request.clone();
             async move { client.respond_activity_task_completed(request).await }

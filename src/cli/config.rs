@@ -1,4 +1,4 @@
-//! `everstep config`: checks configuration files and prints their documentation.
+//! `everstep config`: checks configuration files and prints the configuration reference.
 
 use std::path::{Path, PathBuf};
 
@@ -22,10 +22,11 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check a file as `everstep server` does when it starts, with the certificates, keys and folders that it names.
+    /// Validate a configuration file as `everstep server` does at startup, including the certificates, keys and
+    /// directories that it refers to.
     ///
-    /// Run it on the node's machine, as the node's user. It opens no port and no database, so the node may be running; only the start
-    /// compares `cluster_id` with the stored one.
+    /// Run this command on the node's machine, as the node's user. It opens no port and no database, so it is safe
+    /// while the node is running. It does not compare `cluster_id` with the stored cluster id; only a real start does.
     Check {
         /// Configuration file.
         #[arg(value_name = "FILE")]
@@ -33,7 +34,7 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Print the documentation of every key, in Markdown.
+    /// Print the reference for all configuration keys, in Markdown.
     Docs,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// Checks what a configuration names. Returns the warnings that the node would log.
+/// Checks the files and directories that a configuration refers to. Returns the warnings that the node would log.
 fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let now = crate::cluster::now() / SECOND;
     let mut warnings = config.auth.warnings();
@@ -62,7 +63,7 @@ fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let data_dir = std::path::absolute(&config.data_dir)?;
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(&data_dir);
     require_folder(existing).context("data_dir")?;
-    // A pod of the Helm chart takes its id from the data directory.
+    // A pod of the Helm chart, recognizable by its own address in `join`, takes its id from the data directory.
     if let Some((owner, _)) = identity::owner(&data_dir).context("data_dir")? {
         let fits = owner == config.node_id || config.join.contains(&config.advertised_peer_address());
         ensure!(fits, "data_dir: it belongs to node {owner}, not to node {}", config.node_id);
@@ -73,14 +74,15 @@ fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Creates nothing: a file of the user who checks could be closed to the node.
+/// Checks that the audit log is writable, without creating it: the file would belong to the user who runs the check,
+/// and the node might be unable to open it.
 fn check_audit_file(file: &Path, data_dir: &Path) -> anyhow::Result<()> {
     if file.exists() {
         ensure!(!file.is_dir(), "{} is a folder", file.display());
         return require_writable(file);
     }
     let folder = file.parent().unwrap_or(file);
-    // The node creates its data directory first.
+    // A missing parent of the data directory is fine: the node creates the data directory before the audit log.
     match data_dir.starts_with(folder) && !folder.exists() {
         true => Ok(()),
         false => require_folder(folder),

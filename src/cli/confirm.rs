@@ -1,4 +1,4 @@
-//! Asks the operator before a command loses data.
+//! The confirmation prompt for commands that can lose data.
 
 use anyhow::ensure;
 

@@ -1,12 +1,12 @@
-//! Flags of `temporal server start-dev` that have no effect here. They are accepted, so that existing scripts work, and cause a
-//! warning.
+//! Flags of `temporal server start-dev` that have no effect here. They are accepted, so that existing scripts work, and
+//! cause a warning.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 enum Takes {
     Value,
-    /// No value, `=true` or `=false`.
+    /// A boolean flag, given bare or with `=true` or `=false`.
     Nothing,
 }
 
@@ -32,7 +32,7 @@ const FLAGS: [(&str, Takes, &str); 16] = [
     ("disable-config-env", Nothing, CLIENT),
 ];
 
-/// Warnings about the flags that were given.
+/// One warning for each ignored flag on the command line.
 pub(super) struct Ignored {
     pub warnings: Vec<String>,
 }

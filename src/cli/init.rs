@@ -1,4 +1,4 @@
-//! `everstep init`: creates or restores the cluster of nodes that run with `everstep server --managed`.
+//! `everstep init`: creates or restores a cluster on nodes that run with `everstep server --managed`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,22 +11,23 @@ use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Configuration file of any of the nodes, for `join` and the certificates.
+    /// Configuration file of any node. Provides the node addresses (`join`) and the certificates.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
-    /// Restore the cluster from this folder or s3://BUCKET/PREFIX, which the first node reads with its own credentials.
+    /// Restore the cluster from a backup in this directory or s3://BUCKET/PREFIX. The first node in `join` reads the
+    /// backup with its own credentials.
     #[arg(long, value_name = "LOCATION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     restore: Option<String>,
-    /// Moment to restore, as for `everstep backup restore`.
+    /// Point in time to restore to, as in `everstep backup restore --to`.
     #[arg(long, value_name = "TIME", requires = "restore")]
     to: Option<String>,
-    /// UUID of the cluster to restore, if the storage has several.
+    /// UUID of the cluster to restore, if the storage holds backups of several clusters.
     #[arg(long, value_name = "UUID", requires = "restore")]
     cluster: Option<String>,
-    /// Restore a cluster that only answers reads.
+    /// Make the restored cluster permanently read-only.
     #[arg(long, requires = "restore")]
     frozen: bool,
-    /// Time to wait for the nodes, in seconds or with a unit.
+    /// How long to wait for the nodes, in seconds or with a unit.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
     #[command(flatten)]

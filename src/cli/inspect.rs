@@ -14,7 +14,7 @@ use statemachine::{state, Kv};
 use crate::output::Output;
 use crate::storage::{noted_cluster, StoppedNode};
 
-/// Tables by what they hold. All others count as `other`.
+/// The table groups whose sizes `inspect` reports. Tables not listed here count as `other`.
 const GROUPS: [(&str, &[Table]); 4] = [
     ("runs", &[Table::Current, Table::Run]),
     ("histories", &[Table::History]),

@@ -28,12 +28,13 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create an API key and print it. It is shown only once.
+    /// Create an API key and print it. The key is shown only once.
     Create {
-        /// Name of the client, for logs and lists.
+        /// Name of the client that will use the key. Appears in logs and in `key list`.
         name: String,
-        /// Role in a namespace, such as `default:write`; `temporal-system` stands for the whole cluster. Roles: read, write, worker,
-        /// admin. Repeatable, or separated by commas.
+        /// Grant a role in a namespace, such as `default:write`. The roles are read, write, worker and admin. The
+        /// namespace `temporal-system` stands for the whole cluster. Repeat the flag or separate permissions with
+        /// commas.
         #[arg(long = "permission", short, value_name = "NAMESPACE:ROLE", value_delimiter = ',', required = true)]
         permissions: Vec<Permission>,
         /// Time until the key expires, such as 90d. Default: never.
@@ -51,9 +52,9 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Revoke a key. Clients that use it are refused from now on.
+    /// Revoke an API key. Requests that use the key are rejected afterwards.
     Revoke {
-        /// Id of the key, as `list` prints it.
+        /// Id of the key, as shown by `everstep key list`.
         id: String,
         #[command(flatten)]
         nodes: Nodes,
@@ -107,11 +108,12 @@ fn refused(status: Status) -> anyhow::Error {
     anyhow!(crate::tls::explain(&status).unwrap_or_else(|| status.message().into()))
 }
 
-/// Warns about namespaces that do not exist. That is no error: a key may be created before its namespace.
+/// Warns about permissions for namespaces that do not exist. This is not an error, because a key may be created before
+/// its namespace.
 async fn warn_about_namespaces(node: &mut AdminClient<Channel>, permissions: &[Permission]) {
     let namespaces: BTreeSet<_> = permissions.iter().filter_map(|permission| permission.namespace.as_ref()).collect();
     for namespace in namespaces {
-        // Of the operators' calls, only this one looks a namespace up and changes nothing.
+        // `ListQuarantined` is the only read-only admin RPC that looks up a namespace.
         let request = ListQuarantinedRequest { namespace: namespace.clone(), id: "-".into(), ..Default::default() };
         if node.list_quarantined(request).await.is_err_and(|status| status.code() == Code::NotFound) {
             eprintln!(

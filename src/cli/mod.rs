@@ -1,5 +1,5 @@
-//! Command line: parses flags, loads the configuration, sets up logging and signals, then runs a node, the supervisor of `dev`,
-//! or a client of a running cluster. The server's own logic never belongs here.
+//! Command line: parses flags, loads the configuration, sets up logging and signals, then runs a node, the supervisor
+//! of `dev`, or a client of a running cluster. The server's own logic never belongs here.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -33,7 +33,7 @@ mod tls;
 
 /// Version of the Temporal server that Everstep behaves like.
 const TEMPORAL_SERVER: &str = "1.31.2";
-/// Version of Temporal's command line whose `server start-dev` flags are accepted.
+/// Version of the Temporal CLI whose `server start-dev` flags are accepted.
 const TEMPORAL_CLI: &str = "1.8.2";
 
 /// Exit code of a node that was removed from its cluster (EX_CONFIG), so that systemd does not start it again.
@@ -54,45 +54,54 @@ struct Cli {
 enum Command {
     /// Run one node of a cluster, or a development server (`start-dev`).
     Server(server::Args),
-    /// Create or restore the cluster of nodes that run with `server --managed`.
+    /// Create or restore a cluster on nodes that run with `server --managed`.
     ///
-    /// It waits until all nodes of `join` answer that they have no data. If they have a cluster, it changes nothing.
+    /// Waits until every node listed in `join` reports that it has no data. Changes nothing if the nodes already have a
+    /// cluster.
     Init(init::Args),
     /// Run a development cluster on this machine, behind one address.
     Dev(Box<dev::Args>),
     /// Show the state of a running cluster, or change its members.
     Cluster(cluster::Args),
-    /// Copy a running cluster to a folder or a bucket, and restore it to any moment.
+    /// Back up a running cluster to a directory or an S3 bucket, and restore it to a point in time.
     Backup(backup::Args),
-    /// Measure the performance of any server with Temporal's API.
+    /// Benchmark any server that implements Temporal's API.
     Bench(Box<crate::bench::Args>),
     /// Inject faults into a cluster under load, and report what its clients saw.
+    ///
+    /// Exit code 0: nothing was lost, duplicated or rejected. Exit code 1: something was, or the cluster did not
+    /// recover. Exit code 2: the test could not run, or a fault could not be injected.
+    ///
+    /// Ctrl-C ends the current fault and prints the report.
     Chaos(Box<crate::chaos::Args>),
-    /// Show what a stopped node has stored: log, runs, sizes.
+    /// Show a stopped node's stored data: Raft logs, workflow runs and table sizes.
     Inspect(inspect::Args),
-    /// Check a configuration file, or print the documentation of every key.
+    /// Validate a configuration file, or print the configuration reference.
     Config(config::Args),
-    /// Create certificates for a cluster.
+    /// Create, renew and rotate a cluster's CA and TLS certificates.
     Tls(tls::Args),
     /// Create, list and revoke API keys for clients.
     Key(key::Args),
-    /// Set limits of a namespace.
+    /// Show and set a namespace's quotas.
     Namespace(namespace::Args),
-    /// List and release workflows, schedules, activities and batch operations that the server has failed on.
+    /// List and release quarantined workflows, schedules, activities and batch operations.
     ///
-    /// When no replica can apply a log entry, which is a bug in Everstep or work beyond `limits.entry_steps`, only what the entry
-    /// was about is stopped. It can be described, listed, read, terminated and deleted as usual. Other calls to it are refused, and
-    /// its timers, tasks and the messages of other workflows wait until it is released.
+    /// If no replica can apply a log entry, because of a bug in Everstep or because the entry exceeds
+    /// `limits.entry_steps`, only the affected workflow (or schedule, activity or batch operation) is stopped: it is
+    /// quarantined.
+    ///
+    /// You can still describe, list, read, terminate and delete a quarantined workflow. Other requests to it are
+    /// rejected. Its timers, its tasks and messages from other workflows wait until you release it.
     Quarantine(quarantine::Args),
     /// Print a completion script for your shell.
     Completion {
-        /// Shell to complete for.
+        /// Shell to generate the script for.
         #[arg(value_enum, ignore_case = true)]
         shell: Shell,
     },
-    /// Write the man pages of all commands to a folder.
+    /// Write the man pages of all commands to a directory.
     Man {
-        /// Existing folder.
+        /// Output directory, which must exist.
         folder: PathBuf,
     },
     /// Print the version.
@@ -100,7 +109,7 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    // Templates and compose files leave a variable empty to say that there is no TLS.
+    // Templates and compose files set the TLS variables to an empty string to mean "no TLS", so treat them as unset.
     for (name, _) in std::env::vars_os().filter(|(_, value)| value.is_empty()) {
         if name.to_string_lossy().starts_with("EVERSTEP_TLS_") {
             std::env::remove_var(name);
@@ -165,7 +174,7 @@ fn complete(shell: Shell) -> anyhow::Result<()> {
     print(&String::from_utf8(script)?)
 }
 
-/// Returns the name by which this program was called.
+/// Returns the file name under which this binary was invoked.
 fn binary() -> String {
     let path = std::env::args_os().next().map(std::path::PathBuf::from).unwrap_or_default();
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
@@ -244,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn versions() {
+    fn the_version_line_depends_on_the_binary_name() {
         assert!(version("temporal-v1.8.2").starts_with("temporal version 1.8.2 (Server 1.31.2"));
         assert!(version("everstep").starts_with("everstep version "));
     }

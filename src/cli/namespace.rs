@@ -1,4 +1,4 @@
-//! `everstep namespace`: limits of a namespace, through the peer port of any node.
+//! `everstep namespace`: shows and sets a namespace's quotas, through the peer port of any node.
 
 use anyhow::anyhow;
 use clap::Subcommand;
@@ -21,23 +21,23 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Change limits of a namespace at once, and print all of them. 0 is no limit.
+    /// Set a namespace's quotas and print all of them. Changes need no restart. The value 0 removes a quota.
     Limits {
         /// Name of the namespace.
         name: String,
-        /// Requests per second on each node.
+        /// Maximum requests per second, on each node.
         #[arg(long, value_name = "N")]
         requests: Option<u32>,
-        /// Polls for workflow tasks, and as many for activity tasks, that wait on each node.
+        /// Maximum waiting polls on each node, counted separately for workflow tasks and activity tasks.
         #[arg(long, value_name = "N")]
         pollers: Option<u32>,
-        /// Open workflows.
+        /// Maximum number of open workflows.
         #[arg(long, value_name = "N")]
         open_workflows: Option<i64>,
-        /// Size of the histories of closed workflows.
+        /// Maximum total history size of closed workflows, such as 20GiB.
         #[arg(long, value_name = "SIZE", value_parser = amount::parse_argument::<i64>)]
         stored_bytes: Option<i64>,
-        /// Size of one request with its payloads.
+        /// Maximum size of a single request, including its payloads.
         #[arg(long, value_name = "SIZE", value_parser = amount::parse_argument::<u64>)]
         request_bytes: Option<u64>,
         #[command(flatten)]

@@ -10,15 +10,15 @@ pub(super) struct Seeds {
     /// Namespace to create besides `default`. Repeatable.
     #[arg(long = "namespace", short = 'n', value_name = "NAME")]
     pub namespaces: Vec<String>,
-    /// Custom search attribute to create in these namespaces: Text, Keyword, Int, Double, Bool, Datetime or KeywordList.
-    /// Repeatable.
+    /// Custom search attribute to create in `default` and in every --namespace. TYPE is Text, Keyword, Int, Double,
+    /// Bool, Datetime or KeywordList. Repeatable.
     #[arg(long = "search-attribute", value_name = "NAME=TYPE", value_parser = search_attribute)]
     pub search_attributes: Vec<(String, SearchAttributeKind)>,
 }
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct Dynamic {
-    /// Setting by its name in Temporal; `everstep config docs` lists the known ones. Repeatable.
+    /// Set a Temporal dynamic config value. `everstep config docs` lists the supported keys. Repeatable.
     #[arg(long = "dynamic-config-value", value_name = "KEY=JSON", value_parser = dynamic::parse)]
     pub values: Vec<(String, Value)>,
 }
@@ -46,7 +46,7 @@ impl Seeds {
 }
 
 impl Dynamic {
-    /// Returns warnings, to be logged once logging is set up.
+    /// Applies the dynamic config values to `config`. Returns warnings, to be logged once logging is set up.
     pub(super) fn apply(&self, config: &mut Config) -> anyhow::Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (name, value) in &self.values {
@@ -76,10 +76,10 @@ fn search_attribute(argument: &str) -> Result<(String, SearchAttributeKind), Str
 /// Settings of the web UI.
 #[derive(clap::Args)]
 pub(super) struct Web {
-    /// Codec server with which the web UI decodes and encodes payloads.
+    /// URL of the codec server that the web UI uses to decode and encode payloads.
     #[arg(long, value_name = "URL")]
     ui_codec_endpoint: Option<String>,
-    /// Send the user's token to the codec server.
+    /// Send the user's access token to the codec server.
     #[arg(long, requires = "ui_codec_endpoint")]
     ui_codec_pass_access_token: bool,
     /// Serve the web UI under this path, such as /everstep.

@@ -1,4 +1,5 @@
-//! `everstep quarantine`: lists and releases what is quarantined, through the peer port of any node.
+//! `everstep quarantine`: lists and releases quarantined workflows, schedules, activities and batch operations, through
+//! the peer port of any node.
 
 use std::time::Duration;
 
@@ -19,11 +20,11 @@ use super::confirm::Confirm;
 use super::table::table;
 use crate::output::Output;
 
-/// Time to wait for releases to finish, and between two looks at them.
+/// How long to wait for releases to finish.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RELEASES_AT_ONCE: usize = 32;
-/// Characters of an id in a table. One long id would widen every row.
+/// Maximum number of characters of an id that a table shows. One long id would otherwise widen every row.
 const ID_CHARS_MAX: usize = 100;
 
 #[derive(clap::Args)]
@@ -36,23 +37,25 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// List what is quarantined, and why.
+    /// List quarantined workflows, schedules, activities and batch operations, with the reason for each.
     List {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Let something go on from where it stopped, usually after an upgrade. Exit code 1 if it is quarantined again at once.
+    /// Resume a quarantined workflow or other object where it stopped, usually after an upgrade. Exits with code 1 if
+    /// it is immediately quarantined again.
     Release {
         /// Id of the workflow, schedule, activity or batch operation.
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         id: Option<String>,
-        /// Its namespace [default: default]. With --all: release only what is in this namespace.
+        /// Namespace of the object to release [default: default]. With --all, release only objects in this namespace.
         #[arg(long, short)]
         namespace: Option<String>,
-        /// Release everything.
+        /// Release everything that is quarantined.
         #[arg(long)]
         all: bool,
-        /// Drop the signals and other messages that workflows have sent to it meanwhile, if one of them is the cause. Asks first.
+        /// Discard the signals and other messages that workflows have sent during the quarantine. Use this if one of
+        /// the messages causes the failure. Asks for confirmation.
         #[arg(long)]
         discard_messages: bool,
         #[command(flatten)]
@@ -123,7 +126,7 @@ async fn release(
         let request = ReleaseQuarantinedRequest { shard: one.shard, release };
         async move {
             match client.release_quarantined(request).await {
-                // NotFound: somebody else was faster.
+                // NotFound means that someone else has already released the subject.
                 Err(status) if status.code() != Code::NotFound => Err(explain(status)),
                 Ok(_) | Err(_) => Ok(()),
             }
@@ -132,7 +135,8 @@ async fn release(
     stream::iter(chosen).map(release_one).buffer_unordered(RELEASES_AT_ONCE).try_collect().await
 }
 
-/// Waits until what was put aside is back, and reports what has failed again meanwhile.
+/// Waits until the released subjects have left quarantine. Fails with a table of the subjects that are still
+/// quarantined, or quarantined again.
 async fn wait_for_releases(
     client: &mut AdminClient<Channel>,
     request: &ListQuarantinedRequest,
@@ -141,7 +145,7 @@ async fn wait_for_releases(
     let subjects: std::collections::HashSet<Subject> = chosen.iter().map(subject).collect();
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
-        // Timers that are overdue fire in this time.
+        // Sleep first, so that overdue timers can fire and a repeated failure shows in the list.
         sleep(CHECK_INTERVAL).await;
         let mut left = list(client, request).await?;
         left.retain(|one| subjects.contains(&subject(one)));
@@ -218,7 +222,7 @@ pub(super) fn to_table(all: &[Quarantined]) -> String {
     table(&rows)
 }
 
-/// Escapes the characters that a terminal would obey.
+/// Escapes control characters, which a terminal would otherwise interpret.
 fn printable(text: &str) -> String {
     text.chars()
         .map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() })
@@ -230,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_stays_text_in_the_table() {
+    fn control_characters_in_an_id_are_escaped() {
         let subject = Subject { id: "é\n\u{1b}[2J".into(), ..Default::default() };
         let quarantine =
             Quarantine { subject: Some(subject), op: "Tick".into(), reason: "panic".into(), ..Default::default() };

@@ -21,7 +21,7 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     dynamic: options::Dynamic,
-    /// Stop when standard input ends, so that the node does not outlive its supervisor.
+    /// Stop when standard input is closed, so that the node does not outlive its supervisor.
     #[arg(long)]
     stop_on_stdin_eof: bool,
     #[command(flatten)]
@@ -30,20 +30,22 @@ pub(super) struct Args {
     command: Option<Command>,
 }
 
-/// These are flags, and no settings, because all pods share the configuration files during a rollout, also those of an earlier version.
+/// Options for Kubernetes. They are flags rather than configuration keys because during a rollout all pods share the
+/// configuration files, including pods that run an earlier version.
 #[derive(clap::Args)]
 struct Kubernetes {
-    /// Run as a pod of the Helm chart. `join` lists all nodes. With an empty data directory, or that of a removed node, the node
-    /// replaces the member that had its address and joins as node_id, node_id + 100 and so on. Only `everstep init` creates a cluster.
+    /// Run as a pod of the Helm chart. `join` must list all nodes. If the data directory is empty or belongs to a
+    /// removed node, this node replaces the member that had its address, and joins with the first unused id among
+    /// node_id, node_id + 100 and so on. A managed node creates a cluster only when `everstep init` tells it to.
     #[arg(long)]
     managed: bool,
-    /// Serve /ready at this address, without TLS.
+    /// Serve the readiness probe /ready at this address, without TLS.
     #[arg(long, value_name = "IP:PORT", requires = "managed")]
     probe: Option<SocketAddr>,
-    /// Serve the /metrics of `listen.metrics` at the address of --probe too.
+    /// Also serve /metrics at the --probe address. Needs `listen.metrics` in the configuration.
     #[arg(long, requires = "probe")]
     probe_metrics: bool,
-    /// Longest time for which the node serves after SIGTERM, because a shard would lose its quorum without it.
+    /// Maximum time to keep serving after SIGTERM while a shard would lose its quorum without this node.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_argument, requires = "managed")]
     quorum_wait: Duration,
 }

@@ -1,5 +1,5 @@
-//! `everstep server start-dev`: accepts the flags of `temporal server start-dev`, so that SDKs can use a link named `temporal` to
-//! this program.
+//! `everstep server start-dev`: accepts the flags of `temporal server start-dev`, so that SDKs can run this binary
+//! through a link named `temporal`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use super::ignored::Ignored;
 use super::options;
 use crate::config::{address, at_home, Config};
 
-/// Of a repeated flag the last value counts, as in Temporal's program.
+/// If a flag is repeated, the last value wins, as in the Temporal CLI.
 #[derive(clap::Args)]
 #[command(args_override_self = true)]
 pub(super) struct Args {
@@ -24,22 +24,22 @@ pub(super) struct Args {
     /// Port of the HTTP API. Default: no HTTP API.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Port of the web pages. Default: 1000 more than --port.
+    /// Port of the web UI. Default: --port + 1000.
     #[arg(long)]
     ui_port: Option<u16>,
-    /// IP address of the web pages. Default: --ip.
+    /// IP address of the web UI. Default: the value of --ip.
     #[arg(long, value_parser = address::ip)]
     ui_ip: Option<IpAddr>,
     #[command(flatten)]
     web: options::Web,
-    /// Do not serve web pages.
+    /// Disable the web UI.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = false)]
     headless: bool,
-    /// Port of the Prometheus endpoint. Default: a free one.
+    /// Port of the Prometheus metrics endpoint. Default: any free port.
     #[arg(long)]
     metrics_port: Option<u16>,
-    /// Keep the data in the directory FILE.everstep. Default: delete it at exit.
+    /// Keep the data in the directory FILE.everstep. Default: a temporary directory that is deleted at exit.
     #[arg(long, short = 'f', value_name = "FILE")]
     db_filename: Option<PathBuf>,
     #[command(flatten)]

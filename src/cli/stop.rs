@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) enum Hangup {
     /// Stop: the terminal was closed.
     Stops,
-    /// Ignore it: log rotation and configuration tools send it to services.
+    /// Ignore SIGHUP, which log rotation and configuration tools send to services.
     Ignored,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn on_signals(hangup: Hangup) -> anyhow::Result<CancellationToken> {
                 _ = interrupt.recv() => {}
                 _ = hung_up.recv() => {
                     match hangup {
-                        // The shell and the system may both send it, so a second one does not force the exit.
+                        // The shell and the kernel may both send SIGHUP, so a second SIGHUP does not force an exit.
                         Hangup::Stops => token.cancel(),
                         Hangup::Ignored => tracing::info!("SIGHUP ignored: restart the node to read the configuration again"),
                     }
@@ -37,7 +37,7 @@ pub(super) fn on_signals(hangup: Hangup) -> anyhow::Result<CancellationToken> {
                 }
             }
             if asked {
-                // The terminal may be gone.
+                // Ignore a write error: the terminal may be gone.
                 let _unseen = writeln!(std::io::stderr(), "everstep: second signal, exiting immediately");
                 std::process::exit(130);
             }
@@ -48,8 +48,8 @@ pub(super) fn on_signals(hangup: Hangup) -> anyhow::Result<CancellationToken> {
     Ok(stop)
 }
 
-/// Cancels `stop` when standard input ends. Reads it on a thread of its own, because a blocked read would keep the runtime from
-/// ending.
+/// Cancels `stop` when standard input is closed. The read runs on a dedicated thread, because a blocked read would keep
+/// the Tokio runtime from shutting down.
 pub(super) fn on_stdin_eof(stop: &CancellationToken) {
     let stop = stop.clone();
     std::thread::spawn(move || {
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_closed_terminal_stops_a_development_server_and_no_service() {
+    async fn sighup_stops_a_development_server_but_not_a_service() {
         let development = on_signals(Hangup::Stops).expect("signals are watched");
         let service = on_signals(Hangup::Ignored).expect("signals are watched");
         kill_process(getpid(), Signal::HUP).expect("it is this process");

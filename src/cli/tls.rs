@@ -31,7 +31,7 @@ pub(super) struct Args {
 
 #[derive(clap::Args)]
 struct Common {
-    /// Folder with the CA and the certificates.
+    /// Directory that holds the CA and the certificates.
     folder: PathBuf,
     #[command(flatten)]
     output: Output,
@@ -39,46 +39,47 @@ struct Common {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create a CA, a certificate for each node, and one for clients, in a new folder.
+    /// Create a CA, a certificate for each node and a client certificate, in a new directory.
     Create {
         #[command(flatten)]
         common: Common,
         /// Number of nodes.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1000))]
         nodes: u64,
-        /// Name or address by which clients reach the nodes, besides `localhost`. Repeatable.
+        /// Host name or IP address by which clients reach the nodes, in addition to `localhost`. Repeatable.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Issue a certificate to another node or client.
+    /// Issue a certificate for an additional node or client.
     #[command(group = clap::ArgGroup::new("holder").required(true))]
     Add {
         #[command(flatten)]
         common: Common,
-        /// Id of the node.
+        /// Id of the node to issue a certificate for.
         #[arg(long, value_name = "ID", group = "holder", value_parser = clap::value_parser!(u64).range(1..))]
         node: Option<u64>,
-        /// Common name of the client, as in `auth.certificates`.
+        /// Name of the client to issue a certificate for: the common name that `auth.certificates` refers to.
         #[arg(long, value_name = "NAME", group = "holder")]
         client: Option<String>,
-        /// Name or address of the node, besides those of the first node. Repeatable.
+        /// Host name or IP address of the node, in addition to the hosts in the first node's certificate. Repeatable.
         #[arg(long = "host", value_name = "HOST", conflicts_with = "client")]
         hosts: Vec<String>,
     },
-    /// Replace all certificates by new ones of the same CA. Running nodes and clients go on.
+    /// Renew all certificates with the same CA. Running nodes and clients keep working.
     ///
-    /// A CA that would expire before them gets ten more years.
+    /// If the CA would expire before the new certificates, it is extended by ten years.
     Renew {
         #[command(flatten)]
         common: Common,
     },
     /// Replace the CA and all certificates, for example after a key has leaked.
     ///
-    /// No node may read its files from this folder: it would use its new certificate before the clients trust it.
+    /// Do not run this command on a directory from which a node reads its files: the node would use its new certificate
+    /// before the clients trust the new CA.
     Rotate {
         #[command(flatten)]
         common: Common,
-        /// Stop trusting the former CA, once all nodes and clients have their new certificates.
+        /// Stop trusting the old CA. Use this once all nodes and clients have their new certificates.
         #[arg(long)]
         finish: bool,
     },

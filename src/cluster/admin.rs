@@ -1,5 +1,5 @@
-//! The `Admin` RPC service for operators and joining nodes, on the peer port. Its calls need no node headers: operators
-//! have none, and a node that joins is not a member yet.
+//! The `Admin` gRPC service for operators and joining nodes, on the peer port. Its RPCs do not need the headers that
+//! identify a calling node: operators have no node id, and a joining node is not a member yet.
 
 use std::io;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of an API key with its permissions.
 const KEY_BYTES_MAX: usize = 64 << 10;
 const PARTITION_MAX: Duration = Duration::from_secs(60);
-/// Time for which nodes that seem to be down are asked again before an operation is refused because of them. They may
-/// be slow or starting, or a connection may have broken.
+/// How long to recheck nodes that seem to be down before refusing an operator's request because of them. Such a node
+/// may only be slow or starting, or its connection may have broken.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 pub struct AdminService {
     router: Arc<Router>,
-    /// Absent: changes are not recorded.
+    /// The audit log for changes. `None` if auditing is off.
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -42,7 +42,7 @@ impl AdminService {
         Self { router, audit }
     }
 
-    /// Returns the system shard's rows, including everything committed before the call.
+    /// Reads the membership rows from the system shard, linearizably.
     async fn rows(&self) -> Result<Rows, Status> {
         let rows = self.router.read(Target::System, Instant::now() + REQUEST_TIMEOUT).await;
         let rows = rows.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -67,8 +67,8 @@ impl AdminService {
         Ok(answer)
     }
 
-    /// Calls `check` with the members and the cluster's status. Repeats this for a while if it refuses because of nodes
-    /// that seem to be down.
+    /// Runs `check` on the membership rows and the cluster's status. If `check` refuses because nodes seem to be down,
+    /// retries for up to `DOWN_AFTER`.
     async fn checked<T>(
         &self,
         check: impl Fn(&Rows, &admin::ClusterStatusResponse) -> Result<T, Refusal>,
@@ -100,7 +100,8 @@ impl AdminService {
         Ok(admin::ChangeResponse::default())
     }
 
-    /// Waits until `done` returns `true`. After a timeout answers with the note `later`.
+    /// Waits until `done` returns true. On timeout the response is still a success, and carries `later` as a note for
+    /// the operator.
     async fn wait(&self, done: impl Fn() -> bool, later: &str) -> admin::ChangeResponse {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while !done() {
@@ -117,7 +118,8 @@ fn refused(why: String) -> Status {
     Status::failed_precondition(why)
 }
 
-/// Maps each RPC to its method. Those under `changes` are recorded in the audit log.
+/// Implements the `Admin` trait by forwarding each RPC to the method of the same name. RPCs listed under `changes` are
+/// recorded in the audit log.
 macro_rules! serve {
     (reads { $($read:ident($read_request:ident) -> $read_response:ident;)* }
      changes { $($change:ident($change_request:ident) -> $change_response:ident;)* }) => {

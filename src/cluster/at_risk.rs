@@ -1,4 +1,5 @@
-//! Lists what an operator's refusal of a log entry may set back.
+//! Lists the workflows and other subjects that may lose changes when an operator refuses a failed log entry
+//! (`everstep cluster refuse`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,12 +14,12 @@ use super::Router;
 use crate::raft::Group;
 use crate::storage::blocking;
 
-/// Time for which a node that lags may fetch entries before it makes the list, and the interval at which that is checked.
+/// How long a lagging node may fetch log entries before it lists the subjects at risk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum size of the list.
+/// Maximum size of the list of subjects at risk.
 const LIST_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of deadlines that are read for it.
+/// Maximum number of due deadlines that are read for the list of subjects at risk.
 const DEADLINES_MAX: usize = 16_384;
 
 #[derive(Default)]
@@ -28,8 +29,11 @@ struct List {
 }
 
 impl Router {
-    /// Names the subjects of the log's entries from `index` on, and those of the deadlines that their Ticks may have fired. Only their
-    /// changes can be lost, and any of them can: without the entry, later Ticks may fire other timers.
+    /// Returns a message that lists the subjects that may lose changes if entry `index` is refused.
+    ///
+    /// These are the subjects of all log entries from `index` on, and the subjects of all deadlines that the Ticks
+    /// among those entries may have fired. No other subject can lose a change, and the list cannot be narrowed: without
+    /// the refused entry, later Ticks may fire different timers.
     pub(super) async fn at_risk(&self, group: &Group, index: u64) -> String {
         let (mut list, has_whole_log) = (List::default(), self.catch_up(group).await);
         let rest = match blocking::in_place(|| self.list_at_risk(group, index, &mut list)) {
@@ -46,7 +50,8 @@ impl Router {
         )
     }
 
-    /// Waits until this node's log is as long as those of a majority, which has every acknowledged entry. Returns whether it is.
+    /// Waits until this node's log is as long as that of every voter that responds. Returns true if it has caught up
+    /// and a majority responded: the local log then has every acknowledged entry.
     async fn catch_up(&self, group: &Group) -> bool {
         let voters = group.status().voters;
         let known = voters.iter().filter_map(|&node| self.directory.peers.node(node));
@@ -63,7 +68,7 @@ impl Router {
         ends.len() * 2 > voters.len()
     }
 
-    /// Returns whether the list is complete.
+    /// Adds the subjects at risk to `list`. Returns false if a size limit cut the list short.
     fn list_at_risk(&self, group: &Group, index: u64, list: &mut List) -> anyhow::Result<bool> {
         let mut last_tick = None;
         group.failed_entries().visit_log(index, |proposal| {
@@ -72,7 +77,7 @@ impl Router {
             list.bytes < LIST_BYTES_MAX
         })?;
         let has_all_deadlines = match last_tick {
-            // A shard's time may be a little ahead of its leader's.
+            // Look a second further, because a shard's time may be slightly ahead of the time in its leader's proposal.
             Some(now) => {
                 deadline::visit_due(&group.read_view(), now.saturating_add(time::SECOND), DEADLINES_MAX, |subject| {
                     self.add_to(list, &subject)

@@ -1,5 +1,5 @@
-//! The state of the continuous backup. The node that copies it publishes it with its own status, and every node keeps the log that the
-//! backup still lacks.
+//! Shares the continuous backup's progress between nodes. The node that runs the backup publishes the progress in its
+//! node status, and every node retains the log entries that have not been backed up yet.
 
 use proto::everstep::admin::v1::BackupStatus;
 
@@ -7,19 +7,20 @@ use super::Router;
 use crate::raft::LogHoldOptions;
 
 impl Router {
-    /// Makes this node keep log entries for backups. Must be called before its shards start.
+    /// Makes this node retain log entries for backups. Must be called before the node's shards start.
     pub fn hold_logs(&self, options: LogHoldOptions) {
         self.groups.hold_logs(options);
         *self.backup.lock() = options.is_continuous.then(BackupStatus::default);
     }
 
-    /// Publishes how far this node has brought the backup.
+    /// Publishes the backup's progress, and lets this node purge the log entries that are backed up.
     pub fn note_backup(&self, status: BackupStatus) {
         self.release_logs(&status);
         *self.backup.lock() = Some(status);
     }
 
-    /// Returns whether the log of a shard should be copied before it is due, because it would not be kept until then.
+    /// Returns whether a shard's log should be backed up ahead of schedule, because its entries would not be retained
+    /// until the next regular copy.
     pub fn has_much_log_to_copy(&self) -> bool {
         self.groups.has_much_log_to_copy()
     }
@@ -28,7 +29,7 @@ impl Router {
         self.backup.lock().clone()
     }
 
-    /// Lets the entries be purged that are in the backup.
+    /// Allows each shard to purge the log entries that the backup already has.
     pub(super) fn release_logs(&self, status: &BackupStatus) {
         for (shard, &index) in (0..).zip(&status.copied) {
             if let Some(group) = self.groups.group(shard) {

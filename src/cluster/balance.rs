@@ -1,5 +1,8 @@
-//! Moves the leaderships of data shards to the node that their clients call, if there is one (`callers`), and otherwise spreads them over
-//! the nodes. Each node transfers only its own leaderships, one at a time, and never to a replica that lags.
+//! Balances the leaderships of data shards.
+//!
+//! If most of a shard's requests arrive through one node (see `callers`), that node should lead the shard. The
+//! remaining leaderships are spread evenly over the nodes. There is no coordinator: each node gives away only its own
+//! leaderships, one per round, and never to a lagging replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,12 +47,12 @@ struct Shard {
     leader: Option<u64>,
     /// The other voters. Known only for shards that this node leads.
     followers: Vec<Follower>,
-    /// The node that its clients call.
+    /// The node that receives most of the shard's client requests, if there is such a node.
     wanted: Option<u64>,
 }
 
-/// Returns a shard and its new leader: the node that its clients call, or else a voter that leads at least two shards fewer than this
-/// node.
+/// Picks a leadership for this node to give away, and returns the shard and its new leader. The new leader is the node
+/// that receives most of the shard's requests, or else a voter that leads at least two shards fewer than this node.
 fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
     let mut led: BTreeMap<u64, usize> = BTreeMap::new();
     for shard in shards {
@@ -71,7 +74,7 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
     (count(this_node) >= count(to) + 2).then_some((shard, to))
 }
 
-/// Runs until dropped. Moves nothing in a round in which leaderships have changed since the last one.
+/// Runs the leadership balancer until dropped. Skips a round if any leadership has changed since the previous round.
 pub async fn balance(router: Arc<Router>) {
     let mut next_round = Instant::now();
     let mut before: Option<Vec<(u32, u64, Option<u64>)>> = None;
@@ -114,7 +117,7 @@ fn read_shards(router: &Router, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shar
         let status = group.status();
         let welcome = |node: u64| status.voters.contains(&node) && !avoided.contains(&node) && !router.is_far(node);
         let followers = status.followers.iter().filter(|follower| welcome(follower.node));
-        // A leadership stays on the node that an operator prefers.
+        // Offer no successors if an operator has made this node the shard's preferred leader.
         let is_preferred = rows
             .placements
             .get(&status.shard)
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_with_two_more_gives_one_to_the_node_with_least() {
+    fn a_node_with_two_more_leaderships_gives_one_to_the_least_loaded() {
         assert_eq!(choose(1, &shards(&[1, 1, 1], near)), Some((1, 2)));
         assert_eq!(choose(1, &shards(&[2, 1, 1], near)), Some((2, 3)));
         assert_eq!(choose(1, &shards(&[2, 1, 3], near)), None);
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_lags_or_is_silent_gets_nothing() {
+    fn a_lagging_or_silent_replica_gets_no_leadership() {
         let three_lags = |node| Follower { node, lag: if node == 3 { LAG_MAX } else { 0 }, ..NEAR };
         assert_eq!(choose(1, &shards(&[1, 1, 2], three_lags)), None);
         assert_eq!(choose(1, &shards(&[1, 1, 1], three_lags)), Some((1, 2)));

@@ -1,6 +1,12 @@
-//! Starts this node's shards and, if there is no cluster yet, creates one: first the system shard, then the cluster
-//! record, then the data shards. A node that joins an existing cluster asks for admission and reads the rest from the
-//! system shard. Every step can be repeated by any node at any time, so a restarted node runs the same steps.
+//! Starts this node's shards, and creates the cluster if it does not exist yet.
+//!
+//! A node first asks the other nodes whether it may take part (`members::greet`), because a node that was removed or
+//! has lost its data must not vote. A new cluster is then created in three steps: the system shard, the cluster record,
+//! and the data shards. A node that joins an existing cluster asks for admission and reads the rest from the system
+//! shard.
+//!
+//! Every step is idempotent and may be run by any node. A restart, even after a crash in the middle of bootstrap,
+//! simply runs the same steps again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,11 +26,11 @@ use super::{origin, standstill, RouteError, Router, SlotMap, Target, SYSTEM_SHAR
 use crate::raft::{Group, OpenError, Origin};
 use crate::storage::StoreError;
 
-/// Time without a leader after which any voter initializes a group, not only its designated first voter.
+/// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
 const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
-/// Timeout of a proposal. It is repeated afterwards.
+/// Timeout of one bootstrap proposal. A proposal that times out is retried.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time to wait for the other first nodes before the cluster record is written.
+/// How long to wait for the other founding nodes before writing the cluster record.
 const FIRST_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -35,13 +41,13 @@ pub struct Bootstrap {
     pub data_dir: PathBuf,
     /// Number of data shards of a new cluster. An existing cluster keeps its number.
     pub data_shards: u32,
-    /// First nodes of a new cluster; empty when joining one.
+    /// The founding nodes of a new cluster. Empty when joining an existing cluster.
     pub voters: BTreeSet<u64>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
     /// Namespaces to create if they are missing.
     pub namespaces: Vec<RegisterNamespaceRequest>,
-    /// Custom search attributes of those namespaces: name to IndexedValueType.
+    /// Custom search attributes to create in each of `namespaces`, as a map from name to `IndexedValueType`.
     pub search_attributes: BTreeMap<String, i32>,
 }
 
@@ -61,7 +67,7 @@ pub enum BootstrapError {
 
 /// Returns when this node has a replica of every shard, every shard has a leader, and the first namespaces exist.
 pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    // Must come before any local replica can vote.
+    // The admission check must finish before any local replica can vote.
     let plan = &check_admission(router, plan).await?;
     if !plan.join.is_empty() && !origin::has_joined(router).await? {
         let joined = members::join(router, &plan.cluster_id, &plan.join).await.map_err(BootstrapError::Refused)?;
@@ -110,11 +116,11 @@ pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), Boo
 async fn check_admission(router: &Router, plan: &Bootstrap) -> Result<Bootstrap, BootstrapError> {
     let is_new = !router.groups.has_data(SYSTEM_SHARD);
     let earlier = origin::load(router, plan).await?;
-    // A node may still run at the earlier address if this one was started with a copy of its data.
+    // Also greet this node's previous address: if the data directory was copied, the original may still run there.
     let earlier = earlier.filter(|address| *address != router.metadata.node.peer_address);
     let addresses: Vec<String> = other_addresses(router, plan).into_iter().chain(earlier).collect();
     let greet = || members::greet(router, &plan.cluster_id, &addresses);
-    // Clocks are compared before this node leads a shard with data, as it then determines the shard's time.
+    // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), members::compare_clocks(router, &plan.join));
     while is_new && admission == Admission::Opening {
         tracing::info!("waiting for another node to open its data, to learn whether a cluster exists");
@@ -141,15 +147,15 @@ async fn check_admission(router: &Router, plan: &Bootstrap) -> Result<Bootstrap,
     Ok(Bootstrap { voters, ..plan.clone() })
 }
 
-/// Returns all addresses at which another node may answer.
+/// Returns every address at which another node may be listening.
 fn other_addresses(router: &Router, plan: &Bootstrap) -> Vec<String> {
     let all: BTreeSet<String> =
         router.directory.peers.addresses().all().into_iter().chain(plan.join.iter().cloned()).collect();
     all.into_iter().collect()
 }
 
-/// Asks again while this node waits: it may have been removed, so that it would wait for ever, or belong to another
-/// cluster.
+/// Repeats the admission check while bootstrap waits. The node may have been removed meanwhile or may belong to another
+/// cluster, and would then wait forever.
 async fn check_admission_again(router: &Router, plan: &Bootstrap) -> Result<Admission, BootstrapError> {
     // Reading the rows also updates the list of peers.
     router.directory.rows();
@@ -159,7 +165,8 @@ async fn check_admission_again(router: &Router, plan: &Bootstrap) -> Result<Admi
     }
 }
 
-/// Asks until a member tells this node the cluster's UUID. Without it, the node takes no calls of a cluster that exists.
+/// Greets the other nodes until a member returns the cluster's UUID. Until it knows the UUID, this node refuses RPCs
+/// from an existing cluster.
 async fn wait_for_admission(router: &Router, plan: &Bootstrap) -> Result<Origin, BootstrapError> {
     loop {
         sleep(RETRY_DELAY).await;
@@ -201,8 +208,8 @@ fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
     plan.voters.iter().nth(turn).copied()
 }
 
-/// Waits until the group has a leader. Initializes it if this node is its designated first voter, or if no other node
-/// did.
+/// Waits until the Raft group has a leader. Initializes the group if this node is its designated first voter, or if no
+/// leader appears within `INITIALIZE_AFTER`.
 async fn wait_for_leader(router: &Arc<Router>, group: &Arc<Group>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let shard = group.shard();
     if first_voter(shard, plan) == Some(router.directory.this_node()) {
@@ -249,8 +256,8 @@ async fn wait_for_cluster(
     }
 }
 
-/// Returns the newest format that all first nodes know. If some of them don't start in time, returns the first format,
-/// as they may run an earlier version.
+/// Returns the data format for a new cluster: the newest that all founding nodes support. If a founder does not start
+/// in time, returns the oldest format, because that node may run an earlier version.
 async fn first_format(router: &Arc<Router>) -> Format {
     let until = Instant::now() + FIRST_NODES_TIMEOUT;
     loop {
@@ -283,8 +290,8 @@ fn init_cluster(router: &Router, plan: &Bootstrap, format: Format) -> op::Op {
     op::Op { kind: Some(op::op::Kind::InitCluster(init)) }
 }
 
-/// Returns the namespaces to create with the cluster. Without configured ones this is `default`, which clients use if
-/// they name none. It is not created again after it was deleted.
+/// Returns the namespaces to create together with the cluster. If none are configured, this is `default`, which clients
+/// use when they name no namespace. A deleted `default` is not created again.
 fn first_namespaces(plan: &Bootstrap) -> Vec<RegisterNamespaceRequest> {
     match plan.namespaces.as_slice() {
         [] => vec![RegisterNamespaceRequest { namespace: "default".into(), ..Default::default() }],
@@ -321,7 +328,7 @@ async fn create_namespaces(router: &Arc<Router>, plan: &Bootstrap) -> Result<(),
                 );
                 break;
             }
-            // A refusal may also mean that another node was faster; the next check shows it.
+            // A Reject may only mean that another node created the namespace first. The next iteration finds out.
             accepted = commit(router, op).await;
         }
     }
@@ -348,8 +355,9 @@ fn missing(
     Ok(Some(op::Op { kind: Some(op::op::Kind::ChangeSearchAttributes(change)) }))
 }
 
-/// Commits an op and waits until it is applied here. After a failure the caller checks whether the op is still needed
-/// and repeats it. Returns `false` if the op was refused: another node did the same meanwhile, or it is impossible.
+/// Commits a system shard op and waits until this node has applied it. Returns false if the op was rejected, either
+/// because another node did the same first or because the op is invalid. A routing error returns true: the caller
+/// checks whether the op is still needed and retries.
 async fn commit(router: &Arc<Router>, op: op::Op) -> bool {
     let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let outcome: Result<_, RouteError> = async {

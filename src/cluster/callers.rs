@@ -1,23 +1,25 @@
-//! Counts through which nodes clients change the shards that this node leads. A shard is cheapest to lead at such a node: its proposals
-//! need no forwarding, can start tasks for the polls that wait there, and only that replica has to apply each entry at once.
+//! Counts which nodes receive the client requests for the shards that this node leads, as input for `balance`.
+//!
+//! A shard is cheapest to lead on the node that receives its requests: proposals need no forwarding, they can start
+//! tasks for the polls that wait on that node, and only that node's replica has to apply each entry immediately.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// Number of calls to a shard in one round of balancing below which the place of its leader does not matter.
+/// Minimum number of proposals per shard and balancing round. With fewer, the leader's location does not matter.
 const CALLS_MIN: u64 = 20;
-/// Number of rounds in a row in which a node must have most calls before it gets a leadership.
+/// Number of consecutive rounds in which a node must receive most of a shard's requests before it gets the leadership.
 const ROUNDS_TO_MOVE: u32 = 2;
-/// Number of rounds with few calls after which the shards are spread again.
+/// Number of quiet rounds after which a shard's leadership is no longer tied to the node that received its requests.
 const QUIET_ROUNDS_MAX: u32 = 30;
 
-/// Calls in the current round, by shard and node.
+/// Proposal counts in the current balancing round, by shard and by the node that received the client's request.
 #[derive(Default)]
 pub(super) struct Calls(Mutex<BTreeMap<u32, BTreeMap<u64, u64>>>);
 
 impl Calls {
-    /// `node`: 0 if no client has caused the call.
+    /// Counts a proposal for a client request that `node` received. `node` is 0 if no client caused the proposal.
     pub(super) fn count(&self, shard: u32, node: u64) {
         if node != 0 {
             *self.0.lock().entry(shard).or_default().entry(node).or_default() += 1;
@@ -29,7 +31,7 @@ impl Calls {
     }
 }
 
-/// The node through which most calls to a shard arrive, if there is one.
+/// Tracks which node, if any, receives most of a shard's client requests.
 #[derive(Debug, Default)]
 pub(super) struct MainCaller {
     node: Option<u64>,
@@ -38,7 +40,8 @@ pub(super) struct MainCaller {
 }
 
 impl MainCaller {
-    /// Ends a round with these calls by node. The leader needs fewer to stay than another node to take over, so that it does not flap.
+    /// Ends a balancing round, given each node's request count. The leader needs 60% of the requests to keep the shard,
+    /// while another node needs 80% to take it over, so that the leadership does not flap.
     pub(super) fn end_round(&mut self, leader: u64, calls: &BTreeMap<u64, u64>) {
         let all: u64 = calls.values().sum();
         if all < CALLS_MIN {
@@ -62,7 +65,7 @@ impl MainCaller {
 mod tests {
     use super::*;
 
-    /// Returns the node that is wanted after each round, if node 1 leads.
+    /// Returns the wanted leader after each round, given that node 1 leads.
     fn wanted(rounds: &[[u64; 3]]) -> Vec<Option<u64>> {
         let mut main = MainCaller::default();
         let end_round = |calls: &[u64; 3]| {

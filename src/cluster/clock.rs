@@ -1,11 +1,14 @@
-//! The node's clock: the wall clock, corrected by comparison with the other nodes. Only leaders read it, to stamp
-//! proposals; `apply` sees only the stamps.
+//! The node's clock: the wall clock, corrected by comparison with the other nodes. A leader puts this clock's time into
+//! each proposal, and `apply` sees only the proposal's time.
 //!
-//! Timers would fire early if a leader followed a wall clock that was set an hour ahead. So a jump of the wall clock is
-//! ignored at first and compared with the other nodes at once. It is followed when it has lasted for some seconds and
-//! most nodes show the same time. A sleep of the machine is no jump. A node whose clock differs from that of most nodes uses theirs. A single-node cluster
-//! has nothing to compare with and follows every lasting jump. A shard's time never goes back and never stops: if its
-//! leader's clock is behind, it continues from the last entry (`in_shard`).
+//! If a leader followed a wall clock that was set an hour ahead, timers would fire early. So a jump of the wall clock
+//! is ignored at first, and triggers a comparison with the other nodes. The jump is followed once it has lasted a few
+//! seconds and a majority shows the same time. A node whose wall clock differs from the majority's uses the majority's
+//! time. A single-node cluster has nothing to compare with, and follows every lasting jump. Time that the machine
+//! spends suspended does not count as a jump.
+//!
+//! A shard's time never goes backwards and never stops: if the leader's clock is behind, the shard's time continues
+//! from its last log entry (`in_shard`).
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,11 +16,11 @@ use parking_lot::Mutex;
 
 use crate::raft::Group;
 
-/// Corrections up to this are followed at once, in nanoseconds.
+/// Largest wall clock correction that is followed immediately, in nanoseconds. A larger change counts as a jump.
 const STEP_MAX: i64 = 1_000_000_000;
 /// Time that a jump must last before it is followed: a clock that is being set may change several times.
 const JUMP_MIN: Duration = Duration::from_secs(3);
-/// Time after the start at which a node trusts its own clock if it could not compare it with a majority.
+/// How long after startup a node trusts its own clock even though it could not compare it with a majority.
 const TRUST_AFTER: Duration = Duration::from_secs(60);
 
 static CLOCK: Mutex<Clock> = Mutex::new(Clock::new());
@@ -39,20 +42,20 @@ impl Reading {
         Self { wall: wall(), at: moment() }
     }
 
-    /// Returns by how many nanoseconds another clock is ahead if it shows `time` now.
+    /// Returns how many nanoseconds another node's clock is ahead, given that it has just reported `time`.
     pub(super) fn ahead(&self, time: i64) -> i64 {
         time.saturating_sub(self.wall).saturating_sub(nanos(moment().saturating_duration_since(self.at)))
     }
 }
 
-/// Compares the wall clock with those of the nodes that answered. `ahead` has their differences; `nodes` is the size of
-/// the cluster, including this node and those that did not answer.
+/// Compares the wall clock with the other nodes' clocks. `ahead` has the offset of each node that responded. `nodes` is
+/// the cluster size, including this node and the nodes that did not respond.
 pub(super) fn compare(own: Reading, ahead: &[i64], nodes: usize) {
     CLOCK.lock().compare(own, ahead, nodes);
 }
 
-/// Returns the time that a majority of the nodes agrees on, as the difference to the local clock. `None` if they don't
-/// agree.
+/// Returns the time that a majority of the nodes agrees on, as an offset from the local clock. `None` if no majority
+/// agrees.
 pub(super) fn majority_time(ahead: &[i64], nodes: usize) -> Option<i64> {
     let most = nodes / 2 + 1;
     let sorted = with_own(ahead);
@@ -75,8 +78,8 @@ fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Returns the monotonic time, including the time that the machine has slept: its wall clock goes on in a sleep, which is
-/// no jump.
+/// Returns the monotonic time plus the time that the machine was suspended. The wall clock keeps running during a
+/// suspend, and that must not look like a jump.
 fn moment() -> Instant {
     Instant::now() + time_asleep()
 }
@@ -89,14 +92,14 @@ fn time_asleep() -> Duration {
     read(ClockId::Boottime).saturating_sub(awake)
 }
 
-/// Other systems' sleeps look like jumps of the wall clock, which are followed when they have lasted.
+/// Outside Linux, a suspend looks like a wall clock jump, and is followed like any other lasting jump.
 #[cfg(not(target_os = "linux"))]
 fn time_asleep() -> Duration {
     Duration::ZERO
 }
 
-/// Returns the time for a shard that this node leads. It is never behind the time in the shard's entries. Until this
-/// node's clock has been compared, it follows those entries alone.
+/// Returns the current time for a shard that this node leads, which is never behind the time in the shard's log
+/// entries. Until this node's clock is trusted, the result is derived from the log entries alone.
 pub(super) fn in_shard(group: &Group) -> i64 {
     let (now, known) = (now(), group.earliest_time());
     if known > 0 && !is_trusted() {
@@ -106,13 +109,13 @@ pub(super) fn in_shard(group: &Group) -> i64 {
     }
 }
 
-/// Returns whether the clock has been compared with a majority since the start, or has to be trusted without that
-/// because too much time has passed.
+/// Returns whether this node's clock is trusted: it has been compared with a majority since startup, or `TRUST_AFTER`
+/// has passed without a comparison.
 pub(super) fn is_trusted() -> bool {
     CLOCK.lock().is_trusted(moment())
 }
 
-/// Returns whether a comparison is due: there was none yet, or the wall clock has jumped since the last one.
+/// Returns whether a clock comparison is due: the clock is not trusted yet, or it has jumped since the last comparison.
 pub(super) fn needs_comparison() -> bool {
     let mut clock = CLOCK.lock();
     let at = moment();
@@ -123,7 +126,7 @@ pub(super) fn needs_comparison() -> bool {
 struct Clock {
     /// Last trusted time, and when it was read.
     known: Option<(i64, Instant)>,
-    /// A jump that is not followed yet: its size, and when it was noticed.
+    /// A wall clock jump that is being ignored: its size, and when it was noticed.
     jump: Option<(i64, Instant)>,
     /// Result of the last comparison. `None` until a majority of the cluster has taken part in one.
     compared: Option<Comparison>,
@@ -220,8 +223,8 @@ impl Clock {
     }
 }
 
-/// Returns the time to use when no majority agrees: the median, or the earlier one of two. A clock that is behind does
-/// little harm (`in_shard`), one that is ahead would make timers fire early.
+/// Returns the clock offset to use when no majority agrees: the median, or the lower of the two middle values. A slow
+/// clock does little harm (see `in_shard`), whereas a fast clock would make timers fire early.
 fn cautious_estimate(ahead: &[i64]) -> i64 {
     let sorted = with_own(ahead);
     sorted[(sorted.len() - 1) / 2]
@@ -272,7 +275,7 @@ mod tests {
     }
 
     /// Returns the clock's error after each step: (seconds after the start, error of the wall clock, errors of the
-    /// other nodes that answer, size of the cluster).
+    /// other nodes that respond, size of the cluster).
     fn compared(steps: &[(u64, i64, &[i64], usize)]) -> Vec<i64> {
         let begin = Instant::now();
         let mut clock = Clock::new();
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_at_the_start_is_told_by_the_others() {
+    fn a_clock_that_is_wrong_at_startup_is_corrected_by_the_others() {
         let first = |wrong, others: &[i64], nodes| compared(&[(0, wrong, others, nodes)])[0];
         assert_eq!(first(3600, &[0, 0], 3), 0, "ahead of both");
         assert_eq!(first(-3600, &[0, 0], 3), 0, "behind both");
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_doubted_until_most_of_the_cluster_was_heard_or_a_minute_has_passed() {
+    fn a_clock_is_trusted_after_a_majority_comparison_or_a_minute() {
         let begin = Instant::now();
         let after = |seconds| begin + Duration::from_secs(seconds);
         let mut clock = Clock::new();
@@ -324,20 +327,21 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_that_most_made_is_followed_once_it_has_lasted() {
+    fn a_lasting_jump_on_a_majority_is_followed() {
         let others = &[0, 3600][..];
         let steps = [(0, 0, &[0, 0][..], 3), (10, 3600, others, 3), (12, 3600, others, 3), (13, 3600, others, 3)];
         assert_eq!(compared(&steps), [0, 0, 0, 3600]);
     }
 
-    /// This happens when the machine wakes from sleep: its timers are due and must not wait for another minute.
+    /// A single node's clock jumps when its machine resumes from suspend. Timers are then due and must not wait another
+    /// minute.
     #[test]
-    fn a_node_by_itself_follows_its_clock_after_seconds() {
+    fn a_single_node_follows_a_jump_after_a_few_seconds() {
         assert_eq!(compared(&[(0, 0, &[], 1), (10, 7200, &[], 1), (13, 7200, &[], 1)]), [0, 0, 7200]);
     }
 
     #[test]
-    fn a_jump_is_compared_at_once_and_what_was_heard_before_does_not_count() {
+    fn a_jump_needs_a_comparison_that_began_after_it() {
         let begin = Instant::now();
         let after = |seconds| begin + Duration::from_secs(seconds);
         let reading = |after: u64, wrong: i64| Reading {
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_to_compare_with_in_a_cluster_means_no_jump_and_in_a_node_by_itself_it_does() {
+    fn an_isolated_member_ignores_a_jump_but_a_single_node_follows_it() {
         let alone = |before: &[i64]| {
             let nodes = before.len() + 1;
             compared(&[(0, 0, before, nodes), (10, 3600, &[], nodes), (80, 3600, &[], nodes)])[2]
@@ -368,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn most_of_the_cluster_have_to_agree_and_not_most_of_those_that_answer() {
+    fn the_majority_counts_all_nodes_not_only_those_that_respond() {
         assert_eq!(majority_time(&[0], 3), Some(0));
         assert_eq!(majority_time(&[5 * SECOND, 5 * SECOND], 3), Some(5 * SECOND));
         assert_eq!(majority_time(&[5 * SECOND, 5 * SECOND], 5), None);
@@ -377,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_that_the_machine_counts_is_no_jump() {
+    fn a_suspend_is_not_a_jump() {
         assert_eq!(times(&[(0, 100), (7200, 7300), (7201, 7301)]), [100, 7300, 7301]);
     }
 

@@ -1,4 +1,5 @@
-//! The `Source` RPC service, from which backups copy the shards. On the peer port, like `Admin`.
+//! The `Source` gRPC service, which streams shard snapshots and log entries to backups. It runs on the peer port, like
+//! `Admin`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::storage::{blocking, SnapshotReader};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 1 << 20;
 const LOG_PART_BYTES: usize = 4 << 20;
-/// Parts that wait to be sent.
+/// Maximum number of snapshot or log parts buffered per response stream.
 const QUEUE_MAX: usize = 4;
 
 type Parts<T> = BoxStream<'static, Result<T, Status>>;
@@ -85,7 +86,7 @@ impl Source for CopyService {
     async fn copy_log(&self, request: Request<CopyLogRequest>) -> Result<Response<Parts<LogPart>>, Status> {
         let CopyLogRequest { shard, from } = request.into_inner();
         let group = self.group(shard)?;
-        // Moves the shard's time, so that everything that is committed later is also dated later.
+        // Commit a Tick to advance the shard's time, so that every entry committed after this copy has a later time.
         let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         group.log_hold().lease(from.saturating_sub(1));
@@ -122,7 +123,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Sends the files until the caller has left.
+/// Streams the snapshot's files. Stops early if the client disconnects.
 async fn send_files(
     mut files: SnapshotReader,
     parts: &mpsc::Sender<Result<SnapshotPart, Status>>,
@@ -137,7 +138,8 @@ async fn send_files(
     }
 }
 
-/// Sends entries until the caller has left. `last` has the other fields of the last part.
+/// Streams the log entries in the range `left`, and stops early if the client disconnects. `last` supplies the final
+/// part's fields other than its entries.
 async fn send_log(
     group: &Group,
     mut left: Range<u64>,

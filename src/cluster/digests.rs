@@ -1,4 +1,4 @@
-//! Digests of the replicas on this node, for comparing them with those on other nodes.
+//! Computes digests of this node's replicas, which `everstep cluster scrub` compares between nodes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::Router;
 use crate::raft::{Group, ReadView};
 use crate::storage::blocking;
 
-/// Maximum time until a replica has applied the entry after which it is compared.
+/// How long to wait for a replica to reach the log index at which its digest was requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the digest of every replica as it is now.
+/// Returns the current digest of every local replica.
 pub(super) async fn current(router: &Router) -> Result<Vec<ShardDigest>, Status> {
     let mut digests = Vec::new();
     for group in router.groups.groups() {
@@ -25,7 +25,8 @@ pub(super) async fn current(router: &Router) -> Result<Vec<ShardDigest>, Status>
     Ok(digests)
 }
 
-/// Returns the digest of a replica right after the entry `index`. The shard's leader adds entries until there are as many.
+/// Returns a replica's digest exactly after log entry `index`. If the log is shorter, the shard's leader appends filler
+/// entries.
 pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Result<ShardDigest, Status> {
     let group = router.groups.group(shard);
     let group = group.ok_or_else(|| Status::failed_precondition(format!("shard {shard} is not on this node")))?;
@@ -40,7 +41,8 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
     digest(shard, rows.ok_or_else(|| Status::out_of_range("the replica has already applied more"))?).await
 }
 
-/// Adds entries without effect to the shard's log while this node leads it, until the replica has applied `index`.
+/// Proposes Ticks as filler entries while this node leads the shard, until the replica has applied `index`. Never
+/// returns.
 async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     loop {
         let applied = group.read_view().applied().ok().flatten().map_or(0, |last| last.index);

@@ -1,5 +1,7 @@
-//! Locates everything in the cluster, as far as this node knows: nodes, the slot map, the leaders of shards, and the
-//! rows of local replicas. Never proposes anything, so the parts of a node that the proposer needs can be built with it.
+//! This node's view of the cluster: the nodes, the slot map, the shard leaders and the local replicas' rows.
+//!
+//! The directory never proposes anything. It can therefore be built before the router, and given to the components that
+//! the router itself depends on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,17 +15,19 @@ use super::members::Rows;
 use super::{Peer, Peers, RowVersions, SlotMap, Standstill, Target, Traffic, SYSTEM_SHARD};
 use crate::raft::{Group, Leadership, ReadView, Reader};
 
-/// Longest wait for the time of another shard. Nodes keep their clocks closer than this (docs/internals/adr/0007-clocks.md).
+/// Maximum wait for one shard's time to catch up with another's. Nodes keep their clocks closer together than this
+/// (docs/internals/adr/0007-clocks.md).
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 pub struct Directory {
     pub(super) peers: Arc<Peers>,
     /// Incremented by `effects` when rows of the system shard change.
     pub row_versions: RowVersions,
-    /// Groups started on this node. Their owner is `raft::Groups`: nothing here keeps a stopped group alive.
+    /// The Raft groups started on this node. `raft::Groups` owns them; weak references keep no stopped group alive.
     groups: RwLock<BTreeMap<u32, Weak<Group>>>,
     map: RwLock<Arc<ClusterMap>>,
-    /// Rows of the system shard are read all the time, and without a read barrier.
+    /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
+    /// barrier.
     system_reader: OnceLock<Reader>,
 }
 
@@ -82,20 +86,23 @@ impl Directory {
         self.map().format()
     }
 
-    /// Returns why the cluster changes none of its data, if it does not.
+    /// Returns why the cluster is read-only, or `None` if it accepts writes.
     pub fn standstill(&self) -> Option<Standstill> {
         self.map().standstill
     }
 
-    /// Waits until the shard's time on this node has come to a time of another shard. An op that records what has happened there is
-    /// then not dated before it, so a backup never has the record without the deed.
+    /// Waits until this shard's time has reached `time`, which comes from another shard.
+    ///
+    /// Call this before proposing an op that records something that happened on the other shard. The op is then not
+    /// dated earlier than its cause, so a point-in-time restore never contains the record without the cause.
     pub async fn catch_up_with(&self, shard: u32, time: i64) {
         if let behind @ 1.. = time.saturating_sub(self.time(shard)) {
             tokio::time::sleep(Duration::from_nanos(behind.unsigned_abs()).min(CATCH_UP_MAX)).await;
         }
     }
 
-    /// Refuses a feature that the cluster's format does not have yet. `feature` is its name in the plural.
+    /// Fails with a message for the user if the cluster's data format lacks `rule`. `feature` names the feature in the
+    /// plural, such as "API keys".
     pub fn require(&self, feature: &str, rule: Rule) -> Result<(), String> {
         if self.format().has(rule) {
             return Ok(());
@@ -141,7 +148,7 @@ impl Directory {
         nodes.filter(|&node| node == self.this_node() || !self.peers.is_suspect(node)).collect()
     }
 
-    /// Notes whether a call to the node was answered; see [`Directory::alive_nodes`].
+    /// Records whether an RPC to the node got a response; see [`Directory::alive_nodes`].
     pub fn note_answer(&self, node: u64, answered: bool) {
         self.peers.note_answer(node, answered);
     }
@@ -187,7 +194,7 @@ impl Directory {
         self.group(shard).map(|group| group.read_view())
     }
 
-    /// Keeps the rows of the local replica as new as possible while the result lives.
+    /// Makes the local replica apply committed entries promptly, instead of in batches, until the `Reader` is dropped.
     pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
         self.group(self.shard_of(target)).map(|group| group.add_reader())
     }

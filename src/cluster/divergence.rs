@@ -1,4 +1,8 @@
-//! Notices that an operator has had some replicas refuse an entry which others have applied (docs/internals/adr/0011-quarantine.md).
+//! Detects replicas that have diverged because an operator made some of them refuse a log entry that others had applied
+//! (docs/internals/adr/0011-quarantine.md).
+//!
+//! Each node's status has, per replica, the number of refused entries and the index of the last refusal. A replica that
+//! has passed that index with fewer refusals must have applied a refused entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +13,8 @@ use super::problems::shard_name;
 use super::Router;
 
 impl Router {
-    /// Ends this node if an operator has had other replicas refuse an entry that it has applied, or the other way round.
+    /// Stops this node if one of its replicas applied an entry that others refused, or refused an entry that a majority
+    /// applied.
     pub(super) fn end_if_diverged(&self, others: &[NodeStatus]) {
         for group in self.groups.groups() {
             let (shard, rows) = (group.shard(), group.read_view());
@@ -28,7 +33,7 @@ impl Router {
     }
 }
 
-/// The entries that a replica has refused, up to the last one that it has applied.
+/// A replica's applied index, the number of entries that it has refused, and the index of its last refusal.
 #[derive(Clone, Copy)]
 struct Refusals {
     applied: u64,
@@ -36,7 +41,8 @@ struct Refusals {
     last: u64,
 }
 
-/// Says how a replica differs from the others, if it has to give way. A refusal stands unless a majority has applied the entry.
+/// Returns how the local replica has diverged, if its node must stop. A refusal prevails unless a majority has applied
+/// the entry.
 fn diverged(own: Refusals, all: &BTreeMap<u64, Refusals>, voters: &BTreeSet<u64>) -> Option<&'static str> {
     let has_applied = |one: &Refusals, refuser: &Refusals| one.applied >= refuser.last && one.count < refuser.count;
     let most = |holds: &dyn Fn(&Refusals) -> bool| {
@@ -48,7 +54,7 @@ fn diverged(own: Refusals, all: &BTreeMap<u64, Refusals>, voters: &BTreeSet<u64>
     } else if most(&|other| has_applied(&own, other)) {
         Some("applied an entry that the others have refused; replace this node")
     } else {
-        // Going on would acknowledge changes that may be lost.
+        // Neither side has a majority yet. Stop anyway: continuing would acknowledge changes that may be lost.
         all.values().any(|other| has_applied(&own, other) && !is_overruled(other)).then_some(
             "applied an entry that another node has refused, and too few voters answer to tell which is right; keep its data \
              directory, and start all voters at the same time",

@@ -27,9 +27,9 @@ impl Draining {
         *self.0.borrow()
     }
 
-    /// Returns once the node drains.
+    /// Waits until this node starts to shut down.
     pub async fn wait(&self) {
-        // The sender lives as long as `self`.
+        // Cannot fail: the watch channel's sender lives as long as `self`.
         let _ = self.0.subscribe().wait_for(|draining| *draining).await;
     }
 }
@@ -40,8 +40,8 @@ impl Router {
     }
 }
 
-/// Transfers all leaderships of this node at once to voters that have caught up. Returns when that is done, when no
-/// voter can take them, or after `time_limit`.
+/// Transfers all of this node's leaderships concurrently to voters that have caught up. Returns when all are
+/// transferred, when no voter can take the rest, or after `time_limit`.
 pub async fn drain(router: &Arc<Router>, time_limit: Duration) {
     router.draining.0.send_replace(true);
     let deadline = Instant::now() + time_limit;

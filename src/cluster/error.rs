@@ -1,15 +1,15 @@
-//! Errors of routing. They distinguish ops that may have been committed from those that were not.
+//! Routing errors. They distinguish ops that may have been committed from ops that certainly were not.
 
-/// Reason why an op or a read got no answer before its deadline.
+/// Why an op or a read did not complete before its deadline.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
     /// The op may have been committed, or may still be. Only a retry by the client can find out.
     #[error("the outcome is unknown: {why}")]
     Unknown { why: String },
-    /// The op was not committed: no node that could have done so answered in time.
+    /// The op was not committed: no leader could be reached in time.
     #[error("the shard is unavailable: {why}")]
     Unavailable { why: String },
-    /// The op was not committed: the leader's disk has no room for its log.
+    /// The op was not committed: the leader's disk has too little free space for its log.
     #[error("the disk is full")]
     DiskFull,
 }

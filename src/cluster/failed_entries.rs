@@ -1,5 +1,14 @@
-//! Lets the replicas of a shard agree on a log entry that they cannot apply (docs/internals/adr/0011-quarantine.md). Each replica that waits
-//! at such an entry asks all members what became of it there, and acts on the `verdict`.
+//! Lets a shard's replicas agree on what to do with a log entry that they cannot apply
+//! (docs/internals/adr/0011-quarantine.md).
+//!
+//! A replica cannot skip a failed entry on its own: the failure may be local, and the replica would then diverge. Nor
+//! can the decision be a later log entry, because nothing after the failed entry is applied. So each stuck replica asks
+//! all members of the shard for the entry's state (`ExamineEntry`), and `verdict` judges the responses.
+//!
+//! If another member has applied the entry, this replica is at fault, and its node stops unless that would cost a shard
+//! its quorum. If every member that may have the entry has failed, a second round collects durable promises never to
+//! apply it, and then the entry is refused. Promises are needed because a failed replica might succeed after a restart
+//! or an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,17 +30,17 @@ use super::verdict::{Answers, Needs, Verdict};
 use super::{members, Router};
 use crate::raft::{FailedEntry, Group, Stage};
 
-/// The delay between two rounds of questions grows from the first to the second.
+/// The delay between two rounds of `ExamineEntry` RPCs doubles from this minimum up to `ASK_INTERVAL_MAX`.
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(200);
-/// Time for which a member that is behind is waited for, although it has not been sent the entry.
+/// How long a decision waits for a lagging member even though the failed entry was never sent to that member.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Time for which an operator's command waits for the other replicas to follow its refusal.
+/// How long `everstep cluster refuse` waits for a majority of the voters to adopt the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after which a missing decision is logged.
+/// How long a failed entry may stay undecided before an error is logged.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
-/// For each shard whose replica waits at an entry: why there is no decision.
+/// For each shard whose local replica is stuck at a failed entry, why the entry is still undecided.
 #[derive(Default)]
 pub(super) struct Undecided(Mutex<BTreeMap<u32, String>>);
 
@@ -45,7 +54,7 @@ impl Undecided {
     }
 }
 
-/// Decides every entry at which this node's replica of the shard waits. Runs until the group ends.
+/// Drives a decision for each failed entry at which the shard's local replica gets stuck. Runs until the group stops.
 pub(super) async fn decide_failed_entries(
     router: Arc<Router>,
     shard: u32,
@@ -79,7 +88,8 @@ fn index_of(failed: &Option<FailedEntry>) -> Option<u64> {
 }
 
 impl Router {
-    /// Refuses an entry at an operator's request, although some members cannot be asked. Returns a note for the operator.
+    /// Refuses an entry at an operator's request, even if some members are unreachable. Returns a message that lists
+    /// the workflows that may lose changes.
     pub(super) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<String, String> {
         let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         match index_of(&group.failed_entries().current()) {
@@ -114,7 +124,8 @@ impl Router {
         }
     }
 
-    /// Until then, the others may still go on with the missing node, and apply the entry.
+    /// Waits until a majority of the voters has refused the entry. Before that, the other voters could still form a
+    /// quorum with the missing node and apply the entry.
     async fn wait_until_most_have_refused(&self, group: &Group, index: u64) -> Result<(), String> {
         let (voters, deadline) = (group.status().voters, Instant::now() + REFUSAL_TIMEOUT);
         let request = ExamineEntryRequest { shard: group.shard(), index, promise: None, by_operator: false };
@@ -129,7 +140,7 @@ impl Router {
             .into())
     }
 
-    /// Keeps the logs of shards in which replicas of other nodes wait.
+    /// Retains the log entries of shards in which another node's replica is stuck at a failed entry.
     pub(super) fn hold_logs_for_waiting(&self, others: &[NodeStatus]) {
         for replica in others.iter().flat_map(|node| &node.replicas) {
             if let (Some(failed), Some(group)) = (&replica.failed, self.groups.group(replica.shard)) {
@@ -138,7 +149,8 @@ impl Router {
         }
     }
 
-    /// Tries once to end the replica's wait at an entry. The error says why it still waits.
+    /// Runs one round of the decision on a failed entry, and acts on the verdict. The error says why the replica is
+    /// still stuck.
     async fn decide(&self, group: &Group, index: u64, needs: Needs) -> Result<(), String> {
         let status = group.status();
         let members = status.voters.union(&status.learners).copied().chain([self.directory.this_node()]).collect();
@@ -157,7 +169,8 @@ impl Router {
         let entries = group.failed_entries();
         let Some(own) = entries.current().filter(|own| own.failure.index == index) else { return Ok(()) };
         let resumed = match (verdict, own.stage) {
-            // Ending all nodes that fail would cost some shard its quorum, as in an upgrade that has reached only a few.
+            // This node is at fault but must not stop yet: if all failing nodes stopped, some shard would lose its
+            // quorum. This happens in an upgrade that has reached only a few nodes.
             (Verdict::Applied(node), Stage::Failed) if is_needed => {
                 let voter = answers.applied().intersection(&answers.voters).next().copied();
                 if let Some(voter) = voter.filter(|_| group.is_leader()) {
@@ -192,8 +205,8 @@ impl Router {
         resumed.map_err(|error| error.to_string())
     }
 
-    /// Returns whether these nodes alone are a majority of the voters in every shard. One that waits at an entry of another shard does
-    /// not count, because it may be about to end as well.
+    /// Returns whether `nodes` alone form a majority of the voters in every shard. A node that is stuck at an entry of
+    /// another shard does not count, because it may be about to stop as well.
     async fn can_do_with(&self, nodes: &BTreeSet<u64>) -> bool {
         let known = nodes.iter().filter_map(|&node| self.directory.peers.node(node));
         let statuses = join_all(known.map(|node| self.status_of(node))).await;
@@ -204,8 +217,10 @@ impl Router {
         self.groups.groups().iter().all(|group| is_majority(group.status().voters))
     }
 
-    /// A node of an earlier version would ignore a promise. A refusal also ends the time in which the cluster can go back to that
-    /// version, so it is left to an operator.
+    /// Checks that the cluster's data format supports refusals, unless an operator asks and all members have failed.
+    ///
+    /// A node of an earlier version would ignore a promise. A refusal also makes a rollback to that version impossible,
+    /// so before the format switch the decision is left to an operator.
     fn check_all_know_refusals(&self, answers: &Answers, by_operator: bool) -> Result<(), String> {
         let all_failed = answers.members.iter().all(|node| matches!(answers.states.get(node), Some(State::Failed(_))));
         match by_operator && all_failed {
@@ -214,7 +229,7 @@ impl Router {
         }
     }
 
-    /// Asks nodes at once. Those that do not answer are left out.
+    /// Asks the nodes concurrently for an entry's state. Nodes that do not respond are missing from the result.
     async fn ask(&self, nodes: impl Iterator<Item = &u64>, request: &ExamineEntryRequest) -> BTreeMap<u64, State> {
         let asked = nodes.map(|&node| async move {
             let state =
@@ -232,7 +247,7 @@ impl Router {
         let (shard, index) = (request.shard, request.index);
         match self.directory.peers.client(node).ok()?.examine_entry(request).await {
             Ok(answer) => answer.into_inner().state,
-            // An earlier version refuses no entry.
+            // Earlier versions lack this RPC. They never refuse an entry, so the applied index tells the state.
             Err(status) if status.code() == Code::Unimplemented => {
                 let replicas = self.status_of(self.directory.peers.node(node)?).await.replicas;
                 let applied = replicas.iter().find(|replica| replica.shard == shard)?.applied;
@@ -242,11 +257,11 @@ impl Router {
         }
     }
 
-    /// Says what became of an entry on this node, and makes the promise that the caller asks for.
+    /// Handles `ExamineEntry`: makes the requested promise, if any, and returns the entry's state on this node.
     pub(super) async fn examine_entry(&self, request: ExamineEntryRequest) -> Result<State, Status> {
         let ExamineEntryRequest { shard, index, promise, by_operator } = request;
         let group = self.groups.group(shard).ok_or_else(|| Status::unavailable("the shard is not started here"))?;
-        // Makes a follower apply what it has held back.
+        // Holding a `Reader` makes a follower apply the entries that it has held back for batching.
         let _reader = group.add_reader();
         let entries = group.failed_entries();
         let failed =
@@ -271,14 +286,15 @@ impl Router {
         Ok(tables::refused_entry(&rows, index).map_err(internal)?.map_or(State::Applied(Empty {}), State::Refused))
     }
 
-    /// Explains that this node's replica of a shard waits at an entry, if it does.
+    /// Returns an explanation if the shard's local replica is stuck at a failed entry.
     pub(super) fn waits_at_entry(&self, shard: u32) -> Option<String> {
         let index = index_of(&self.groups.group(shard)?.failed_entries().current())?;
         Some(format!("{} cannot apply its log entry {index}: {}", shard_name(shard), self.undecided.reason(shard)))
     }
 }
 
-/// Returns whether a node works in all shards, and will go on. One that is shutting down still answers, with fewer and fewer replicas.
+/// Returns whether all of a node's replicas work and the node is not stopping. A node that is shutting down still
+/// responds, but reports fewer and fewer replicas.
 fn stays(node: &NodeStatus, shards: usize) -> bool {
     let working = node.replicas.iter().filter(|replica| replica.failed.is_none() && replica.stopped.is_empty());
     node.up && !node.draining && working.count() >= shards
@@ -295,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_about_to_end_is_not_counted_on() {
+    fn a_stopping_or_failed_node_does_not_count_towards_a_quorum() {
         let after = |change: fn(&mut NodeStatus)| {
             let mut node = NodeStatus { up: true, replicas: vec![ReplicaStatus::default(); 2], ..Default::default() };
             change(&mut node);

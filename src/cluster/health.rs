@@ -1,7 +1,9 @@
-//! Watches for troubles that last longer than a moment, as seen from this node: members that do not answer or are too far, and
-//! shards without a reachable leader. Each is logged when it has lasted for some seconds and again when it is over, and
-//! counted in a metric. The health service of the API depends on them. If a Raft group has stopped because of a fault
-//! of this node, the whole node stops, as it would otherwise refuse calls to that shard for ever.
+//! Monitors the cluster's health from this node: members that do not respond, members with too high a latency, and
+//! shards without a reachable leader.
+//!
+//! A problem is logged once it has lasted a few seconds and again when it ends, and shows in a metric. The API's gRPC
+//! health service depends on these problems. If a Raft group has stopped because of a local fault, the whole node
+//! stops, because it would otherwise refuse that shard's requests forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use crate::raft::GroupStatus;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS_MAX: usize = 30;
-/// Time after which a trouble is reported. Elections and slow answers take less.
+/// How long a problem must last before it is reported. Elections and slow responses take less time.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,14 +33,14 @@ enum Trouble {
     LeaderlessShard(u32),
 }
 
-/// Current troubles of this node, with those that have lasted for some seconds.
+/// The problems that this node currently sees, and which of them have lasted long enough to be reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Troubles {
     since: BTreeMap<Trouble, Instant>,
     lasting: BTreeSet<Trouble>,
 }
 
-/// A change to be logged.
+/// The start or end of a lasting problem, to be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
     Began(Trouble),
@@ -60,7 +62,7 @@ impl Troubles {
         changes
     }
 
-    /// Returns the members that do not answer.
+    /// Returns the members that have not responded for several seconds.
     pub fn silent_nodes(&self) -> BTreeSet<u64> {
         let node = |trouble: &Trouble| match trouble {
             Trouble::SilentNode(node) => Some(*node),
@@ -69,7 +71,7 @@ impl Troubles {
         self.lasting.iter().filter_map(node).collect()
     }
 
-    /// Returns the shards without a reachable leader that has a quorum. Calls to them wait.
+    /// Returns the shards that have had no reachable leader with a quorum for several seconds.
     pub fn leaderless_shards(&self) -> BTreeSet<u32> {
         let shard = |trouble: &Trouble| match trouble {
             Trouble::LeaderlessShard(shard) => Some(*shard),
@@ -84,7 +86,7 @@ impl Router {
         self.troubles.subscribe()
     }
 
-    /// Explains why calls to a shard wait.
+    /// Builds the error message for a request that found no leader for its shard.
     pub(super) fn no_leader(&self, shard: u32) -> String {
         if let Some(why) = self.waits_at_entry(shard) {
             return why;
@@ -97,7 +99,7 @@ impl Router {
         format!("{} has no leader{reasons}", shard_name(shard))
     }
 
-    /// Explains why this node cannot serve calls that need the cluster record.
+    /// Returns the error for requests that need the cluster record before this node has it.
     pub fn not_ready(&self) -> RouteError {
         RouteError::unavailable(match self.groups.group(SYSTEM_SHARD) {
             Some(group) if group.status().voters.is_empty() => "the cluster is not bootstrapped yet".into(),
@@ -106,19 +108,20 @@ impl Router {
         })
     }
 
-    /// Returns whether a node's answers to this one's heartbeats come too late.
+    /// Returns whether the round trip to a node is too long for the configured Raft heartbeat interval.
     pub(super) fn is_far(&self, node: u64) -> bool {
         self.round_trips.to(node).is_some_and(|time| round_trips::is_too_long(time, self.groups.config().heartbeat))
     }
 
-    /// Returns the voters of a shard that do not answer.
+    /// Returns the shard's voters that do not respond.
     fn missing(&self, shard: u32) -> BTreeSet<u64> {
         let voters = self.groups.group(shard).map(|group| group.status().voters).unwrap_or_default();
         self.troubles.borrow().silent_nodes().intersection(&voters).copied().collect()
     }
 }
 
-/// Runs until dropped.
+/// Polls the other nodes' status and updates `Troubles` and the health metrics. Runs until dropped, or until a local
+/// Raft group has stopped.
 pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
     tasks.spawn("first round trips", measure_first_round_trips(router.clone()));
     loop {
@@ -154,7 +157,8 @@ pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
     }
 }
 
-/// Until a node that has started knows its round trips, the cluster's status says that it does not reach the others.
+/// Measures the round trips to the other nodes quickly after startup. Until they are known, the cluster's status
+/// reports that this node cannot reach those nodes.
 async fn measure_first_round_trips(router: Arc<Router>) {
     for _ in 0..FIRST_CHECKS_MAX {
         let is_unknown = |node: u64| node != router.directory.this_node() && router.round_trips.to(node).is_none();
@@ -194,7 +198,7 @@ mod tests {
     const SHARD: Trouble = Trouble::LeaderlessShard(1);
 
     #[test]
-    fn what_lasts_is_told_once_and_so_is_its_end() {
+    fn a_lasting_problem_is_reported_once_at_its_start_and_end() {
         let begin = Instant::now();
         let mut troubles = Troubles::default();
         let mut update = |second, wrong: &[Trouble]| {

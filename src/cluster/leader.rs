@@ -1,4 +1,7 @@
-//! Turns ops into proposals on the leader of a shard, and defines the hooks by which `effects` takes part.
+//! Turns ops into Raft proposals on a shard's leader, and defines the hooks through which `effects` takes part.
+//!
+//! The state machine is deterministic, so the leader adds every input that could differ between nodes to the proposal:
+//! the time, a random seed, the limits, the data format, and the polls reserved for new tasks.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,16 +22,17 @@ use super::target::{Buffered, Committed, Queries, QueryResults};
 use crate::raft::{Applied, Command, Group, ProposeError, Work};
 use crate::telemetry::traces;
 
-/// Queries that the leader keeps in memory for runs. Implemented by `effects`.
+/// Hooks for the workflow queries that a shard's leader buffers in memory. Implemented by `effects`.
 pub trait LeaderHooks: Send + Sync + 'static {
-    /// Returns the queries to send with a workflow task of the run that was just started.
+    /// Returns the buffered queries to send with the run's newly started workflow task.
     fn task_started(&self, run: &RunRef) -> Queries;
 
-    /// Called before a completion of the run's workflow task is proposed. Queries answered by it must wait for
-    /// [`Self::task_completed`], even if effects of the completion arrive earlier.
+    /// Called before a workflow task completion is proposed. The queries that the completion answers must wait for
+    /// [`Self::task_completed`], even if the completion's effects arrive earlier.
     fn task_completing(&self, run: &RunRef, results: &QueryResults);
 
-    /// Called after the run's workflow task was completed with these answers. `next`: the next task has started.
+    /// Called after the run's workflow task has completed with these query results. `next` is true if the completion
+    /// also started the next workflow task.
     fn task_completed(&self, run: &RunRef, results: QueryResults, next: bool);
 
     /// Holds a query until the run's next workflow task. Returns `None` if this node does not lead `shard`.
@@ -40,11 +44,11 @@ pub trait LeaderHooks: Send + Sync + 'static {
 pub trait Reservations: Send + Sync + 'static {
     fn reserve(&self, shard: u32, hints: &TaskHints, format: Format) -> Vec<op::Reservation>;
 
-    /// Releases reservations after the proposal. Pollers that got no task wait again. If it was not committed, so do the
-    /// tasks that it should have started.
+    /// Releases reservations once the proposal has finished. Pollers that got no task go back to waiting. If the
+    /// proposal was not committed, the tasks that it should have started wait again too.
     fn release(&self, ids: &[u64], is_committed: bool);
 
-    /// Handles reservations of a proposal with an unknown outcome: the entry may still be applied here.
+    /// Handles the reservations of a proposal whose outcome is unknown. Its entry may still be applied on this node.
     fn outcome_unknown(&self, ids: Vec<u64>);
 }
 
@@ -66,7 +70,7 @@ struct EncodedProposal {
     format: u32,
 }
 
-/// An op to be proposed, encoded once for all tries.
+/// An op to be proposed, encoded once for all attempts.
 #[derive(Debug, Clone)]
 pub(super) struct EncodedOp {
     pub(super) shard: u32,
@@ -76,16 +80,16 @@ pub(super) struct EncodedOp {
     pub(super) run: Option<RunRef>,
     pub(super) query_results: QueryResults,
     pub(super) hints: Option<TaskHints>,
-    /// Format by which the op is applied.
+    /// The data format whose rules the state machine uses to apply the op.
     pub(super) format: Format,
     pub(super) work: Work,
-    /// The node whose client has caused the op, or 0.
+    /// The node that received the client's request, or 0 if no client caused the op.
     pub(super) caller: u64,
 }
 
 impl EncodedOp {
-    /// Creates a call in the cluster's current `format`. A `SwitchFormat` op uses the new format, so that nodes that do
-    /// not know it refuse the entry.
+    /// Encodes an op for the cluster's current `format`, and gives it a random op id. A `SwitchFormat` op uses the new
+    /// format instead, so that nodes that do not support that format refuse the entry.
     pub(super) fn new(shard: u32, op: &op::Op, query_results: QueryResults, format: Format) -> Self {
         let mut op_id = [0; 8];
         rand::rng().fill_bytes(&mut op_id);
@@ -100,7 +104,7 @@ impl EncodedOp {
         Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work, caller: 0 }
     }
 
-    /// Creates a request for the node that leads in `term`.
+    /// Builds the request that forwards this op to the leader of `term`.
     pub(super) fn to_peer(&self, term: u64) -> ProposeRequest {
         ProposeRequest {
             shard: self.shard,
@@ -117,7 +121,8 @@ impl EncodedOp {
         }
     }
 
-    /// Reads a request, and uses the newer one of both nodes' formats: either may not have seen the latest switch yet.
+    /// Reads an op that another node has forwarded. Uses the newer of the two nodes' formats, because either node may
+    /// not have seen the latest format switch yet.
     pub(super) fn from_peer(request: ProposeRequest, format: Format) -> Self {
         Self {
             shard: request.shard,
@@ -135,7 +140,7 @@ impl EncodedOp {
 
 /// Proposes ops on shards that this node leads.
 pub(super) struct Proposer {
-    /// `None`: the defaults, which every replica knows.
+    /// The limits to put into each proposal. `None` stands for the defaults, which every replica knows.
     limits: Option<op::Limits>,
     pub(super) hooks: Arc<dyn LeaderHooks>,
     reservations: Arc<dyn Reservations>,
@@ -148,7 +153,8 @@ impl Proposer {
         Self { limits, hooks, reservations, calls: Calls::default() }
     }
 
-    /// Stamps the op and proposes it to the local group. Fails if this node does not lead it, or not in the given term.
+    /// Adds the proposal's time and seed to the op, and proposes it to the local Raft group. Fails if this node is not
+    /// the leader, or not the leader of the given `term`.
     pub(super) async fn propose(
         &self,
         group: &Arc<Group>,
@@ -201,7 +207,8 @@ impl Proposer {
         }
     }
 
-    /// Passes on the answers of a completed workflow task; returns the queries for a task that was started.
+    /// Passes a completed workflow task's query results to the hooks. If the op started a workflow task, returns the
+    /// queries to send with it.
     fn after(&self, call: &EncodedOp, answer: &op::Answer) -> Queries {
         let started = match answer.kind.as_ref() {
             Some(op::answer::Kind::WorkflowTaskStarted(started)) => started.task.as_ref(),

@@ -3,7 +3,7 @@
 //! ```text
 //!   api, effects ─► Router ──propose──► leader here:  TimeAndSeed + Limits + Op ─► raft::Group
 //!                     │                 elsewhere:    peer stream `Proposals` ─► that node's ClusterService
-//!                     ├────read────► barrier (ReadIndex, coalesced) ─► wait applied here ─► local Snapshot
+//!                     ├────read────► barrier (ReadIndex, coalesced) ─► wait applied here ─► local ReadView
 //!                     ▼
 //!                 Directory: nodes, the slot map, leaders, rows of the local replicas
 //!
@@ -15,9 +15,9 @@
 //!   failed_entries ─► lets the replicas agree on an entry that none of them can apply
 //! ```
 //!
-//! This folder never decides the outcome of an op, and never reads one that another folder created: the core's
+//! This folder never decides the outcome of an op, and treats other folders' ops as opaque: the state machine's
 //! `op_metadata` says what routing needs to know. It never holds state that cannot be read again from the system shard,
-//! which every node replicates. A call is retried with the same op id until its deadline: the caller sees an election as
+//! which every node replicates. An op is retried with the same op id until its deadline: the caller sees an election as
 //! latency, not as an error.
 
 mod admin;

@@ -49,13 +49,14 @@ impl Namespaces {
         Self { router, cache: Mutex::default(), opened: watch::Sender::new(false) }
     }
 
-    /// Called when the cluster's first namespaces exist. Until then lookups wait, because clients that connect to a
-    /// starting server would treat NotFound as final.
+    /// Lets lookups proceed, once the cluster's first namespaces exist. Until then lookups wait, because a client that
+    /// connects to a starting server would treat NotFound as final.
     pub fn open(&self) {
         self.opened.send_replace(true);
     }
 
-    /// Finds a namespace by name. Always finds one whose registration was acknowledged before the call, by any node.
+    /// Finds a namespace by name. If any node acknowledged the namespace's registration before this lookup, it is
+    /// found.
     pub async fn by_name(&self, name: &str) -> Result<Arc<state::Namespace>, NamespaceError> {
         self.find(Key::Name(name)).await
     }

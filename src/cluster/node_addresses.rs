@@ -1,6 +1,6 @@
-//! Possible addresses of the other nodes. After a node has moved, the configuration, the system shard and the node
-//! itself may each name a different address. The configured one is tried first: it may lead through a proxy, and it is
-//! the only correct one if all nodes have moved.
+//! The possible addresses of the other nodes. After a node has moved, the configuration, the system shard and the node
+//! itself may each name a different address. The configured address is tried first: it may lead through a proxy, and it
+//! is the only correct address if all nodes have moved.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ pub(super) struct NodeAddresses(BTreeMap<u64, KnownAddresses>);
 struct KnownAddresses {
     configured: Option<String>,
     stored: Option<String>,
-    /// Reported by the node itself when it last started.
+    /// The address that the node reported in its latest greeting.
     reported: Option<String>,
-    /// Address at which the node last answered.
+    /// The address at which the node last responded.
     found: Option<String>,
 }
 
@@ -54,7 +54,7 @@ impl NodeAddresses {
         self.0.entry(node).or_default().reported = Some(address.to_owned());
     }
 
-    /// Sets the address at which the node answered.
+    /// Sets the address at which the node responded.
     pub(super) fn set_found(&mut self, node: u64, address: &str) {
         self.0.entry(node).or_default().found = Some(address.to_owned());
     }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_where_it_was_found_as_long_as_somebody_names_that_address() {
+    fn a_found_address_is_used_while_it_is_still_a_candidate() {
         let mut addresses = NodeAddresses::new(BTreeMap::from([(2, "old".to_owned())]));
         addresses.set_stored(2, "old");
         assert_eq!((addresses.current(2), addresses.ambiguous()), (Some("old".into()), vec![]));

@@ -1,6 +1,7 @@
-//! The origin of this node's cluster, which distinguishes it from other clusters with the same name. It is stored in
-//! the data directory before the node first votes. The cluster's UUID is added when the node learns that the cluster
-//! exists.
+//! The cluster's origin: its UUID and its founding nodes, which distinguish it from other clusters with the same name.
+//!
+//! A node stores the origin in its data directory before it first votes. While the cluster is being created, the origin
+//! has only the founders; the UUID is added when the node learns that the cluster exists.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use super::{Router, SYSTEM_SHARD};
 use crate::raft::Origin;
 use crate::storage::{blocking, note_cluster, noted_cluster, StoreError};
 
-/// Returns the cluster's UUID. Clusters created by version 0.1.0 stored none: theirs is derived from the token key,
-/// random bytes known to the members only.
+/// Returns the cluster's UUID. If the cluster record has none, as in clusters created by version 0.1.0, the UUID is
+/// derived from the token key, which is random and known only to members.
 pub(super) fn uuid_of(cluster: &state::Cluster) -> String {
     if !cluster.uuid.is_empty() {
         return cluster.uuid.clone();
@@ -48,7 +49,7 @@ pub(super) async fn load(router: &Router, plan: &Bootstrap) -> Result<Option<Str
              `peers`, or use an empty data_dir"
         )));
     }
-    // Another UUID means that the rows are older than a recovery of the cluster: they name lost nodes.
+    // If the rows have a different UUID, they predate a recovery of the cluster and still list the lost nodes.
     if uuid == origin.uuid {
         router.directory.peers.update(tables::nodes(&rows)?);
     } else if uuid.is_some() {
@@ -58,8 +59,8 @@ pub(super) async fn load(router: &Router, plan: &Bootstrap) -> Result<Option<Str
     Ok(tables::node(&rows, router.directory.this_node())?.map(|node| node.peer_address))
 }
 
-/// Checks the first start after a recovery. The lost nodes may come back or be recovered as well, and two clusters must not serve under
-/// one list of `peers`.
+/// Refuses the first start after a recovery if `peers` still lists lost nodes. Those nodes may come back or be
+/// recovered as well, and two clusters must not serve under the same `peers` list.
 fn refuse_lost_peers(node: u64, peers: &BTreeSet<u64>) -> Result<(), BootstrapError> {
     let lost: BTreeSet<u64> = peers.iter().copied().filter(|peer| *peer != node).collect();
     if lost.is_empty() {
@@ -72,8 +73,9 @@ fn refuse_lost_peers(node: u64, peers: &BTreeSet<u64>) -> Result<(), BootstrapEr
     )))
 }
 
-/// Returns true if the data directory belongs to a cluster. After a crash its record may be only in the log. The node must not ask to join
-/// again then: the answer needs a leader, which may need this node's vote.
+/// Returns true if the data directory already belongs to a cluster, even if a crash left the cluster record only in the
+/// log. Such a node must not ask to join again: the response needs a leader, and the election may need this node's
+/// vote.
 pub(super) async fn has_joined(router: &Router) -> Result<bool, BootstrapError> {
     if router.groups.has_data(SYSTEM_SHARD) && router.directory.peers.identity().origin().uuid.is_some() {
         return Ok(true);
@@ -82,7 +84,7 @@ pub(super) async fn has_joined(router: &Router) -> Result<bool, BootstrapError> 
     Ok(rows.map(|rows| tables::cluster(&rows)).transpose()?.flatten().is_some())
 }
 
-/// Stores the origin in the data directory and adds it to every call from now on.
+/// Stores the origin in the data directory, and attaches it to all later peer RPCs.
 pub(super) async fn store(router: &Router, plan: &Bootstrap, origin: Origin) -> Result<(), BootstrapError> {
     let (directory, text) = (plan.data_dir.clone(), origin.to_string());
     let noted = blocking::spawn(move || note_cluster(&directory, &text)).await;
@@ -98,7 +100,7 @@ pub(super) async fn learn_uuid(
     cluster: &state::Cluster,
 ) -> Result<(), BootstrapError> {
     let known = router.directory.peers.identity().origin();
-    // The stored UUID wins over the record, which may be older than a recovery of the cluster.
+    // The data directory's UUID takes precedence over the cluster record, which may predate a recovery.
     if known.uuid.is_some() {
         return Ok(());
     }
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_with_other_random_bytes_have_other_uuids() {
+    fn different_token_keys_give_different_uuids() {
         let of = |token_key: &'static [u8]| {
             uuid_of(&state::Cluster { token_key: Bytes::from_static(token_key), ..Default::default() })
         };

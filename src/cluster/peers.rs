@@ -1,4 +1,4 @@
-//! The other nodes: their addresses, the connections to them, and the check of their calls to this node.
+//! The other nodes: their addresses, the connections to them, and the identity check on their RPCs to this node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,17 +21,18 @@ use crate::transport::{self, Settings};
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };
-/// Time for which a node that did not answer is skipped where other nodes can be asked.
+/// How long a node that failed to respond is left out of `Directory::alive_nodes`.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
-/// Kind of connection. Long polls have their own, so that they never delay a proposal.
+/// The kind of traffic that a peer connection carries. Long polls have a separate connection, so that they never delay
+/// a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Traffic {
     Calls,
     Polls,
 }
 
-/// A connection to a node. It adds the headers that identify caller and target.
+/// A connection to another node, which adds headers that identify the calling and the target node to each RPC.
 pub type Peer = InterceptedService<Channel, PeerHeaders>;
 
 /// Directory of the cluster's nodes.
@@ -41,7 +42,7 @@ pub struct Peers {
     nodes: RwLock<BTreeMap<u64, state::Node>>,
     addresses: Mutex<NodeAddresses>,
     channels: Mutex<HashMap<(u64, Traffic), (String, Channel)>>,
-    /// Nodes whose last call failed, with its time.
+    /// Nodes whose last RPC failed, with the time of the failure.
     suspects: Mutex<HashMap<u64, Instant>>,
     pub(super) test_partition: Arc<TestPartition>,
     connector: Connector,
@@ -94,8 +95,8 @@ impl Peers {
         self.nodes.read().get(&id).cloned()
     }
 
-    /// Updates the directory from the rows of the system shard. Nodes without a row were removed. Ignores this node's
-    /// row.
+    /// Updates the known nodes from the system shard's node rows. Nodes without a row have been removed and are
+    /// dropped. This node's own row is ignored.
     pub(super) fn update(&self, rows: Vec<state::Node>) {
         let this_node = self.this_node();
         let mut addresses = self.addresses();
@@ -114,7 +115,7 @@ impl Peers {
         }
     }
 
-    /// Adds nodes that this node learned of when it joined, before it has the system shard.
+    /// Adds the nodes listed in a join response, before this node has replicated the system shard.
     pub(super) fn learn(&self, learned: Vec<(u64, String)>) {
         let mut nodes = self.nodes.write();
         for (node_id, peer_address) in learned {
@@ -130,7 +131,7 @@ impl Peers {
         self.addresses.lock()
     }
 
-    /// Notes the address at which a node answered.
+    /// Records the address at which a node responded, and uses it from now on.
     pub(super) fn found(&self, node: u64, address: &str) {
         self.addresses().set_found(node, address);
         let mut nodes = self.nodes.write();
@@ -186,7 +187,7 @@ impl Peers {
         PeerHeaders { identity: self.identity.clone(), to }
     }
 
-    /// Returns the interceptor that checks every call to the peer port.
+    /// Returns the interceptor that checks the identity headers of RPCs from other nodes.
     pub fn guard(&self) -> PeerGuard {
         PeerGuard { identity: self.identity.clone(), test_partition: self.test_partition.clone() }
     }
@@ -206,7 +207,7 @@ impl PeerDirectory for Peers {
     }
 }
 
-/// Adds headers to every call: the caller's cluster and node, and the target node.
+/// Adds identity headers to every peer RPC: the caller's cluster and node id, and the target's node id.
 #[derive(Clone)]
 pub struct PeerHeaders {
     identity: Arc<Identity>,
@@ -224,7 +225,7 @@ impl Interceptor for PeerHeaders {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Caller(pub(super) u64);
 
-/// Refuses calls from other clusters, and calls for a node that used to have this node's address.
+/// Refuses RPCs from other clusters, and RPCs meant for another node that previously had this node's address.
 #[derive(Clone)]
 pub struct PeerGuard {
     identity: Arc<Identity>,

@@ -7,14 +7,14 @@ use statemachine::quarantine::describe;
 
 use super::{round_trips, Standstill};
 
-/// Voters that a shard needs to do without one.
+/// Minimum number of voters with which a shard survives the loss of one voter.
 const VOTERS_MIN: usize = 3;
-/// A follower counts as up to date within these limits: it could take over the work of another within about a second.
+/// Within these limits a follower counts as up to date: it could stand in for another voter within about a second.
 const UNSENT_ENTRIES_MAX: u64 = 2_000;
 const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;
 const SILENCE_MILLIS_MAX: i64 = 2_000;
 
-/// State of a node. If several apply, the first one counts.
+/// A node's state as shown to operators. If several states apply, the first in this list wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
     Down,
@@ -53,9 +53,11 @@ impl NodeState {
     }
 }
 
-/// Returns the cluster's problems, one line each. Without any, one of its nodes may be stopped, whichever it is, unless it is meant to
-/// have only one. A drained node is no problem: an operator wants that. Nor is a quarantine, which must not hold up the upgrade that
-/// ends it.
+/// Returns the cluster's problems, one line each. An empty list means that any one node can be stopped safely, or that
+/// the cluster is configured as a single node.
+///
+/// A drained node is not a problem, because an operator asked for it. Nor is a quarantine, which must not block the
+/// upgrade that fixes its cause.
 pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     let mut problems = Vec::new();
     for node in &status.nodes {
@@ -81,7 +83,8 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     if status.awaits_nodes {
         problems.push(Standstill::AwaitsNodes.explain().into());
     }
-    // These would repeat for every shard what is said above.
+    // Check redundancy only if nothing else is wrong. A node that is down would otherwise be reported again for every
+    // shard.
     if problems.is_empty() {
         problems = lacking_redundancy(status);
         problems.extend(missing_link(status));
@@ -101,8 +104,9 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
     }
 }
 
-/// Finds two nodes that cannot talk to each other, although a third reaches both. The one that started later is asked, because the other
-/// may remember its predecessor. Versions before 0.3.0, which report no commit, measure no round trips.
+/// Finds two nodes that cannot reach each other although a third node reaches both. Uses the round trips measured by
+/// the node that started later, because the other node's measurements may stem from before that restart. Versions
+/// before 0.3.0, which report no commit, measure no round trips and are skipped.
 fn missing_link(status: &ClusterStatusResponse) -> Option<String> {
     let members = || status.nodes.iter().filter(|node| node.member == "active");
     let pairs = members().filter(|node| !node.commit.is_empty()).flat_map(|from| members().map(move |to| (from, to)));
@@ -150,7 +154,8 @@ fn failed_entry(node: u64, replica: &ReplicaStatus) -> Option<String> {
     ))
 }
 
-/// Names the longest round trip that is too long for a node's heartbeats, and the settings that it needs.
+/// Reports the longest round trip that exceeds what a node's heartbeat interval allows, with the Raft settings that
+/// would fit it.
 fn long_round_trips(status: &ClusterStatusResponse) -> Option<String> {
     let is_up = |id: u64| status.nodes.iter().any(|node| node.node_id == id && node.up);
     let all = status
@@ -185,7 +190,7 @@ mod tests {
         NodeStatus { node_id, up: true, member: "active".into(), ..Default::default() }
     }
 
-    /// Returns a cluster whose node 1 leads a shard of which all nodes are voters, and up to date.
+    /// Returns a healthy cluster with one shard: node 1 leads, and all nodes are up-to-date voters.
     fn healthy(nodes: u64) -> ClusterStatusResponse {
         let follower = |node_id| FollowerStatus { node_id, matching: 9000, ..Default::default() };
         let led =
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_operators_want_is_no_problem() {
+    fn joining_and_drained_nodes_are_not_problems() {
         let mut status = healthy(3);
         (status.nodes[1].member, status.nodes[2].kept_drained) = ("joining".into(), true);
         let states: Vec<_> = status.nodes.iter().map(|node| NodeState::of(node).name()).collect();
@@ -258,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_down_full_or_without_a_leader_is_named() {
+    fn down_nodes_full_disks_and_leaderless_shards_are_reported() {
         let down = NodeStatus { up: false, ..node(1) };
         let full = NodeStatus { disk_full: true, ..node(2) };
         let replica = ReplicaStatus { shard: 2, stopped: "EIO".into(), ..Default::default() };

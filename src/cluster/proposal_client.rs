@@ -1,13 +1,14 @@
-//! Client side of the `Proposals` stream, which sends proposals to leaders on other nodes. There is one stream per
-//! peer. It carries requests and answers in any order and in batches, which is several times cheaper than one RPC for
-//! each proposal. The server side is `proposal_server`.
+//! Client side of the `Proposals` stream, which forwards proposals to leaders on other nodes. There is one stream per
+//! peer. It carries batches of requests and responses in any order, which is several times cheaper than one RPC per
+//! proposal. The server side is `proposal_server`.
 //!
-//! A stream that has ended in one direction ends in the other, so nothing is sent where no answer can come from.
-//! Proposals without an answer by then have an unknown outcome. The router tries them again, and the shard recognises
-//! ops that were committed before. An old request may also be stuck in the network and arrive after a later try was
-//! refused and the caller got an error. Two things prevent that it is still committed: each proposal names the term in
-//! which it is valid, and each new stream invalidates the earlier ones (`sessions`). Keepalive pings of the connection
-//! detect a silent peer (`peers`).
+//! When one direction of a stream ends, the other direction is closed too, so that no request is sent whose response
+//! cannot arrive. Proposals that have no response by then have an unknown outcome. The router retries them, and the
+//! shard recognises ops that were already committed. Keepalive pings detect a silent peer (`peers`).
+//!
+//! An old request may also be stuck in the network, and arrive after a retry was refused and the client got an error.
+//! Two rules keep such a request from being committed: each proposal names the Raft term in which it is valid, and each
+//! new stream invalidates the earlier streams (`sessions`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,16 +26,17 @@ use tonic::{Code, Request, Streaming};
 use super::sessions::Session;
 use super::Peer;
 
-/// Maximum number of unanswered requests per peer. Further requests wait.
+/// Maximum number of in-flight proposals per peer. Further proposals wait.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
-/// Maximum number of requests or answers per message. Even the largest ones fit.
+/// Maximum number of proposals or responses per stream message. A batch of the largest proposals still fits the message
+/// size limit.
 pub(super) const BATCH_MAX: usize = 8;
-/// Larger requests use the unary `Propose` RPC.
+/// Maximum size of a proposal on the stream. Larger proposals use the unary `Propose` RPC.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 type Answered = Result<peer::ProposeResponse, Failure>;
 
-/// Reason why a proposal has no answer.
+/// Why a forwarded proposal got no response.
 #[derive(Debug, Clone)]
 pub(super) enum Failure {
     /// The request did not reach the node.
@@ -48,7 +50,7 @@ pub(super) enum Failure {
 /// Streams to the other nodes. A stream is opened when first needed and reopened after it broke.
 pub(super) struct ProposalClient {
     streams: Mutex<PeerStreams>,
-    /// Random number of this process.
+    /// A random number that identifies this process, so that peers can tell its streams from those before a restart.
     incarnation: u64,
 }
 
@@ -68,7 +70,7 @@ impl Default for ProposalClient {
 struct PeerStream {
     requests: mpsc::Sender<peer::NumberedProposal>,
     next_id: AtomicU64,
-    /// `None` once the stream has ended.
+    /// The callers that wait for a response, by proposal id. `None` once the stream has ended.
     waiting: Mutex<Option<HashMap<u64, oneshot::Sender<Answered>>>>,
 }
 
@@ -87,7 +89,7 @@ impl ProposalClient {
             sent = stream.requests.send(peer::NumberedProposal { id, request: Some(request) }) => {
                 sent.map_err(|_| broken())?;
             }
-            // The stream ended while this request waited for room.
+            // The stream ended while this request waited for capacity in the send queue.
             ended = &mut answer => return match ended {
                 Ok(Err(Failure::NeedsUnaryCall)) => Err(Failure::NeedsUnaryCall),
                 _ => Err(Failure::Unsent),
@@ -104,7 +106,7 @@ impl ProposalClient {
         let (requests, queue) = mpsc::channel(IN_FLIGHT_MAX);
         let waiting = Mutex::new(Some(HashMap::new()));
         let stream = Arc::new(PeerStream { requests, next_id: AtomicU64::new(1), waiting });
-        // The task ends with the stream: when the peer closes it, or when the link is dropped.
+        // The spawned task ends with the stream: when the peer closes it, or when the `PeerStream` is dropped.
         streams.opened += 1;
         let session = Session { incarnation: self.incarnation, number: streams.opened };
         tokio::spawn(run_stream(client, queue, Arc::downgrade(&stream), session));
@@ -131,7 +133,7 @@ impl PeerStream {
     fn answered(&self, reply: peer::NumberedOutcome) {
         let waiting = self.lock().as_mut().and_then(|waiting| waiting.remove(&reply.id));
         if let Some(waiting) = waiting {
-            // Fails if the caller is gone.
+            // The send fails if the caller was cancelled, which is harmless.
             waiting.send(Ok(reply.response.unwrap_or_default())).ok();
         }
     }
@@ -148,7 +150,7 @@ impl PeerStream {
     }
 }
 
-/// Removes a call from the waiting ones when dropped, also when the caller is cancelled.
+/// A guard that removes a proposal from the stream's `waiting` map when dropped, even if the caller is cancelled.
 struct PendingAnswer<'l> {
     stream: &'l PeerStream,
     id: u64,
@@ -177,7 +179,7 @@ async fn run_stream(
         proposals.retain(&is_waiting);
         peer::ProposalFrame { proposals }
     });
-    // Dropped at the end of the answers, which ends the requests.
+    // `_answering` is dropped when the response stream ends, which ends the request stream too.
     let (_answering, ended) = oneshot::channel::<()>();
     let mut request = Request::new(frames.take_until(ended));
     session.put(request.metadata_mut());

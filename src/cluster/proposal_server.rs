@@ -1,5 +1,5 @@
 //! Server side of the `Proposals` stream (client side: `proposal_client`). Commits each proposal independently and
-//! answers it as soon as it is committed.
+//! responds as soon as it is committed.
 
 use std::future::{ready, Future};
 use std::pin::pin;
@@ -13,8 +13,9 @@ use tonic::{Status, Streaming};
 
 use super::proposal_client::{BATCH_MAX, IN_FLIGHT_MAX};
 
-/// Answers a peer's proposals. `commit` returns `None` if this node accepts no more proposals from the stream. This
-/// ends the stream at once, like an unreadable message, because nothing that the peer sends after it is read.
+/// Serves a peer's stream of proposals. `commit` returns `None` if this node accepts no more proposals from the stream.
+/// The stream then ends at once, as it does after an unreadable message, because the peer's later proposals would never
+/// be read.
 pub(super) fn serve<C, F>(
     frames: Streaming<peer::ProposalFrame>,
     commit: C,
@@ -27,7 +28,7 @@ where
     let (broken, why) = oneshot::channel();
     tokio::spawn(async move {
         if let Err(status) = receive(frames, commit, replies).await {
-            // Fails if the whole connection is lost.
+            // The send fails if the whole connection is lost, in which case nobody needs the error.
             broken.send(status).ok();
         }
     });
@@ -38,7 +39,8 @@ where
     stream::select(answers, end)
 }
 
-/// Runs until the peer ends the stream in either direction. Returns the error with which this node ends it.
+/// Reads proposals and spawns their commits, until the peer closes either direction of the stream. Returns an error if
+/// this node ends the stream.
 async fn receive<C, F>(
     mut frames: Streaming<peer::ProposalFrame>,
     commit: C,

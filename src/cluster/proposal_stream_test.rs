@@ -1,5 +1,5 @@
-//! Tests of the proposal stream against a peer whose answers the test controls, and over connections that break in one
-//! direction or fall silent.
+//! Tests of the proposal stream against a peer whose responses the test controls, and over connections that break in
+//! one direction or fall silent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,12 +143,12 @@ fn index(response: &peer::ProposeResponse) -> u64 {
 }
 
 #[tokio::test]
-async fn answers_find_their_callers_in_any_order() {
+async fn responses_reach_their_callers_in_any_order() {
     let bench = Bench::start().await;
     let calls: Vec<_> = (1..=20).map(|shard| bench.send(shard, 10)).collect();
     let (mut frames, answers) = bench.next_stream().await;
     let proposals = read(&mut frames, calls.len()).await;
-    // An unexpected answer is ignored.
+    // A response with an unknown proposal id is ignored.
     let stray = peer::NumberedOutcome { id: 10_000, response: None };
     let outcomes = std::iter::once(stray).chain(proposals.iter().rev().map(outcome)).collect();
     answers.send(Ok(peer::OutcomeFrame { outcomes })).await.expect("open");
@@ -158,7 +158,7 @@ async fn answers_find_their_callers_in_any_order() {
 }
 
 #[tokio::test]
-async fn what_was_under_way_when_the_stream_broke_is_unknown_and_the_next_call_opens_another() {
+async fn a_broken_stream_leaves_outcomes_unknown_and_is_reopened() {
     let bench = Bench::start().await;
     let lost = bench.send(1, 10);
     let (mut frames, answers) = bench.next_stream().await;
@@ -171,7 +171,7 @@ async fn what_was_under_way_when_the_stream_broke_is_unknown_and_the_next_call_o
     answers.send(Ok(peer::OutcomeFrame { outcomes: vec![outcome(&proposals[0])] })).await.expect("open");
     assert_eq!(index(&next.await.expect("no panic").expect("answered")), 2);
 
-    // The peer accepts nothing more on the first stream.
+    // The second stream has a higher session number, so the peer accepts nothing more on the first stream.
     let (first, second) = (bench.next_session().await, bench.next_session().await);
     assert_eq!(first.incarnation, second.incarnation);
     assert!(first.number < second.number, "{first:?}, {second:?}");
@@ -190,7 +190,7 @@ async fn a_call_that_was_dropped_leaves_the_others_alone() {
 }
 
 #[tokio::test]
-async fn where_nobody_listens_nothing_was_sent() {
+async fn a_refused_connection_reports_the_proposal_as_unsent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     drop(listener);
@@ -200,15 +200,15 @@ async fn where_nobody_listens_nothing_was_sent() {
 }
 
 #[tokio::test]
-async fn a_big_request_has_to_go_by_itself() {
+async fn a_large_proposal_needs_the_unary_rpc() {
     let bench = Bench::start().await;
     let answered = bench.send(1, 2 << 20).await.expect("no panic");
     assert!(matches!(answered, Err(Failure::NeedsUnaryCall)), "{answered:?}");
 }
 
-/// Nodes of earlier versions don't know the stream.
+/// Nodes of earlier versions do not implement the `Proposals` stream.
 #[tokio::test]
-async fn where_streams_are_unknown_a_request_has_to_go_by_itself() {
+async fn a_peer_without_streams_needs_the_unary_rpc() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let routes = tonic::service::Routes::default();
@@ -254,7 +254,7 @@ async fn unknown(call: ProposalTask) {
 }
 
 #[tokio::test]
-async fn without_answers_the_requests_end_too() {
+async fn the_request_stream_ends_with_the_response_stream() {
     let bench = Bench::start().await;
     let lost = bench.send(1, 10);
     let (mut frames, answers) = bench.next_stream().await;
@@ -266,7 +266,7 @@ async fn without_answers_the_requests_end_too() {
 }
 
 #[tokio::test]
-async fn who_waits_for_room_on_a_stream_is_released_when_it_ends() {
+async fn callers_waiting_for_capacity_return_when_the_stream_ends() {
     let bench = Bench::start().await;
     // The peer does not read: some requests fit the stream's window, some the queue, and the rest waits.
     let calls: Vec<_> = (0..IN_FLIGHT_MAX as u32 + 600).map(|shard| bench.send(shard, 8 << 10)).collect();
@@ -307,7 +307,7 @@ async fn serve_next(bench: &Bench) {
 
 /// Proposals that are still being committed must not keep a stream open that accepts no more proposals.
 #[tokio::test]
-async fn a_node_that_takes_no_more_ends_the_stream_at_once() {
+async fn a_node_that_stops_accepting_proposals_ends_the_stream_at_once() {
     let bench = Bench::start().await;
     let under_way = bench.send(1, 10);
     serve_next(&bench).await;
@@ -319,7 +319,7 @@ async fn a_node_that_takes_no_more_ends_the_stream_at_once() {
     assert_eq!(index(&next.await.expect("no panic").expect("answered")), 4);
 }
 
-/// Forwards connections. When `mute` changes, the existing ones stay open but carry no more answers.
+/// A TCP proxy. When `mute` changes, existing connections stay open but carry no more responses.
 async fn proxy(listener: TcpListener, to: String, mute: watch::Receiver<()>) {
     while let Ok((client, _)) = listener.accept().await {
         let (to, mut mute) = (to.clone(), mute.clone());

@@ -1,4 +1,4 @@
-//! Lists what is quarantined in all shards.
+//! Lists the quarantined workflows, schedules, activities and batch operations of all shards.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const PAGE_SIZE: usize = 500;
 const KINDS: [SubjectKind; 4] =
     [SubjectKind::Workflow, SubjectKind::Schedule, SubjectKind::Activity, SubjectKind::Batch];
 
-/// The last entry of a page.
+/// The position after which the next page starts: the shard and subject of the previous page's last item.
 #[derive(Message)]
 struct PageToken {
     #[prost(uint32, tag = "1")]
@@ -25,7 +25,7 @@ struct PageToken {
 }
 
 impl Router {
-    /// Returns a page, with everything that was quarantined before the call.
+    /// Returns a page of quarantined subjects. Each shard is read linearizably.
     pub(super) async fn list_quarantined(
         self: &Arc<Self>,
         request: ListQuarantinedRequest,
@@ -56,7 +56,7 @@ impl Router {
         Ok(page)
     }
 
-    /// Returns what is quarantined under an id, of any kind.
+    /// Returns the quarantined subjects with this id, of any kind: workflow, schedule, activity or batch operation.
     async fn find_quarantined(
         self: &Arc<Self>,
         namespace: &str,
@@ -108,7 +108,7 @@ impl Directory {
         }
     }
 
-    /// Returns the name of a subject's namespace, or its id if it is deleted.
+    /// Returns the name of a subject's namespace, or the namespace id if the namespace was deleted.
     pub fn namespace_of(&self, subject: &Subject) -> String {
         let row = self.local(SYSTEM_SHARD).and_then(|rows| tables::namespace(&rows, &subject.namespace_id).ok()?);
         row.and_then(|namespace| namespace.info).map_or_else(|| subject.namespace_id.clone(), |info| info.name)

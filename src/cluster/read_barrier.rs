@@ -1,4 +1,8 @@
-//! Read barriers, coalesced: at most one runs per shard, and callers that arrive meanwhile share the next one.
+//! Coalesces read barriers. A barrier gets the read index from the shard's leader and waits until the local replica has
+//! applied it, which makes the following read linearizable.
+//!
+//! At most one barrier runs per shard. Readers that arrive meanwhile share the next barrier. They cannot join the
+//! running barrier, because its read index may predate a write that was acknowledged before they arrived.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,9 +14,9 @@ use tokio::time::{timeout_at, Instant};
 use super::tasks::Tasks;
 use super::{RouteError, Router};
 
-/// Maximum number of readers queued for a shard's barrier. Further readers wait for room.
+/// Maximum number of readers queued for a shard's barrier. Further readers wait until the queue has capacity.
 const WAITING_MAX: usize = 4096;
-/// Timeout of one barrier. Callers with time left join the next one.
+/// Timeout of one read barrier. Readers whose deadline has not passed join the next barrier.
 const BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 type Waiter = oneshot::Sender<Result<(), RouteError>>;
@@ -67,7 +71,7 @@ async fn serve(router: std::sync::Weak<Router>, shard: u32, mut waiting: mpsc::R
         let Some(router) = router.upgrade() else { return };
         let passed = router.read_barrier(shard, Instant::now() + BARRIER_TIMEOUT).await;
         for waiter in batch.drain(..) {
-            // Fails if the reader is gone.
+            // The send fails if the reader was cancelled, which is harmless.
             let _ = waiter.send(passed.clone());
         }
     }

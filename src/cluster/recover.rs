@@ -1,7 +1,9 @@
-//! Recovers a cluster from its only surviving node. This changes the data of the stopped node: its Raft groups get the
-//! node as their only voter, and the first entry they apply removes the lost nodes from the cluster's rows. Each data shard
-//! may have lost its last entries, so their workflows ask again for what they wait for (`statemachine::resync`). The cluster
-//! gets a new UUID, so that lost nodes that come back cannot talk to it.
+//! Recovers a cluster from its only surviving node, by changing that node's data while it is stopped.
+//!
+//! The node becomes the only voter of each of its Raft groups, and a new system shard entry removes the lost nodes from
+//! the cluster's rows. Each data shard may have lost its last entries, so it gets a `Resync` entry, which makes its
+//! workflows request again what they are waiting for (`statemachine::resync`). The cluster gets a new UUID, so that
+//! lost nodes that come back cannot talk to it.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +16,8 @@ use super::SYSTEM_SHARD;
 use crate::raft::{Command, Origin, Replica, StoppedNode};
 use crate::storage::{identity, note_cluster, StorageConfig};
 
-/// After a crash, the rows of the last seconds exist only in the logs until the node has started again.
+/// The error for a data directory without a cluster record. After a crash, recently written rows exist only in the Raft
+/// logs until the node has started again.
 const NO_CLUSTER: &str = "the node's data does not contain the cluster yet: start the node, stop it, and try again";
 
 /// A stopped node whose cluster can be recovered.
@@ -24,7 +27,7 @@ pub struct Recovery {
     lost: Vec<u64>,
     /// All replicas by shard, the system shard first.
     replicas: Vec<Replica>,
-    // Dropped last: the replicas use it.
+    // Declared last so that it is dropped after the replicas, which use it.
     _stopped: StoppedNode,
 }
 
@@ -56,7 +59,7 @@ impl Recovery {
         Ok(Self { node_id, data_dir: data_dir.to_path_buf(), lost, replicas, _stopped: stopped })
     }
 
-    /// Returns the other nodes of the cluster.
+    /// Returns the ids of the cluster's other nodes, which the recovery gives up.
     pub fn lost(&self) -> &[u64] {
         &self.lost
     }
@@ -69,7 +72,7 @@ impl Recovery {
     /// Recovers the cluster. Can be repeated after a crash.
     pub fn run(self) -> Result<(), BootstrapError> {
         let origin = Origin { uuid: Some(uuid::Uuid::new_v4().to_string()), ..Origin::default() };
-        // First, so that lost nodes are ignored from now on.
+        // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
         note_cluster(&self.data_dir, &origin.to_string())?;
         for replica in &self.replicas[1..] {
             replica.make_only_voter(Some(command(op::op::Kind::Resync(op::Resync {}))))?;
@@ -79,7 +82,7 @@ impl Recovery {
     }
 }
 
-/// Returns the entry of an op. It uses the newest format, as no older node is left.
+/// Builds the log entry for an op. The entry uses the newest format, because no older node is left.
 fn command(kind: op::op::Kind) -> Command {
     let proposal = op::Proposal {
         time_and_seed: Some(op::TimeAndSeed {

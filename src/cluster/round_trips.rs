@@ -1,15 +1,17 @@
-//! Round trips to the other nodes, and the settings that they need.
+//! Measures round-trip times to the other nodes, and suggests Raft settings for slow links.
 //!
-//! A leader takes an answer to a heartbeat only until the next one is due. So `raft.heartbeat` must be longer than a round trip.
+//! A leader accepts a heartbeat's response only until the next heartbeat is due, so `raft.heartbeat` must be longer
+//! than a round trip.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// A round trip is the shortest of so many latest calls, because a busy node only ever makes a call longer.
+/// Number of recent RPC durations kept per node. The shortest counts as the round-trip time, because load can only make
+/// an RPC slower.
 const SAMPLES: usize = 5;
-/// It is unknown with fewer. The first call also opens the connection.
+/// Minimum number of samples before a round-trip time counts as known. The first RPC also has to open the connection.
 const SAMPLES_MIN: usize = 3;
 
 #[derive(Default)]
@@ -23,7 +25,7 @@ impl RoundTrips {
         samples.truncate(SAMPLES);
     }
 
-    /// Makes the round trip to a node unknown, because it no longer answers.
+    /// Discards the samples of a node that has stopped responding.
     pub(super) fn forget(&self, node: u64) {
         self.0.lock().remove(&node);
     }
@@ -33,12 +35,12 @@ impl RoundTrips {
     }
 }
 
-/// Returns whether answers to heartbeats come too late, or almost.
+/// Returns whether a round trip takes more than 90% of the heartbeat interval.
 pub(super) fn is_too_long(round_trip: Duration, heartbeat: Duration) -> bool {
     round_trip * 10 > heartbeat * 9
 }
 
-/// Returns the settings for a round trip, with room for its variation.
+/// Returns the Raft settings to recommend for a round-trip time, with a margin for jitter.
 pub(super) fn settings_for(round_trip: Duration) -> String {
     let heartbeat = (round_trip.as_millis() * 2).next_multiple_of(50);
     let (min, max) = (heartbeat * 3 / 2, heartbeat * 11 / 5);

@@ -1,4 +1,11 @@
-//! Routes ops and reads to the leader of their shard. Retries across elections until the caller's deadline.
+//! Routes ops and reads to their shard's leader, and retries across elections until the caller's deadline.
+//!
+//! An op is encoded once and keeps its op id on every attempt. An attempt can end with an unknown outcome, for example
+//! when the leader dies after appending the entry. Retrying is safe because ops are idempotent. But if no later attempt
+//! succeeds, the caller must get `RouteError::Unknown`, even if the last attempt was clearly refused: the earlier entry
+//! may still be committed.
+//!
+//! Reads are served by the local replica after a read barrier. Only the read index comes from the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +35,7 @@ use super::{
 use crate::raft::{Group, Groups, Leadership, OpenError, ProposeError, ReadError, ReadView, Work};
 use crate::telemetry::traces;
 
-/// Maximum delay between two tries; it grows from `RETRY_DELAY_MIN` and is randomized.
+/// Maximum delay between two attempts. The delay grows exponentially from `RETRY_DELAY_MIN`, with jitter.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
 /// Time for which a leader hint from another node overrides the local replica's view.
@@ -56,16 +63,16 @@ pub struct Router {
     pub(super) troubles: watch::Sender<Troubles>,
     pub(super) undecided: Undecided,
     pub(super) round_trips: RoundTrips,
-    /// `None` without a continuous backup.
+    /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(super) backup: Mutex<Option<BackupStatus>>,
     pub(super) tasks: Tasks,
     limits: statemachine::limits::Limits,
 }
 
-/// Outcome of one try.
+/// Outcome of one attempt to reach a shard's leader.
 pub(super) enum Attempt<T> {
     Done(T),
-    /// Nothing was committed. Names the leader, if the node knows it.
+    /// Nothing was committed, because the node is not the leader. Holds the leader's id, if the node knows it.
     NotLeader(Option<u64>),
     /// The op may have been committed.
     Unknown(String),
@@ -124,7 +131,7 @@ impl Router {
         self.propose_with_query_results(target, &op, QueryResults::new(), deadline)
     }
 
-    /// Commits an op together with answers to queries. Only a `CompleteWorkflowTask` has some.
+    /// Commits an op and passes query results along to the leader. Only `CompleteWorkflowTask` ops have query results.
     pub fn propose_with_query_results<'r>(
         &'r self,
         target: Target<'_>,
@@ -153,7 +160,8 @@ impl Router {
         })
     }
 
-    /// Returns the outcome of an op that is not proposed at all.
+    /// Returns the op's outcome if it is refused without being proposed, because the cluster is read-only or the op is
+    /// too heavy for a log entry's budget.
     fn refusal(&self, op: &op::Op, call: &EncodedOp) -> Option<Result<Committed, RouteError>> {
         let reject = match self.directory.standstill_for(op) {
             Some(standstill) => standstill.refusal(),
@@ -179,14 +187,16 @@ impl Router {
                 |group, leader| {
                     let known = *group.leadership().borrow();
                     async move {
-                        // Each try names a term, so that one delayed by the network is refused by a later leadership.
+                        // Each attempt names a term, so that an attempt delayed by the network is refused in any later
+                        // term.
                         if known.leader != Some(leader) {
                             return Attempt::NotLeader(None);
                         }
                         if leader == self.directory.this_node() {
                             self.propose_here(group, call, known.term).await
                         } else {
-                            // Boxed, so that proposals at the leader do not carry its size.
+                            // Boxed, so that the large forwarding future does not inflate the future of local
+                            // proposals.
                             Box::pin(self.forward(&group, leader, call, known.term)).await
                         }
                     }
@@ -202,7 +212,8 @@ impl Router {
         }
     }
 
-    /// Commits an op only if this node leads the shard. Used for the leader's own ops; the next leader creates its own.
+    /// Commits an op only if this node leads the shard, without forwarding or retries. For ops that a leader generates
+    /// itself: after an election, the new leader generates its own.
     pub(crate) async fn propose_locally(&self, shard: u32, op: op::Op) -> Result<Committed, ProposeError> {
         let group = self.groups.group(shard).filter(|_| self.directory.standstill_for(&op).is_none());
         let group = group.ok_or(ProposeError::NotLeader { leader: None })?;
@@ -255,7 +266,8 @@ impl Router {
         }
     }
 
-    /// Returns a consistent view of the target's shard that includes every write acknowledged before the call.
+    /// Returns a linearizable read view of the target's shard: it includes every write acknowledged before the read
+    /// began.
     pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
         self.check_ready(target)?;
         let shard = self.directory.shard_of(target);
@@ -367,7 +379,7 @@ impl Router {
     }
 
     /// Calls `attempt` with the current leader until the outcome is certain. Returns `None` at the deadline. Sets
-    /// `unknown` once a try has ended without a certain outcome.
+    /// `unknown` if any attempt ends with an unknown outcome.
     async fn retry_at_leader<T, F, Fut>(
         &self,
         shard: u32,
@@ -409,7 +421,7 @@ impl Router {
     }
 }
 
-/// Returns whether the call certainly did not reach the node's service.
+/// Returns whether a failed RPC certainly never reached the other node's handler.
 pub(super) fn refused_at_connect(status: &tonic::Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -430,7 +442,7 @@ async fn another_leader(leader: u64, leadership: &mut watch::Receiver<Leadership
     }
 }
 
-/// Decides which node to try next and how long to wait before.
+/// Retry state for one op or read: which node to try next, and how long to back off first.
 struct Retries {
     deadline: Instant,
     count: u32,
@@ -459,7 +471,8 @@ impl Retries {
         self.hint = other.map(|leader| (leader, Instant::now() + HINT_LIFETIME));
     }
 
-    /// Waits before the next try, but not longer than until another leader is known. Returns `false` at the deadline.
+    /// Backs off before the next attempt, but returns early when a different leader becomes known. Returns false at the
+    /// deadline.
     async fn pause(&mut self, asked: u64, leadership: &mut watch::Receiver<Leadership>) -> bool {
         let most = RETRY_DELAY_MIN.saturating_mul(1 << self.count.min(5)).min(RETRY_DELAY_MAX);
         self.count += 1;

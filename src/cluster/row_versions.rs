@@ -1,4 +1,4 @@
-//! Version numbers of rows in the system shard, by which caches on this node notice changes.
+//! Change counters for the system shard's rows, which this node's caches use for invalidation.
 
 use tokio::sync::watch;
 
@@ -13,7 +13,7 @@ impl RowVersions {
         Self { cluster: watch::Sender::new(1), namespaces: watch::Sender::new(1) }
     }
 
-    /// Notes a change of the cluster record, a node or the slot map.
+    /// Records a change to the cluster record, a node or the slot map.
     pub fn cluster_changed(&self) {
         self.cluster.send_modify(|version| *version += 1);
     }

@@ -16,7 +16,7 @@ use super::{proposal_server, Buffered, Committed, Router};
 use crate::raft::ProposeError;
 use crate::telemetry::traces;
 
-/// Serves other nodes' calls to the shards that this node leads.
+/// Serves the proposals, read barriers and queries that other nodes forward to the shards that this node leads.
 pub struct ClusterService {
     router: Arc<Router>,
     sessions: Arc<Sessions>,

@@ -1,6 +1,8 @@
-//! Remembers the newest `Proposals` stream of each node. Proposals from an older stream are not accepted: they may have
-//! been delayed by the network, while their sender gave up on them, tried again on a new stream, and reported a failure
-//! to its caller.
+//! Remembers each node's newest `Proposals` stream, so that proposals from older streams can be refused.
+//!
+//! A proposal on an old stream may have been delayed by the network. Its sender may meanwhile have given up on the
+//! stream, retried on a new one, and reported a failure to its client. Committing the delayed proposal would contradict
+//! that report.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +12,10 @@ use tonic::Status;
 
 const SESSION: &str = "everstep-session";
 
-/// One stream of a node.
+/// Identifies one of the `Proposals` streams that a node has opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// Random number of the node's process.
+    /// A random number that identifies the sending process, and so changes with each restart.
     pub incarnation: u64,
     /// Sequence number of the stream within the process.
     pub number: u64,
@@ -38,7 +40,8 @@ impl Session {
 pub(super) struct Sessions(Mutex<BTreeMap<u64, Session>>);
 
 impl Sessions {
-    /// Registers a new stream. Fails if a newer one of the same process is known. A restarted process starts anew.
+    /// Registers a new stream. Fails if the same process has already opened a newer stream. A restarted process starts
+    /// a new sequence.
     pub(super) fn open(&self, node: u64, session: Session) -> Result<(), Status> {
         let mut newest = self.0.lock();
         let known = newest.get(&node).filter(|known| known.incarnation == session.incarnation);

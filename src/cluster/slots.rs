@@ -1,4 +1,4 @@
-//! The slot map: the owner shard of each slot.
+//! The slot map: which shard owns each slot. A workflow's slot is a hash of its namespace id and workflow id.
 
 use statemachine::{slot_of, state, SLOTS};
 
@@ -9,7 +9,7 @@ pub struct SlotMap {
 }
 
 impl SlotMap {
-    /// Returns `None` if a slot has no owner.
+    /// Builds the slot map from its stored ranges. Returns `None` if a slot has no owner or is out of range.
     pub fn from_ranges(ranges: &[state::SlotRange]) -> Option<Self> {
         let mut shards = vec![0; usize::from(SLOTS)];
         for range in ranges {

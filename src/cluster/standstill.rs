@@ -1,9 +1,11 @@
-//! A restored cluster that changes none of its data: it fires no timer, gives out no task, and answers only reads.
+//! The read-only state of a restored cluster: it fires no timers, dispatches no tasks and serves only reads.
 //!
-//! It is *frozen* if the operator wants that. Otherwise it stands still until a majority of its nodes has joined, and every shard has
-//! a second voter. A node belongs to one
-//! cluster, so of all clusters that were restored or founded with one list of `peers`, only one can take a write. A recovered node does
-//! not start with that list (`origin`).
+//! A cluster restored with `--frozen` stays read-only forever. Any other restored cluster is read-only until a majority
+//! of its nodes has joined and every shard has a second voter.
+//!
+//! The majority rule prevents split brain. A node belongs to only one cluster, so among all clusters that were restored
+//! or founded with the same `peers` list, only one can gather a majority and accept writes. A recovered node refuses to
+//! start with that list (see `origin`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +47,8 @@ impl Standstill {
         }
     }
 
-    /// Returns the outcome of an op. Callers try again only if there is something to wait for.
+    /// Returns the outcome of an op during the standstill: a final Reject if the cluster is frozen, or a retryable
+    /// error if it is waiting for nodes.
     pub(super) fn refusal(self) -> Result<Reject, RouteError> {
         match self {
             Self::Frozen => Ok(Reject::failed_precondition(self.explain())),
@@ -65,19 +68,20 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 }
 
 impl Directory {
-    /// Returns why the op must not be proposed now.
+    /// Returns the standstill that blocks this op, if any. Ops that manage the cluster itself are never blocked.
     pub(super) fn standstill_for(&self, op: &op::Op) -> Option<Standstill> {
         self.standstill().filter(|_| !op_metadata::is_about_cluster(op))
     }
 
-    /// Waits until the cluster does not stand still.
+    /// Waits until the cluster accepts writes.
     pub async fn until_running(&self) {
         let mut changed = self.row_versions.watch_cluster();
         while self.standstill().is_some() && changed.changed().await.is_ok() {}
     }
 }
 
-/// Stops this node if some of its `peers` form another cluster that has taken this one's place. That one serves the same clients.
+/// Stops this node if some of its `peers` form another cluster that has superseded this node's cluster. Both clusters
+/// would otherwise serve the same clients.
 pub(super) async fn stop_if_superseded(router: Arc<Router>) {
     let directory = &router.directory;
     if let Some(standstill) = directory.standstill() {
@@ -94,7 +98,8 @@ pub(super) async fn stop_if_superseded(router: Arc<Router>) {
     }
 }
 
-/// Returns true if a member does not answer, or if the members are no majority of the nodes that this node knows of.
+/// Returns true if a member does not respond, or if the members are not a majority of all nodes that this node knows
+/// of.
 fn misses_peers(router: &Router) -> bool {
     !router.troubles().borrow().silent_nodes().is_empty()
         || router.directory.rows().nodes.len() * 2 <= router.directory.peers.addresses().count() + 1

@@ -18,15 +18,15 @@ use crate::storage::DiskState;
 use crate::version;
 use statemachine::tables;
 
-/// Time beyond its usual round trip after which a node counts as down.
+/// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Number of quarantines that a status names.
+/// Maximum number of quarantined subjects listed in a cluster status.
 const QUARANTINED_MAX: usize = 20;
 
-/// Facts about this node that do not change while it runs.
+/// Metadata about this node that does not change while it runs.
 #[derive(Debug, Clone, Default)]
 pub struct NodeMetadata {
-    /// Random id of the data directory. Reveals that a node was started with another one.
+    /// The data directory's random id. It lets the cluster detect that a node was restarted with a different directory.
     pub incarnation: Bytes,
     /// Allows tests to inject faults.
     pub chaos: bool,
@@ -98,7 +98,7 @@ impl Router {
         }
     }
 
-    /// Returns the time after which a node that has not answered a small call counts as down.
+    /// Returns the timeout for a small RPC to a node, after which the node counts as down.
     pub(super) fn answer_timeout(&self, node: u64) -> Duration {
         ANSWER_TIMEOUT + self.round_trips.to(node).unwrap_or_default().min(ANSWER_TIMEOUT)
     }
@@ -195,7 +195,8 @@ fn shard_status(
     slots: &BTreeMap<u32, (u32, u32)>,
 ) -> admin::ShardStatus {
     let committed = replicas.iter().map(|(_, replica)| replica.committed).max().unwrap_or_default();
-    // Only the leader itself is trusted here: followers may still name one that has died or lost its quorum.
+    // Believe only a node that calls itself the leader: followers may still name a leader that has died or lost its
+    // quorum.
     let leads = |(node, replica): &(u64, &admin::ReplicaStatus)| replica.leader == *node;
     let best = replicas.iter().max_by_key(|replica| (leads(replica), replica.1.term));
     let leader = best.filter(|replica| leads(replica)).map(|(node, _)| *node);
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_is_told_by_the_highest_term_and_lag_against_the_highest_commit() {
+    fn shard_status_uses_the_highest_term_and_commit_index() {
         let down = admin::NodeStatus { node_id: 3, ..Default::default() };
         let nodes = [node(1, 4, 3, 80), node(2, 5, 2, 100), down];
         let shards = shards(&nodes, &BTreeMap::from([(1, (0, 4096))]), &Rows::default());
@@ -251,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_down_is_none() {
+    fn a_leader_that_is_down_is_not_reported() {
         let down = admin::NodeStatus { node_id: 3, ..Default::default() };
         let nodes = [node(1, 4, 3, 80), node(2, 4, 3, 80), down];
         assert_eq!(shards(&nodes, &BTreeMap::new(), &Rows::default())[0].leader, 0);
     }
 
     #[test]
-    fn a_leader_is_one_that_says_so_itself() {
+    fn only_a_node_that_claims_leadership_is_reported_as_leader() {
         let leader = |nodes: &[admin::NodeStatus]| shards(nodes, &BTreeMap::new(), &Rows::default())[0].leader;
         assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 3, 80)]), 3);
         assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 0, 80)]), 0, "no quorum follows it");

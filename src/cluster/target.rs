@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::temporal::api::query::v1::{WorkflowQuery, WorkflowQueryResult};
 use statemachine::op;
 
-/// The shard of namespaces, nodes and the slot map.
+/// The shard that stores the namespaces, the nodes and the slot map.
 pub const SYSTEM_SHARD: u32 = 0;
 
 /// Identifies a shard, directly or by a workflow.
@@ -33,7 +33,7 @@ pub type Queries = BTreeMap<String, WorkflowQuery>;
 pub struct Committed {
     pub shard: u32,
     pub index: u64,
-    /// The shard's time afterwards, in nanoseconds since the epoch; 0 if it is not known.
+    /// The shard's time after the op, in nanoseconds since the epoch; 0 if unknown.
     pub time: i64,
     pub answer: op::Answer,
     /// Queries to send to the worker with the workflow task that the op started.

@@ -1,5 +1,5 @@
-//! Background tasks of a node. They have names, are stopped together, and a panic in one of them stops the node, unless the task can be
-//! started again.
+//! A node's background tasks. Each task has a name, and all tasks are stopped together. A panic in a task stops the
+//! node, unless the task was spawned as restartable.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -24,7 +24,7 @@ struct Inner {
     runtime: Handle,
     tracker: TaskTracker,
     stop: CancellationToken,
-    /// Cancelled when a task has failed. The node must not continue without it.
+    /// Cancelled when a task has failed. The node must not keep running without that task.
     failed: CancellationToken,
     failure: Mutex<Option<String>>,
 }
@@ -42,8 +42,8 @@ impl Tasks {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Returns a token that is cancelled at [`Tasks::shutdown`], for work that has to end cleanly. Tasks spawned here
-    /// are simply dropped then.
+    /// Returns a token that [`Tasks::shutdown`] cancels, for work that has to end cleanly. Tasks spawned through
+    /// `Tasks` are simply dropped at shutdown.
     pub fn stopping(&self) -> CancellationToken {
         self.inner.stop.clone()
     }
@@ -74,8 +74,8 @@ impl Tasks {
         self.inner.tracker.spawn_on(watched, &self.inner.runtime);
     }
 
-    /// Like [`Tasks::spawn_until`], but starts the task again after a panic. For tasks that work on what users have stored: the
-    /// next leader would panic on it as well.
+    /// Like [`Tasks::spawn_until`], but restarts the task after a panic. Meant for tasks that process users' data:
+    /// stopping the node would not help, because the next leader would panic on the same data.
     pub fn restart_until<F>(&self, name: &'static str, stop: &CancellationToken, task: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -1,5 +1,5 @@
-//! Network partitions for tests, simulated by the node itself. It sends nothing to the nodes it is cut off from and
-//! refuses their calls, until the partition expires.
+//! Network partitions for tests, simulated by the node itself. Until the partition expires, the node sends nothing to
+//! the nodes that it is cut off from, and refuses their RPCs.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 #[derive(Default)]
 pub(super) struct TestPartition {
-    /// `false` if no partition exists. Spares calls the lock in normal operation.
+    /// False if there is no partition, so that RPCs need not take the lock in normal operation.
     any: AtomicBool,
     until: Mutex<HashMap<u64, Instant>>,
 }
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_ends_by_itself() {
+    fn a_partition_expires() {
         let test_partition = TestPartition::default();
         assert!(!test_partition.is_cut(2));
         test_partition.start(&[2], Duration::from_millis(30));

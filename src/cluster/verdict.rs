@@ -1,41 +1,48 @@
-//! Decides what becomes of a log entry that a replica cannot apply, from what the members of its shard say about it
-//! (docs/internals/adr/0011-quarantine.md).
+//! Decides the fate of a log entry that a replica cannot apply, from the entry's state on each member of the shard
+//! (docs/internals/adr/0011-quarantine.md). The decision is a pure function; `failed_entries` sends the RPCs and acts
+//! on the verdict.
+//!
+//! An entry is refused automatically only if no member can have applied it, because that member may have acknowledged
+//! it to a client. So a majority of the voters must have failed, and so must every member that may hold the entry.
+//! Those members first promise never to apply it. Each promise names a failure, and all replicas refuse with the
+//! failure that most voters have promised, so that they write identical rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::everstep::peer::v1::entry_state::{Failed, State};
 use statemachine::quarantine::Refusal;
 
-/// What the members of a shard have said about an entry.
+/// The state of a failed entry on each member of its shard.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Answers {
     pub(super) voters: BTreeSet<u64>,
     /// Voters and learners.
     pub(super) members: BTreeSet<u64>,
-    /// Members that did not answer are missing.
+    /// The entry's state by node id. Members that did not respond are missing.
     pub(super) states: BTreeMap<u64, State>,
 }
 
-/// Whose failure a refusal needs.
+/// Which members must have failed on an entry before it can be refused. A majority of the voters is always required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// Of every member that answers or may have the entry.
+    /// Every member that responds or may hold the entry must have failed.
     Answering,
-    /// Of every member that may have the entry.
+    /// Every member that may hold the entry must have failed.
     Holders,
-    /// Of a majority of the voters. Only an operator asks for so little: another member may have applied the entry.
+    /// A failed majority of the voters suffices. Only an operator may ask for this, because another member may have
+    /// applied the entry.
     Majority,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Verdict {
-    /// This node has applied the entry.
+    /// The node with this id has applied the entry.
     Applied(u64),
-    /// This node has applied the entry as refused.
+    /// The node with this id has applied the entry as refused.
     Refused(u64, Refusal),
-    /// The replicas that have failed should promise this.
+    /// The failed replicas should promise to refuse the entry with this `Refusal`.
     Promise(Refusal),
-    /// Enough of them have promised this: nobody will apply the entry.
+    /// Enough replicas have promised this `Refusal`, so no replica will apply the entry.
     Refuse(Refusal),
     /// Nothing can be decided yet, for this reason.
     Open(String),
@@ -43,7 +50,7 @@ pub(super) enum Verdict {
 
 impl Answers {
     pub(super) fn verdict(&self, needs: Needs) -> Verdict {
-        // A refusal comes first: after an operator's decision, a replica that has applied the entry is the one at fault.
+        // Check for a refusal first: after an operator's decision, a replica that has applied the entry is at fault.
         for (node, state) in &self.states {
             if let State::Refused(refusal) = state {
                 return Verdict::Refused(*node, refusal.clone());
@@ -66,7 +73,8 @@ impl Answers {
             let first = failed.values().find_map(|failed| failed.failure.clone());
             return Verdict::Promise(first.unwrap_or_default());
         };
-        // Promises never change, so whoever sees a majority for one, or all of them, finds the same.
+        // Promises never change. So every replica that sees a majority for one promise, or sees all voters' promises,
+        // picks the same refusal.
         let is_settled = self.is_majority(promises) || self.voters.iter().all(|voter| promised.contains_key(voter));
         match is_settled && self.suffice(&promised, needs).is_ok() {
             true => Verdict::Refuse(refusal.clone()),
@@ -104,7 +112,8 @@ impl Answers {
         }
     }
 
-    /// Returns the promise that most voters have made, with their number. Of equals, that of the lowest node id wins.
+    /// Returns the promise that most voters have made, and how many made it. In a tie, the lowest node id's promise
+    /// wins.
     fn most_promised<'a>(&self, promised: &BTreeMap<u64, &'a Failed>) -> Option<(&'a Refusal, usize)> {
         let of_voters = promised.iter().filter(|(node, _)| self.voters.contains(node));
         let promises: Vec<&Refusal> = of_voters.filter_map(|(_, failed)| failed.failure.as_ref()).collect();
@@ -136,7 +145,7 @@ mod tests {
         Refusal { index: 9, reason: reason.into(), ..Default::default() }
     }
 
-    /// A failure on a node that knows these holders of the entry.
+    /// Builds the state of a replica that has failed, and knows that the nodes in `holders` may have the entry.
     fn failure(reason: &str, promised: bool, holders: Option<&[u64]>) -> Failed {
         let holders = holders.map(|ids| Nodes { ids: ids.to_vec() });
         Failed { failure: Some(refusal(reason)), promised, may_have_applied: false, holders }
@@ -153,7 +162,7 @@ mod tests {
     const BEHIND: Option<State> = Some(State::Behind(Empty {}));
     const APPLIED: Option<State> = Some(State::Applied(Empty {}));
 
-    /// Judges the answers of the nodes 1, 2, and so on. The first three are voters.
+    /// Returns the verdict for the entry states of nodes 1, 2 and so on. The first three nodes are voters.
     fn verdict<const N: usize>(states: [Option<State>; N], needs: Needs) -> Verdict {
         let states = (1..).zip(states).filter_map(|(node, state)| Some((node, state?))).collect();
         Answers { voters: BTreeSet::from([1, 2, 3]), members: (1..=N as u64).collect(), states }.verdict(needs)

@@ -50,7 +50,7 @@ impl KeyStore for Keys {
     }
 }
 
-/// Returns `None` if every client may do everything.
+/// Builds the node's authenticator. Returns `None` if `auth.required` is off, so that every client may do everything.
 pub(super) fn authenticator(config: &Config, router: &Arc<Router>, tasks: &Tasks) -> Option<Arc<Authenticator>> {
     if !config.auth.required {
         return None;

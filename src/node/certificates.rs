@@ -1,4 +1,4 @@
-//! The certificates of a node: reads those that the configuration names, and keeps them current.
+//! A node's TLS certificates: loads the configured files, and reloads them when they change.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use crate::cluster::tasks::Tasks;
 use crate::config::Config;
 use crate::tls::{keep_current, Connector, Section, ServerTls};
 
-/// TLS of the listeners, and of connections to other nodes.
+/// TLS settings for the node's listeners and for its connections to other nodes.
 pub(super) struct Certificates {
-    /// For the API and the pages of operators.
+    /// Server-side TLS for the API, the web UI and the metrics endpoint.
     pub(super) clients: Option<Arc<ServerTls>>,
     pub(super) peers: Option<Arc<ServerTls>>,
     pub(super) connector: Connector,
@@ -26,7 +26,7 @@ impl Certificates {
         })
     }
 
-    /// Uses changed files from now on.
+    /// Starts background tasks that reload the certificate files when they change.
     pub(super) fn keep_current(&mut self, tasks: &Tasks) {
         for section in self.sections.drain(..) {
             let seconds = || crate::cluster::now() / statemachine::time::SECOND;

@@ -1,10 +1,10 @@
-//! Divides the process's limit of open files between databases and connections. A database that hits the limit would
-//! stop the node, so each kind has its own share.
+//! Divides the process's open-file limit between the databases and the listeners. A database that cannot open a file
+//! would stop the node, so connections get fixed shares and can never use up the databases' share.
 
 use anyhow::ensure;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// Minimum limit; the default of many systems.
+/// Lowest open-file limit with which a node starts. It is the default on many systems.
 const FILES_MIN: u64 = 1024;
 /// Files kept free for WALs, manifests, locks, outgoing connections and snapshots.
 const OTHER_FILES: u64 = 128;
@@ -12,14 +12,14 @@ const CLIENTS_MAX: u64 = 10_000;
 const PEERS_MAX: u64 = 1024;
 const OPERATORS_MAX: u64 = 128;
 
-/// Shares of the limit.
+/// The number of file descriptors that each kind of user may hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Files {
     /// Table files of all databases together.
     pub(super) tables: u64,
     pub(super) clients: usize,
     pub(super) peers: usize,
-    /// Connections per listener for web pages, metrics and the HTTP API.
+    /// Connections per listener for the web UI, metrics and the HTTP API.
     pub(super) operators: usize,
 }
 
@@ -50,8 +50,8 @@ impl Files {
     }
 }
 
-/// Raises the soft limit of open files to the hard limit and returns it. The soft limit is low by default only for
-/// programs that use `select`.
+/// Raises the soft open-file limit to the hard limit, and returns the limit in effect. The default soft limit is low
+/// only to protect programs that use `select`.
 pub(crate) fn raise_limit() -> u64 {
     let before = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });

@@ -7,14 +7,14 @@ use fs_err::read_to_string;
 use crate::config::{Config, MEMORY_BYTES_MIN};
 use crate::storage::StorageConfig;
 
-/// Assumed on a system that does not tell its memory.
+/// Memory limit to assume if the system does not report one.
 const UNKNOWN_BYTES: usize = 4 << 30;
 
-/// Shares of the memory.
+/// The division of the node's memory between the stores and the API.
 #[derive(Debug, PartialEq)]
 pub(super) struct Shares {
     pub(super) storage: StorageConfig,
-    /// What the API divides further.
+    /// Bytes for the API layer, which subdivides them.
     pub(super) api: usize,
 }
 
@@ -33,7 +33,8 @@ impl Shares {
         shares
     }
 
-    /// The default sizes of the stores shrink to a sixth of the limit. Configured ones stay, and leave less to the API.
+    /// Divides `limit` bytes. Store sizes left at their defaults shrink until they fit into a sixth of the limit.
+    /// Explicitly configured sizes are kept, and anything above that sixth is taken from the API's share.
     fn divide(limit: usize, configured: &StorageConfig, data_shards: u32) -> Self {
         let defaults = StorageConfig::default();
         let percent = (limit / 6 / (stored_bytes(&defaults, data_shards) / 100)).min(100);
@@ -57,7 +58,8 @@ fn stored_bytes(storage: &StorageConfig, data_shards: u32) -> usize {
     storage.cache_bytes.saturating_add(storage.write_buffers_bytes).saturating_add(tails)
 }
 
-/// Returns the lowest of the machine's memory and the limits of the process's cgroup and of those above it.
+/// Returns the process's memory limit: the minimum of the machine's memory and the limits of its cgroup and all
+/// ancestor cgroups.
 fn system_limit(root: &Path) -> Option<usize> {
     let read = |file: &str| read_to_string(root.join(file)).unwrap_or_default();
     let (machine, groups) = (read("proc/meminfo"), read("proc/self/cgroup"));
@@ -70,7 +72,7 @@ fn system_limit(root: &Path) -> Option<usize> {
             [_, "memory", group] => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
             _ => continue,
         };
-        // In a container, the mount may begin at the process's own group.
+        // Try every ancestor path: in a container, the process's own cgroup may be mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let folder = root.join(mount).join(group);
             limits.extend(

@@ -1,4 +1,5 @@
-//! Services for the web UI: the handlers that serve API clients and operators, and the reads that only the web UI needs.
+//! The services behind the web UI: the same handlers that serve API clients and operators, plus reads that only the web
+//! UI needs.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::reads::pending::Pending;
 use crate::reads::trend::Trend;
 use crate::web::{Inspect, Services};
 
-/// Builds the services, and records backlogs for them until `stop`.
+/// Builds the web UI's services, and starts a task that records the backlog history until `stop` is cancelled.
 pub(super) fn services(parts: &ApiParts, stop: &CancellationToken) -> Services {
     let frontend = Arc::new(Frontend::new(parts.clone()));
     let backlogs = Arc::new(BacklogHistory::default());

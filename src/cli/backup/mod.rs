@@ -1,4 +1,4 @@
-//! `everstep backup`: copies a running cluster to a folder or a bucket, and restores it to a moment.
+//! `everstep backup`: backs up a running cluster to a directory or an S3 bucket, and restores it to a point in time.
 
 mod report;
 
@@ -33,25 +33,31 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Copy a running cluster. The same storage can have many backups: only what is new, lost or damaged is copied.
+    /// Back up a running cluster. Backups to the same storage are incremental: only new, missing or damaged data is
+    /// copied.
     Create(Create),
-    /// List the times to which clusters can be restored. Goes by the names and sizes of the objects.
+    /// List the time ranges to which each cluster can be restored. Looks only at object names and sizes; `verify`
+    /// checks the contents.
     List(Stored),
-    /// Read everything in the storage and compare it with its checksums.
+    /// Read every object in the backup storage and verify its checksum.
     ///
-    /// Fails unless each cluster in it can be restored and has lost nothing. Names the times that cannot be restored.
+    /// Fails if a cluster cannot be restored or its backup has lost data. Lists the time ranges that cannot be
+    /// restored.
     Verify(Verify),
-    /// Restore a cluster into the empty data directory of one node. Start this node first; the others get their data from it.
+    /// Restore a cluster into one node's empty data directory. Start that node first; the other nodes copy their data
+    /// from it.
     Restore(Restore),
-    /// Remove what is not needed to restore a cluster to any recent moment. Its latest moment always stays.
+    /// Delete backup data that is only needed for restore points older than --keep. The latest restore point is always
+    /// kept.
     Prune(Prune),
-    /// Remove the whole backup of a cluster.
+    /// Delete a cluster's entire backup.
     Delete(Delete),
 }
 
 #[derive(clap::Args)]
 struct Location {
-    /// Folder, or s3://BUCKET/PREFIX with credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (and AWS_ENDPOINT_URL, AWS_REGION).
+    /// Backup storage: a directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and
+    /// if needed AWS_REGION and AWS_ENDPOINT_URL.
     #[arg(long, value_name = "LOCATION", env = "EVERSTEP_BACKUP")]
     storage: String,
 }
@@ -60,7 +66,7 @@ struct Location {
 struct Stored {
     #[command(flatten)]
     location: Location,
-    /// UUID or name of the cluster, if the storage has several.
+    /// UUID or name of the cluster, if the storage holds backups of several clusters.
     #[arg(long, value_name = "UUID")]
     cluster: Option<String>,
 }
@@ -69,7 +75,7 @@ struct Stored {
 struct Create {
     #[command(flatten)]
     location: Location,
-    /// Bytes per second that are read from the cluster. Faster copies slow its clients down.
+    /// Maximum read rate from the cluster, in bytes per second. A higher rate slows down the cluster's clients.
     #[arg(long, value_name = "BYTES", default_value = "24MiB", value_parser = rate)]
     rate: u64,
     #[command(flatten)]
@@ -80,10 +86,12 @@ struct Create {
 struct Verify {
     #[command(flatten)]
     stored: Stored,
-    /// Also restore the latest moment, from the two newest snapshots of each shard, and compare the results.
+    /// Also test a restore: rebuild each shard's latest state from each of its two newest snapshots, and compare the
+    /// results.
     #[arg(long)]
     restore: bool,
-    /// Folder for that, with room for the largest shard. Default: the folder for temporary files.
+    /// Working directory for --restore, with enough free space for the largest shard. Default: the system's temporary
+    /// directory.
     #[arg(long, value_name = "FOLDER", requires = "restore")]
     scratch: Option<PathBuf>,
 }
@@ -92,13 +100,15 @@ struct Verify {
 struct Restore {
     #[command(flatten)]
     stored: Stored,
-    /// Configuration file of the node.
+    /// Configuration file of the node to restore into.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
-    /// Moment with a time zone, such as 2026-03-01T09:30:00Z or 2026-03-01T10:30:00.250+01:00. Default: everything that was copied.
+    /// Point in time to restore to, with a time zone, such as 2026-03-01T09:30:00Z or 2026-03-01T10:30:00.250+01:00.
+    /// Default: the latest state in the backup.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     to: Option<i64>,
-    /// The new cluster only answers reads, for ever: no timers, no retention, no tasks.
+    /// Make the restored cluster permanently read-only: it fires no timers, dispatches no tasks and deletes no expired
+    /// workflows.
     #[arg(long)]
     frozen: bool,
 }
@@ -107,10 +117,10 @@ struct Restore {
 struct Prune {
     #[command(flatten)]
     stored: Stored,
-    /// Age of the oldest moment to keep, with its unit, such as 30d.
+    /// How far back restores must remain possible, with a unit, such as 30d.
     #[arg(long, value_name = "TIME", value_parser = period)]
     keep: Duration,
-    /// Only say what would be removed.
+    /// Show what would be deleted, without deleting anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -119,7 +129,7 @@ struct Prune {
 struct Delete {
     #[command(flatten)]
     location: Location,
-    /// UUID of the cluster.
+    /// UUID of the cluster whose backup to delete.
     #[arg(long, value_name = "UUID")]
     cluster: uuid::Uuid,
     #[command(flatten)]
@@ -139,7 +149,7 @@ fn rate(text: &str) -> Result<u64, String> {
 }
 
 fn moment(text: &str) -> Result<i64, String> {
-    // People also write a space instead of the T.
+    // Accept a space between date and time, as well as RFC 3339's `T`.
     let time = rfc3339::nanos(&text.trim().replacen(' ', "T", 1));
     time.ok_or_else(|| "not a time with a zone, such as 2026-03-01T09:30:00Z".into())
 }
@@ -170,7 +180,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     with_progress(storage.clone(), work).await
 }
 
-/// Says on standard error how much has been transferred, while the work lasts.
+/// Runs `work`, and periodically prints the number of bytes transferred to standard error.
 async fn with_progress(storage: Arc<Storage>, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let begun = Instant::now();
     let progress = tokio::spawn(async move {
@@ -178,7 +188,7 @@ async fn with_progress(storage: Arc<Storage>, work: impl Future<Output = anyhow:
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             let (now, seconds) = (storage.transferred(), begun.elapsed().as_secs());
-            // While nothing moves, the command may be asking a question.
+            // Stay quiet once the transfer has paused: the command may be waiting at a confirmation prompt.
             if std::mem::replace(&mut before, now) != now || now == (0, 0) {
                 eprintln!(
                     "{seconds} s: {} MB read from {storage}, {} MB written",
@@ -292,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_that_would_remove_too_much_or_never_end_are_refused() {
+    fn ambiguous_periods_and_tiny_rates_are_refused() {
         assert!(["30", "1M", "6 M "].into_iter().all(|text| period(text).is_err()));
         assert_eq!(period("1min"), Ok(Duration::from_secs(60)));
         assert!(rate("0").is_err() && rate("24").is_err() && rate("1KiB").is_ok());

@@ -6,7 +6,7 @@ use crate::backup::{format_time, Problem, Rehearsal, StoredCluster, TimeRange, V
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
 
-/// Lists the times that can be restored, one range in each row.
+/// Formats the restorable time ranges as a table, one range per row.
 pub(super) fn table(clusters: &[StoredCluster]) -> String {
     let mut table = format!("{:<26} {:<26} {:>10}  {:<38} {}\n", "FROM", "TO", "MB", "CLUSTER", "NAME");
     for cluster in clusters {
@@ -20,7 +20,7 @@ pub(super) fn table(clusters: &[StoredCluster]) -> String {
     table
 }
 
-/// Says what the table cannot show.
+/// Returns a warning if a cluster's backup has lost objects or cannot be restored, which `list`'s table does not show.
 pub(super) fn warnings(cluster: &StoredCluster) -> Option<String> {
     let problem = cluster.problems().into_iter().next();
     let what = match (cluster.latest(), problem) {

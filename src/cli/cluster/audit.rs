@@ -1,4 +1,4 @@
-//! `everstep cluster audit`: prints the audit logs of all nodes as one.
+//! `everstep cluster audit`: merges the audit logs of all nodes and prints them in time order.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::config::duration;
 
 #[derive(clap::Args)]
 pub(super) struct Audit {
-    /// Age of the oldest entry.
+    /// Show only entries from this recent period, such as 2h.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_argument)]
     since: Duration,
-    /// Maximum number of entries.
+    /// Maximum number of entries to show. The newest are kept.
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: u32,
     #[command(flatten)]
@@ -31,7 +31,7 @@ impl Audit {
                 Err(status) => missing.push(format!("node {node}: {}", status.message())),
             }
         }
-        // Each entry begins with its time.
+        // Each audit entry begins with its timestamp, so sorting the text sorts by time.
         entries.sort();
         let newest = entries.len().saturating_sub(self.max as usize);
         crate::cli::print(&entries[newest..].iter().map(|entry| format!("{entry}\n")).collect::<String>())?;

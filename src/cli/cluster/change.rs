@@ -16,28 +16,28 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(clap::Args)]
 struct Waiting {
-    /// Return as soon as the change is recorded; the cluster carries it out by itself.
+    /// Return as soon as the change is recorded. The cluster completes it in the background.
     #[arg(long)]
     no_wait: bool,
-    /// Time to wait, in seconds or with a unit. The change continues afterwards.
+    /// How long to wait for the change, in seconds or with a unit. A timeout does not cancel the change.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
 }
 
 #[derive(clap::Args)]
 pub(super) struct Join {
-    /// Id of the node.
+    /// Id of the joining node.
     node: u64,
     #[command(flatten)]
     nodes: Nodes,
-    /// Time to wait, in seconds or with a unit.
+    /// How long to wait for the node, in seconds or with a unit.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
 }
 
 #[derive(clap::Args)]
 pub(super) struct Remove {
-    /// Id of the node. It can never be used again.
+    /// Id of the node to remove. The id can never be used again.
     node: u64,
     #[command(flatten)]
     nodes: Nodes,
@@ -47,9 +47,9 @@ pub(super) struct Remove {
 
 #[derive(clap::Args)]
 pub(super) struct Replace {
-    /// Node to remove.
+    /// Id of the node to remove.
     old: u64,
-    /// Node that takes its place.
+    /// Id of the replacement node, which must have joined already.
     new: u64,
     #[command(flatten)]
     nodes: Nodes,
@@ -59,9 +59,9 @@ pub(super) struct Replace {
 
 #[derive(clap::Args)]
 pub(super) struct Transfer {
-    /// Shard; 0 is the system shard.
+    /// Shard number; 0 is the system shard.
     shard: u32,
-    /// Node that is to lead; `any` lets the balancer choose again.
+    /// Id of the new leader, or `any` to let the balancer choose again.
     #[arg(value_parser = node_or_any)]
     node: u64,
     #[command(flatten)]
@@ -70,9 +70,9 @@ pub(super) struct Transfer {
 
 #[derive(clap::Args)]
 pub(super) struct Drain {
-    /// Id of the node.
+    /// Id of the node to drain.
     node: u64,
-    /// Let the node lead again.
+    /// End the drain, so that the node can lead shards again.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
@@ -93,9 +93,9 @@ pub(super) struct Resync {
 
 #[derive(clap::Args)]
 pub(super) struct Refuse {
-    /// Shard; 0 is the system shard.
+    /// Shard number; 0 is the system shard.
     shard: u32,
-    /// Index of the entry, as `everstep cluster status` names it.
+    /// Index of the log entry, as shown by `everstep cluster status`.
     entry: u64,
     #[command(flatten)]
     confirm: Confirm,
@@ -216,8 +216,8 @@ async fn wait_until_removed(
     Ok(format!("node {id} is removed"))
 }
 
-/// Prints each shard's progress when it changes, until `done`. Keeps trying while no node answers. `before` is the error if
-/// nothing has started in time.
+/// Polls the cluster's status until `done` returns true, and prints each shard's progress when it changes. Keeps
+/// polling while no node responds. `before` is the error message for a timeout at which no shard is changing.
 async fn wait(
     nodes: &Nodes,
     timeout: Duration,
@@ -256,7 +256,7 @@ async fn wait(
 }
 
 fn progress(shard: &ShardStatus) -> Option<String> {
-    // The Raft group has these voters already and is about to report it.
+    // If the Raft group already has the target voters, its leader is about to mark the placement as settled.
     if shard.settled || shard.voters == shard.target {
         return None;
     }
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_or_any() {
+    fn the_new_leader_is_a_node_id_or_any() {
         assert_eq!((node_or_any("3"), node_or_any("any")), (Ok(3), Ok(0)));
         assert!(node_or_any("0").is_err() && node_or_any("some").is_err());
     }

@@ -26,7 +26,7 @@ mod status;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time after which the next address is tried.
+/// How long to wait for one address to return the cluster's status before trying the next address.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Exit code of `status` if the cluster has a problem.
 const UNHEALTHY: u8 = 2;
@@ -41,51 +41,64 @@ pub(super) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show nodes, shards, leaders and lag, as a table or as JSON.
+    /// Show nodes, shards, leaders and replication lag, as a table or as JSON.
     ///
-    /// Exit codes: 0 if any one node may now be stopped, or the cluster is meant to have one node. 2 if not: a node is down, stopping, out
-    /// of disk or behind, a shard lacks voters or a leader, a replica has stopped or waits at an entry, or a round trip is too long. 1 if no
-    /// node answers. A quarantine and the age of the backup are shown, but do not count.
+    /// Exit code 0: the cluster is healthy. Any one node can be stopped safely, or the cluster is configured as a
+    /// single node.
+    ///
+    /// Exit code 1: no node responds.
+    ///
+    /// Exit code 2: the cluster is not healthy. A node is down, stopping, out of disk space or lagging; a shard lacks
+    /// voters or a leader; a replica has stopped or is stuck at a log entry; or the latency between two nodes is too
+    /// high.
+    ///
+    /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
     Status {
         #[command(flatten)]
         nodes: Nodes,
     },
     /// Wait until a node started with `join` in its configuration has become a member.
     Join(change::Join),
-    /// Remove a node, dead or alive. Its replicas move to the remaining nodes.
+    /// Remove a node, whether it is running or down. Its replicas move to the remaining nodes.
     Remove(change::Remove),
-    /// Move the replicas of a node, dead or alive, to one that has joined, and remove the old node.
+    /// Replace a node, whether it is running or down: move its replicas to a node that has joined, then remove it.
     Replace(change::Replace),
     /// Make a node the preferred leader of a shard.
     Transfer(change::Transfer),
-    /// Switch to the newest data format that every node knows. Afterwards no node can return to an earlier version. The cluster
-    /// switches by itself once all nodes have run the new version for an hour.
+    /// Switch the cluster to the newest data format that every node supports.
+    ///
+    /// After the switch, no node can be rolled back to an earlier version. Without this command, the cluster switches
+    /// automatically once all nodes have run the new version for an hour.
     Upgrade(change::Upgrade),
-    /// Print the newest entries of the audit log as lines of JSON, from all nodes (`audit.file`).
+    /// Print the newest audit log entries of all nodes as JSON lines. Needs `audit.file` in the nodes' configuration.
     Audit(audit::Audit),
-    /// Compare the replicas of each shard, while the cluster runs. Exit code 2 if some differ or cannot be read.
+    /// Check that each shard's replicas hold the same data, while the cluster runs. Exits with code 2 if replicas
+    /// differ or cannot be read.
     Scrub(scrub::Scrub),
-    /// Turn the last remaining node of a cluster into a cluster of its own. Data that only the other nodes had is lost.
+    /// Turn the last surviving node into a single-node cluster. Data that only the other nodes had is lost.
     Recover(recover::Recover),
-    /// Let open workflows and schedules ask again for what they wait for from other shards.
+    /// Make open workflows and schedules request again the results that they are waiting for from other shards.
     ///
-    /// Run it after shards have lost acknowledged entries. `recover` does this by itself.
+    /// Run this command after a shard has lost acknowledged log entries. `recover` runs it automatically.
     Resync(change::Resync),
-    /// Refuse a log entry that a majority of its shard's voters cannot apply, although the others cannot be asked.
+    /// Skip a log entry that a majority of a shard's voters cannot apply, without waiting for unreachable nodes. Can
+    /// lose data.
     ///
-    /// The shard goes on, and what the entry was about is quarantined. The replicas do this by themselves once all that may have
-    /// the entry answer, so first try to start the missing nodes. If one of them has applied the entry, its caller may have been
-    /// told so. That change is then lost, with the later changes in the log that depend on it, and the node must be replaced.
-    /// Other workflows of the shard may lose changes too; the command lists them.
+    /// The shard continues, and the workflow or other object that the entry was for is quarantined. Replicas skip such
+    /// an entry automatically once every node that may have it responds, so try to start the missing nodes first.
+    ///
+    /// If a missing node has applied the entry, a client may have been told that its request succeeded. That change is
+    /// then lost, along with the later changes that depend on it, and the node must be replaced. Other workflows in the
+    /// shard may lose changes too; the command lists them.
     Refuse(change::Refuse),
-    /// Move all leaderships away from a node and keep them away until --undo.
+    /// Move all shard leaderships off a node, and keep it from leading until you run `drain --undo`.
     Drain(change::Drain),
 }
 
 /// Flags for connecting to a node.
 #[derive(clap::Args)]
 pub(super) struct Nodes {
-    /// Peer ports of nodes (host:port), tried in order. Repeatable, or separated by commas.
+    /// Peer addresses of nodes, tried in order. Repeat the flag or separate addresses with commas.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -127,7 +140,7 @@ impl Nodes {
         Ok(Source::new(self.tls.connector(Some(&PeerTls::default().name))?, self.address.clone()))
     }
 
-    /// Connects to the first node that answers.
+    /// Connects to the first node that responds.
     pub(super) async fn any(&self) -> anyhow::Result<AdminClient<Channel>> {
         Ok(self.first().await?.0)
     }
@@ -136,12 +149,12 @@ impl Nodes {
         Ok(self.first().await?.1)
     }
 
-    /// Connects to all nodes of the cluster, by id.
+    /// Returns the id of every node in the cluster, with an admin client for that node.
     async fn all(&self) -> anyhow::Result<Vec<(u64, AdminClient<Channel>)>> {
         self.all_within(ANSWER_TIMEOUT).await
     }
 
-    /// The same, with another time limit for answers.
+    /// Like `all`, but the clients use `timeout` for their RPCs.
     async fn all_within(&self, timeout: Duration) -> anyhow::Result<Vec<(u64, AdminClient<Channel>)>> {
         let connector = self.tls.connector(Some(&PeerTls::default().name))?;
         let nodes = self.status().await?.nodes.into_iter();
@@ -181,7 +194,8 @@ async fn ask(connector: &Connector, address: &str) -> anyhow::Result<(AdminClien
     Ok((client, status))
 }
 
-/// Explains why a status request failed. A node always answers it, so unless the connection is at fault, this is not a peer port.
+/// Explains why a status request failed. A node's peer port always serves this RPC, so any error other than a
+/// connection problem means that the address is not a peer port, or that it needs TLS.
 fn explain(status: &Status) -> String {
     if let Some(cause) = tls::explain(status) {
         return cause;

@@ -1,4 +1,4 @@
-//! `everstep cluster recover`: turns the last remaining node of a cluster into a cluster of its own.
+//! `everstep cluster recover`: turns a cluster's last surviving node into a single-node cluster.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::config::Config;
 
 #[derive(clap::Args)]
 pub(super) struct Recover {
-    /// Configuration file of the remaining node, which must be stopped.
+    /// Configuration file of the surviving node. The node must be stopped.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
     #[command(flatten)]
@@ -35,7 +35,7 @@ impl Recover {
     }
 }
 
-/// Describes the data that may be lost.
+/// Returns the confirmation prompt's warning about the data that a recovery may lose.
 fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
     let lost = lost.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let ends = ends.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");

@@ -1,4 +1,9 @@
 //! `everstep cluster scrub`: compares the replicas of each shard.
+//!
+//! Replicas can only be compared at the same log index, and they keep applying entries. So the command picks an index
+//! slightly in the future and asks every replica for a digest of its rows at exactly that index. The leader appends
+//! filler entries so that an idle shard reaches the index too. If a replica is already past it, the command retries
+//! with a later index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,12 +19,14 @@ use tonic::{Code, Status};
 use super::Nodes;
 use crate::output::Output;
 
-/// Number of entries that are still to come when replicas are asked for the first time. Doubled each time one of them is too fast.
+/// Distance from the commit index to the log index at which replicas are compared. Doubled for the next attempt
+/// whenever a replica has already passed that index.
 const AHEAD: u64 = 32;
 const TRIES_MAX: u32 = 12;
 /// Maximum time for reading all rows of a replica.
 const READ_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// Head start of the followers: the leader adds the missing entries as soon as it is asked.
+/// How much earlier the followers are asked than the leader. Once asked, the leader fills the log up to the comparison
+/// index, and the followers must be waiting by then.
 const HEAD_START: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
@@ -28,7 +35,7 @@ pub(super) struct Scrub {
     nodes: Nodes,
 }
 
-/// Digest of a replica, or why there is none.
+/// A replica's digest, or the error that prevented reading it.
 type Found = Result<Vec<u8>, Status>;
 
 impl Scrub {
@@ -60,7 +67,7 @@ impl Scrub {
     }
 }
 
-/// Reads all replicas of a shard right after the same log entry.
+/// Returns the digest of each of a shard's replicas, all taken at the same log index.
 async fn compare(
     shard: &ShardStatus,
     clients: &BTreeMap<u64, AdminClient<Channel>>,
@@ -94,7 +101,7 @@ async fn ask(mut client: AdminClient<Channel>, shard: u32, index: u64) -> Found 
     }
 }
 
-/// Returns whether all replicas are equal, and a sentence about them.
+/// Returns whether all replicas are equal, and a one-line summary for the operator.
 fn verdict(found: &BTreeMap<u64, Found>) -> (bool, String) {
     let mut nodes_of: BTreeMap<&[u8], Vec<u64>> = BTreeMap::new();
     let mut unread = Vec::new();

@@ -130,7 +130,8 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
     )
 }
 
-/// Returns the state of the continuous backup, as the node knows it that copies it. `None` if no node that is up has one.
+/// Returns the continuous backup's status, preferably from the system shard's leader, which runs the backup. `None` if
+/// no live node reports a backup.
 fn backup_of(status: &ClusterStatusResponse) -> Option<&BackupStatus> {
     let copies = |node: &NodeStatus| status.shards.iter().any(|shard| shard.shard == 0 && shard.leader == node.node_id);
     let all = status.nodes.iter().filter_map(|node| Some((copies(node), node.backup.as_ref()?)));
@@ -159,7 +160,7 @@ fn backup(status: &ClusterStatusResponse) -> String {
     }
 }
 
-/// Lists the round trips from a node to the others that are up.
+/// Formats the round-trip times from one node to the other live nodes.
 fn round_trips(status: &ClusterStatusResponse, from: &NodeStatus) -> String {
     let to_up =
         from.round_trips.iter().filter(|to| status.nodes.iter().any(|node| node.node_id == to.node_id && node.up));
@@ -183,7 +184,7 @@ fn problem_list(problems: &[String]) -> String {
     }
 }
 
-/// Names the data format, and a newer one that the cluster can switch to.
+/// Formats the cluster's data format, with an upgrade hint if a node supports a newer format.
 fn format(status: &ClusterStatusResponse) -> String {
     let newest = status.nodes.iter().map(|node| node.format).max().unwrap_or_default();
     match newest > status.format {
@@ -194,7 +195,7 @@ fn format(status: &ClusterStatusResponse) -> String {
     }
 }
 
-/// Lists the replicas with their lag. Marks future voters, voters to be removed, and replicas that only read.
+/// Formats a shard's replicas with their lag, marking future voters, leaving voters and non-voters.
 fn replicas(shard: &ShardStatus) -> String {
     let one = |replica: &proto::everstep::admin::v1::ShardReplica| {
         let node = replica.node_id;
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table() {
+    fn the_table_shows_nodes_and_replicas() {
         let text = to_table(&example());
         assert!(text.contains("1     up     1      127.0.0.1:1"), "{text}");
         assert!(
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json() {
+    fn the_json_has_nodes_shards_and_problems() {
         let value = to_json(&example());
         assert_eq!(value["shards"][0]["leader"], 1);
         assert_eq!(value["nodes"][1]["up"], false);
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_backup_is_shown_as_its_copier_sees_it() {
+    fn the_backup_status_comes_from_the_system_shard_leader() {
         let mut status = example();
         assert!(to_table(&status).contains("No continuous backup.") && to_json(&status)["backup"].is_null());
         status.nodes[1].backup = Some(BackupStatus { time: now(), ..Default::default() });

@@ -1,5 +1,5 @@
-//! Forwards TCP connections to living nodes, round robin. When a node dies, its connections are closed at once, so that clients
-//! reconnect to another node.
+//! The TCP load balancer of `everstep dev`: forwards connections to live nodes, round robin. When a node dies, its
+//! connections are closed at once, so that clients reconnect to another node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::fleet::{Fleet, PortKind};
 
 const CONNECTIONS_MAX: usize = 4096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time a client waits while no node is alive.
+/// How long a new connection waits for a live node before it is closed.
 const NO_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -24,7 +24,7 @@ pub(super) async fn listen(key: &str, address: SocketAddr) -> anyhow::Result<Tcp
     TcpListener::bind(address).await.with_context(|| format!("{key}: cannot listen on {address}"))
 }
 
-/// Accepts connections until `stop`. Above the limit, new ones wait in the kernel's queue.
+/// Accepts connections until `stop` is cancelled. Connections beyond the limit wait in the kernel's accept queue.
 pub(super) async fn run(listener: TcpListener, kind: PortKind, fleet: Arc<Fleet>, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -68,7 +68,8 @@ async fn connect(kind: PortKind, fleet: &Fleet) -> Option<(TcpStream, Cancellati
     None
 }
 
-/// Copies both ways until the node closes the connection. A client that only stops sending still gets its answer.
+/// Copies bytes in both directions until the node closes the connection. A client that closes only its sending half
+/// still gets its response.
 async fn exchange(mut client: TcpStream, mut backend: TcpStream) {
     let _ = client.set_nodelay(true);
     let _ = backend.set_nodelay(true);
@@ -112,13 +113,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_node_takes_over_and_connections_die_with_theirs() {
+    async fn connections_go_to_a_live_node_and_close_when_it_dies() {
         let fleet = fleet();
         let stop = CancellationToken::new();
         let front = listen("test", SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await.expect("a free port");
         let address = front.local_addr().expect("bound");
         tokio::spawn(run(front, PortKind::Api, Arc::clone(&fleet), stop.clone()));
-        // Node 1 is registered as alive but refuses connections; node 2 answers.
+        // Node 1 is registered as alive but refuses connections; node 2 accepts them.
         let second = backend(&fleet, 1).await;
         fleet.started(1, None, 0);
         let alive = fleet.started(2, None, 0);

@@ -15,8 +15,8 @@ pub(super) struct Encryption {
 }
 
 impl Encryption {
-    /// Issues new certificates for all nodes, and adds them to the configurations. The CA of an earlier start stays, so that
-    /// clients need no new files.
+    /// Issues new certificates for all nodes and adds them to the nodes' configurations. An existing CA is reused, so
+    /// that clients need no new files after a restart.
     pub(super) fn prepare(root: &Path, ip: IpAddr, configs: &mut [Config]) -> anyhow::Result<Self> {
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let hosts: Vec<String> = match ip.is_unspecified() {
@@ -27,7 +27,7 @@ impl Encryption {
             Folder::new(&root.join("tls"), &PeerTls::default().name).create_again(configs.len() as u64, &hosts)?;
         for (config, (certificate, key)) in configs.iter_mut().zip(&files.nodes) {
             let (certificate, key, ca) = (Some(certificate.clone()), Some(key.clone()), Some(files.ca.clone()));
-            // Browsers have no certificate.
+            // Client certificates are optional, because browsers have none.
             config.tls = Tls {
                 certificate: certificate.clone(),
                 key: key.clone(),
@@ -41,7 +41,7 @@ impl Encryption {
         Ok(Self { connector: flags.connector(None)?, files })
     }
 
-    /// Returns the lines by which each SDK and the command lines connect.
+    /// Returns instructions for connecting with TLS from each SDK and from the `temporal` and `everstep` CLIs.
     pub(super) fn instructions(&self, address: SocketAddr, admin: Option<SocketAddr>) -> String {
         let (address, ca) = (reachable(address), self.files.ca.display());
         let mut lines = format!(

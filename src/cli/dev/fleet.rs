@@ -1,4 +1,5 @@
-//! The supervisor's view of its nodes: their addresses, whether they are alive, and the tokens that close their connections.
+//! The supervisor's view of its nodes: their addresses, whether they are alive, and the tokens that close their
+//! connections.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +19,7 @@ pub(super) enum ProcessState {
     Serving(CancellationToken),
 }
 
-/// Listener of a node that a connection is for.
+/// The node port to which the balancer forwards a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PortKind {
     Api,
@@ -51,7 +52,7 @@ impl Fleet {
         &self.layout
     }
 
-    /// Returns the layout with the current processes.
+    /// Returns the current contents of `dev.json`: the nodes' ports and process ids.
     pub(super) fn state(&self) -> State {
         self.state.lock().clone()
     }
@@ -102,12 +103,12 @@ impl Fleet {
     pub(super) async fn all_serving(&self) {
         for member in &self.members {
             let mut process = member.process.subscribe();
-            // The sender lives as long as `self`.
+            // Cannot fail: the watch channel's sender lives as long as `self`.
             let _ = process.wait_for(|process| matches!(process, ProcessState::Serving(_))).await;
         }
     }
 
-    /// Returns the living nodes, the ready ones first, starting with a different node each time.
+    /// Returns the live nodes' addresses, ready nodes first. The order rotates on each call, for round robin.
     pub(super) fn candidates(&self, kind: PortKind) -> Vec<(SocketAddr, CancellationToken)> {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         let count = self.members.len();

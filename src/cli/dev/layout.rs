@@ -1,5 +1,5 @@
-//! Directory of a development cluster: one folder and one configuration file for each node, and `dev.json`, which lists processes
-//! and ports. A restart reuses the ports.
+//! Directory of a development cluster: one data directory and one configuration file for each node, and `dev.json`,
+//! which lists processes and ports. A restart reuses the ports.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ use crate::config::{Config, Listen, Peer};
 
 const STATE_FILE: &str = "dev.json";
 const LOCK_FILE: &str = "dev.lock";
-/// Below the ephemeral port range, so that no outgoing connection takes the port of a restarting node.
+/// Ports for the nodes. The range lies below the ephemeral ports, so that no outgoing connection takes a restarting
+/// node's port.
 const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 /// Contents of `dev.json`.
@@ -33,7 +34,7 @@ pub(super) struct State {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct NodeState {
     pub id: u64,
-    /// Absent while the process is down.
+    /// `None` while the node's process is down.
     pub pid: Option<u32>,
     pub restarts: u32,
     pub api: SocketAddr,
@@ -45,13 +46,13 @@ pub(super) struct NodeState {
 
 pub(super) struct Layout {
     pub root: PathBuf,
-    /// Removes the directory when dropped.
+    /// Set if the cluster's directory is temporary. Dropping the value deletes the directory.
     temporary: Option<TempDir>,
     /// Lock on the directory, held while this process uses it.
     _lock: fs_err::File,
     pub state: State,
     pub configs: Vec<Config>,
-    /// Absent: the ports use no TLS.
+    /// `None` if the cluster runs without TLS.
     pub encryption: Option<Encryption>,
 }
 
@@ -156,7 +157,8 @@ fn plan_state(plan: &Plan, earlier: Option<&State>) -> anyhow::Result<State> {
     })
 }
 
-/// Plans a single node, which listens on the front ports itself.
+/// Chooses the ports of a single-node cluster. There is no balancer, so the node listens on the client-facing ports
+/// itself.
 fn single_node(plan: &Plan, before: Option<&NodeState>, ports: &mut PortPicker) -> anyhow::Result<NodeState> {
     let peer = match plan.ports.admin().filter(|address| is_free(*address)) {
         Some(address) => address,
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_was_asked_for_is_not_also_used_for_operators() {
+    fn an_explicit_port_is_not_reused_as_the_admin_port() {
         for nodes in [1, 3] {
             let mut plan = plan(nodes, None);
             let free = PortPicker::new(&plan.ports).again_or_free(None).expect("a free port");

@@ -1,12 +1,13 @@
-//! `everstep dev`: runs a cluster on this machine. A single node runs in this process. With more nodes, this process is a
-//! supervisor: it starts `everstep server` processes, restarts those that die, and forwards TCP connections to living nodes.
+//! `everstep dev`: runs a cluster on this machine. A single node runs in this process. With more nodes, this process is
+//! a supervisor: it starts `everstep server` processes, restarts those that die, and forwards TCP connections to live
+//! nodes.
 //!
 //! ```text
 //!  client ──► :7233 ─┐                      ┌► node 1 (process, own ports, own directory)
 //!  browser ─► :8233 ─┼─ balancer (TCP) ─────┼► node 2
 //!  curl ────► :7243 ─┘                      └► node 3
 //! ```
-//! The nodes stop when their standard input ends, so they never outlive the supervisor, which never inspects the forwarded bytes.
+//! The nodes stop when their standard input is closed, so they never outlive the supervisor.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -29,30 +30,30 @@ use layout::Layout;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Number of nodes. With more than 1, each is a process of its own.
+    /// Number of nodes. With more than one, each node runs in its own process.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
-    /// Keep the data in this directory. Default: delete it at exit.
+    /// Keep the data in this directory. Default: a temporary directory that is deleted at exit.
     #[arg(long, value_name = "DIR")]
     db: Option<PathBuf>,
     /// IP address to listen on.
     #[arg(long, default_value = "127.0.0.1", value_parser = address::ip)]
     ip: IpAddr,
-    /// Port of the gRPC API. The next port is for `everstep cluster`, if it is free.
+    /// Port of the gRPC API. The next port, if it is free, serves admin commands such as `everstep cluster`.
     #[arg(long, short = 'p', default_value_t = 7233)]
     port: u16,
-    /// Port of the web pages. Default: 1000 more than --port.
+    /// Port of the web UI. Default: --port + 1000.
     #[arg(long)]
     ui_port: Option<u16>,
     #[command(flatten)]
     web: options::Web,
-    /// Do not serve web pages.
+    /// Disable the web UI.
     #[arg(long)]
     headless: bool,
-    /// Port of the HTTP API. Default: 10 more than --port.
+    /// Port of the HTTP API. Default: --port + 10.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Use TLS on all ports, with certificates of an own CA, and print how clients connect.
+    /// Use TLS on all ports, with certificates from a generated CA, and print connection instructions for clients.
     #[arg(long)]
     tls: bool,
     /// Do not restart nodes that die.
@@ -73,7 +74,8 @@ pub(super) struct FrontPorts {
     pub api: u16,
     pub web: Option<u16>,
     pub http: Option<u16>,
-    /// Forwards `everstep cluster` to a node's peer port. Skipped if the port is one of the others, or another program uses it.
+    /// Port for `everstep cluster`, forwarded to a node's peer port. Not opened if it collides with another configured
+    /// port or is in use.
     pub admin: Option<u16>,
     /// Metrics port of a single node. In a larger cluster each node picks its own.
     pub metrics: Option<u16>,
@@ -100,21 +102,22 @@ impl FrontPorts {
 
 pub(super) struct Plan {
     pub nodes: u64,
-    /// Data directory; if absent, a temporary one that is removed at exit.
+    /// Data directory. `None` means a temporary directory that is deleted at exit.
     pub directory: Option<PathBuf>,
     pub ports: FrontPorts,
     /// Settings shared by all nodes.
     pub config: Config,
     pub restart: bool,
     pub tls: bool,
-    /// To be logged once logging is set up.
+    /// Warnings about the flags, to be logged once logging is set up.
     pub warnings: Vec<String>,
 }
 
-/// Smaller than a server's reserve: a developer's disk is often nearly full, and the data is disposable.
+/// Free disk space that a development node keeps in reserve. Smaller than a server's reserve, because a developer's
+/// disk is often nearly full and the data is disposable.
 const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
-/// Returns a default port: another port plus `distance`.
+/// Derives a default port by adding `distance` to `port`.
 pub(super) fn above(port: u16, distance: u16) -> u16 {
     port.saturating_add(distance)
 }
@@ -145,7 +148,7 @@ pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
     telemetry::init(&plan.config.log)?;
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let stop = stop::on_signals(stop::Hangup::Stops)?;
-    // Each forwarded connection needs two descriptors, and the nodes inherit the limit.
+    // Each forwarded connection needs two file descriptors, and the nodes inherit this process's limit.
     node::files::raise_limit();
     let layout = Layout::prepare(&plan)?;
     if plan.nodes == 1 {

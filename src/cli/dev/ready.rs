@@ -1,4 +1,4 @@
-//! Waits until an API is ready, and prints where everything is.
+//! Waits until a development node's API is ready, and prints the startup banner with the cluster's addresses.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 
-/// Polls the node's health service until it answers SERVING, without a timeout.
+/// Polls the node's gRPC health service until it reports SERVING. Never times out.
 pub(super) async fn serving(layout: &Layout, address: SocketAddr) {
     let connector = layout.encryption.as_ref().map(|encryption| encryption.connector.clone()).unwrap_or_default();
     while !is_serving(&connector, reachable(address)).await {
@@ -35,7 +35,7 @@ async fn is_serving(connector: &Connector, address: SocketAddr) -> bool {
     }
 }
 
-/// Prints all addresses. Scripts wait for this output.
+/// Prints the startup banner with all addresses. Scripts wait for this output.
 pub(super) fn announce(layout: &Layout, state: &State, started: Instant) {
     let fate = if layout.is_temporary() { " (deleted at exit)" } else { "" };
     let plural = if state.nodes.len() == 1 { "" } else { "s" };

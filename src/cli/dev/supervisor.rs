@@ -134,7 +134,7 @@ impl NodeSupervisor {
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         let mut command = Command::new(binary);
         command.arg("server").arg("--config").arg(self.fleet.layout().config_file(self.id)).arg("--stop-on-stdin-eof");
-        // A process group of its own keeps Ctrl-C from the node: the supervisor stops it in order.
+        // A separate process group keeps Ctrl-C from reaching the node, so the supervisor can stop it gracefully.
         command.process_group(0).kill_on_drop(true).stdin(Stdio::piped());
         let prefixed = self.log_format == LogFormat::Text;
         if prefixed {
@@ -148,7 +148,7 @@ impl NodeSupervisor {
     }
 }
 
-/// Returns once the node is ready. Aborted if the process ends before.
+/// Waits until the node is ready, then marks it as serving. The supervisor aborts this task if the process exits first.
 async fn watch_health(fleet: Arc<Fleet>, id: u64, alive: CancellationToken) {
     let api = fleet.layout().configs.iter().find(|config| config.node_id == id).map(|config| config.listen.api);
     if let Some(address) = api {

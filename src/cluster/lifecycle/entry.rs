@@ -1,5 +1,8 @@
-//! Finds the place of a node with an empty data directory in an existing cluster. An address has one node at a time, so a member that
-//! is down and has this node's address has lost its data, and is removed first.
+//! Finds a node id with which a node that has an empty data directory can join an existing cluster.
+//!
+//! Only one node can run at an address. So if a member with this node's address is down, it is this pod's predecessor
+//! and has lost its data. That member is removed first, and this node joins under a new id, because node ids are never
+//! reused.
 
 use std::time::Duration;
 
@@ -11,14 +14,16 @@ use tonic::Status;
 use super::Neighbours;
 use crate::raft::Origin;
 
-/// Distance between the ids that one address gets over time: 2, 102, 202. Configured ids up to this one never collide.
+/// Step between the node ids that one address gets over time: 2, 102, 202. Ids never collide as long as the configured
+/// ids are at most this step.
 const ID_STEP: u64 = 100;
-/// Maximum number of ids of one address.
+/// Maximum number of node ids that one address can use up.
 const IDS_MAX: u64 = 10_000;
-/// Time for one attempt. The check of a removal may wait for an election.
+/// Timeout of one attempt to get a node id from a member. Long, because checking a removal may wait for an election.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns an id with which this node can join, or what it has to wait for. `first_id` is the one of its configuration.
+/// Returns a node id with which this node can join, or the reason why it must wait. `first_id` is the configured
+/// `node_id`.
 pub async fn find_place(neighbours: &Neighbours, first_id: u64) -> Result<u64, String> {
     let mut why =
         "no node of `join` has a cluster: start those that have data, or create one with `everstep init`".into();
@@ -70,12 +75,13 @@ async fn unused_id(neighbours: &Neighbours, address: &str, first_id: u64) -> Res
     Err(Status::resource_exhausted(format!("all {IDS_MAX} ids of this node are used: change its node_id")))
 }
 
-/// Returns true if the cluster of a data directory says that the directory can never take part again.
+/// Returns true if the data directory's own cluster reports that its node was removed or has another data directory.
 pub async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnation: &[u8], origin: &Origin) -> bool {
     neighbours.greet_all(node_id).await.iter().any(|(_, answer)| disowns(answer, incarnation, origin))
 }
 
-/// The word of another cluster does not count: after a recovery or a restore, this directory may have the only copy of some changes.
+/// Returns true if a greeting response shows that this data directory is obsolete. Responses from another cluster do
+/// not count: after a recovery or a restore, this directory may hold the only copy of some changes.
 fn disowns(answer: &GreetResponse, incarnation: &[u8], origin: &Origin) -> bool {
     let has_other_directory = answer.known && !answer.incarnation.is_empty() && answer.incarnation != incarnation;
     let is_ours = origin.is_known() && origin.agrees(&Origin::parse(&answer.origin));

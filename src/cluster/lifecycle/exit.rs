@@ -15,11 +15,13 @@ use crate::cluster::Router;
 
 /// Smallest cluster that has a quorum without one of its nodes.
 const NODES_MIN: usize = 3;
-/// Longest pause between checks. Pauses are random, so that two nodes do not keep checking at the same time.
+/// Maximum pause between two quorum checks. Pauses are random, so that two stopping nodes do not keep checking at the
+/// same time.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Time for which waiting must seem futile. An election and a node that answers late look the same for a moment.
+/// How long waiting must appear futile before the node stops. An election or a slow node briefly looks like a lost
+/// quorum.
 const FUTILE_AFTER: Duration = Duration::from_secs(5);
-/// Number of entries by which a voter may be behind, if its vote is to count.
+/// A voter counts towards the remaining quorum only if it lags by fewer entries than this.
 const LAG_MAX: u64 = 1000;
 const SILENT_MILLIS_MAX: i64 = 2000;
 
@@ -27,12 +29,15 @@ const SILENT_MILLIS_MAX: i64 = 2000;
 enum Verdict {
     /// Every shard has a quorum without this node.
     Dispensable,
-    /// Staying helps nobody: the cluster is too small, all nodes stop, or the quorum is lost already.
+    /// Waiting is pointless: the cluster is too small, all nodes are stopping, or the quorum is already lost.
     Futile,
     NeededBy(u32),
 }
 
-/// Returns once this node may stop, or after `time_limit`.
+/// Waits until every shard has a quorum without this node, until waiting is futile, or until `time_limit`.
+///
+/// Each round announces `Stopping` before it reads the other nodes' phases, so two nodes cannot both count on each
+/// other and stop together. Between rounds the phase is `WaitingToStop`, in which other nodes may count on this node.
 pub async fn wait_until_dispensable(
     router: &Arc<Router>,
     neighbours: &Neighbours,
@@ -67,7 +72,7 @@ pub async fn wait_until_dispensable(
     }
 }
 
-/// Returns the phases of all other nodes that answer, by address: the members, and those that are about to join.
+/// Returns the phase of every other node that responds, by address. Covers members and nodes that are about to join.
 async fn phases(router: &Router, neighbours: &Neighbours) -> BTreeMap<String, Phase> {
     let members = router.directory.peers.nodes().into_iter().map(|node| node.peer_address);
     let mut addresses: BTreeSet<String> = members.chain(neighbours.addresses.iter().cloned()).collect();
@@ -131,7 +136,7 @@ mod tests {
         ClusterStatusResponse { nodes, shards: vec![shard], answered_by: 1, ..Default::default() }
     }
 
-    /// `phases` are those of the nodes 2, 3 and so on. The others do not answer.
+    /// `phases` has the phases of nodes 2, 3 and so on. The remaining nodes do not respond.
     fn decide(status: &ClusterStatusResponse, phases: &[Phase]) -> Verdict {
         verdict(status, &(2..).zip(phases).map(|(node, phase): (u64, _)| (node.to_string(), *phase)).collect())
     }

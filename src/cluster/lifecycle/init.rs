@@ -1,4 +1,5 @@
-//! Creates a cluster on request. A node cannot tell a new volume from a lost one, so it never does that by itself.
+//! Creates a cluster at an operator's request (`everstep init`). A managed node never creates a cluster on its own,
+//! because it cannot tell a new volume from a volume that has lost its data.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::config::duration;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Fails unless all other nodes answer that they are empty. One that does not answer may have the data of a cluster.
+/// Fails unless all other nodes report that they are empty. A node that does not respond may hold a cluster's data.
 pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
     let check = |address| async move {
         match neighbours.phase(address).await? {
@@ -25,7 +26,8 @@ pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
     join_all(neighbours.others().map(String::as_str).map(check)).await.into_iter().collect()
 }
 
-/// Asks the first node to create or restore a cluster, until one exists, and says which. `time_limit` does not count the time of a restore.
+/// Asks the first node in `join` to create or restore a cluster, and retries until a cluster exists. Returns a message
+/// that names the cluster. The time that a restore takes does not count towards `time_limit`.
 pub async fn init(
     neighbours: &Neighbours,
     restore: Option<Restore>,

@@ -1,14 +1,14 @@
-//! Starts and stops of nodes that Kubernetes runs. It replaces volumes and stops pods without asking whether the cluster can afford it,
-//! so the nodes decide.
+//! Startup and shutdown rules for nodes that run under Kubernetes. Kubernetes replaces volumes and stops pods without
+//! asking whether the cluster can afford it, so the nodes themselves decide when to join and when to stop.
 //!
 //! ```text
-//!   empty data directory ─► a cluster answers ─► remove the member that had this address, take an unused id, join   (`entry`)
-//!                        └► `everstep init`, and all nodes answer that they are empty ─► create or restore one      (`init`)
+//!   empty data directory ─► a cluster exists  ─► remove the member that had this address, take an unused id, join   (`entry`)
+//!                        └► `everstep init`, and all nodes report that they are empty ─► create or restore one      (`init`)
 //!   SIGTERM ─► serve until every shard has a quorum without this node                                               (`exit`)
 //! ```
 //!
-//! Each node tells the others its [`Phase`]. Before it creates a cluster or stops, it first announces that, and then reads the phases of
-//! the others. Of two nodes that do so at the same time, at least one sees the other and waits.
+//! Each node publishes its [`Phase`]. Before it creates a cluster or stops, it announces that intent, and only then
+//! reads the other nodes' phases. If two nodes do so at the same time, at least one sees the other and waits.
 
 mod entry;
 mod exit;

@@ -1,4 +1,4 @@
-//! Calls the nodes at the addresses of `join`. That needs no node id and no data.
+//! A client for the nodes listed in `join`. It works before this node has a node id or any data.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use tonic::{Code, Status};
 use crate::config::Config;
 use crate::tls::Connector;
 
-/// Time for a connection, and for a call that the node answers from memory.
+/// Timeout for connecting, and for RPCs that the other node serves from memory.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval of pings during a long call, and the time for their answer.
+/// Interval and timeout of the keepalive pings during a long RPC.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
 pub struct Neighbours {
@@ -57,13 +57,14 @@ impl Neighbours {
         let mut client = LifecycleClient::new(self.connect(address).await?);
         match timeout(ANSWER_TIMEOUT, client.get_phase(GetPhaseRequest {})).await {
             Ok(Ok(answer)) => Ok(answer.get_ref().phase()),
-            // Version 0.2.0 has no such service.
+            // Version 0.2.0 has no `Lifecycle` service, so treat such a node as running.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Phase::Running),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable(format!("{address} does not answer"))),
         }
     }
 
-    /// Returns what the node at `address` knows about a node id. `None` if it does not answer or belongs to no cluster.
+    /// Returns what the node at `address` knows about `node_id`. `None` if that node does not respond or has no
+    /// cluster.
     pub(super) async fn greet(&self, address: &str, node_id: u64) -> Option<GreetResponse> {
         let mut client = AdminClient::new(self.connect(address).await.ok()?);
         let request = GreetRequest { node_id, incarnation: Bytes::new(), ..GreetRequest::default() };
@@ -71,7 +72,7 @@ impl Neighbours {
         Some(answer).filter(|answer| !answer.cluster_id.is_empty())
     }
 
-    /// Asks all nodes at once, and returns the addresses and answers of those that belong to a cluster.
+    /// Greets all nodes concurrently. Returns the address and response of each node that belongs to a cluster.
     pub(super) async fn greet_all(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
         let answers = join_all(self.addresses.iter().map(|address| self.greet(address, node_id))).await;
         self.addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.as_str(), answer?))).collect()

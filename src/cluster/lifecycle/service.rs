@@ -1,16 +1,16 @@
-//! The `Lifecycle` RPC service.
+//! The `Lifecycle` gRPC service: reports a node's phase, and receives the requests of `everstep init`.
 
 use proto::everstep::lifecycle::v1::lifecycle_server::{Lifecycle, LifecycleServer};
 use proto::everstep::lifecycle::v1::{GetPhaseRequest, GetPhaseResponse, InitRequest, InitResponse, Phase};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Request, Response, Status};
 
-/// A request to create a cluster, with the channel for its answer.
+/// A request to create a cluster, with the channel for its response.
 pub type InitCall = (InitRequest, oneshot::Sender<Result<InitResponse, Status>>);
 
 pub struct LifecycleService {
     phase: watch::Receiver<Phase>,
-    /// Absent: the node has data.
+    /// Passes `Init` requests to the empty node. `None` if the node has data, so that `Init` is refused.
     inits: Option<mpsc::Sender<InitCall>>,
 }
 

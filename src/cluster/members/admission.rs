@@ -1,4 +1,9 @@
-//! Decides from the other nodes' answers whether this node may take part in the cluster. A pure function.
+//! Decides from the other nodes' greeting responses whether this node may take part in the cluster. The decision is a
+//! pure function; `greet` sends the RPCs.
+//!
+//! A node is refused if it is already running elsewhere, if it was removed, or if the cluster knows it with another
+//! data directory (its incarnation), since the new directory has no record of the node's Raft votes. Clusters with the
+//! same name are told apart by their origin.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +14,9 @@ use crate::raft::Origin;
 /// Result of greeting the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cluster) enum Admission {
-    /// No node knows of a cluster.
+    /// No node that responded knows of a cluster.
     NoCluster,
-    /// A node that may know more than the others is still opening its stored data.
+    /// Undecided: another node is still opening its stored data, and may know of a cluster or of this node's past.
     Opening,
     /// The node is a member of this cluster. It must not initialize Raft groups.
     Member(Origin),
@@ -81,15 +86,16 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
             _ => {}
         }
     }
-    // A node that is behind has not heard of this node's earlier data directory.
+    // Wait for the node that is still opening: the nodes that responded may lag, and not know that this node had an
+    // earlier data directory.
     if opening && own.origin.uuid.is_none() && ours.iter().all(|answer| answer.incarnation.is_empty()) {
         return Admission::Opening;
     }
     membership.map_or(Admission::NotAMember, Admission::Member)
 }
 
-/// Returns whether the answering node may belong to the same cluster. A node without a cluster may join any, but
-/// creates one only with nodes that were configured with the same list of peers.
+/// Returns whether the responding node may belong to this node's cluster. A node without a cluster may join any
+/// cluster, but founds a new one only with nodes that have the same `peers` list.
 fn may_be_ours(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
     let other = Origin::parse(&answer.origin);
     if !own.origin.is_known() || !other.is_known() || own.origin.agrees(&other) {
@@ -118,7 +124,8 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
     refusal.map(Admission::Refused)
 }
 
-/// Decides for a node that runs. Only clusters that exist and have its name count.
+/// Returns why a running node must stop in favor of another cluster, if it must. Only existing clusters with the same
+/// name count as rivals.
 pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<String> {
     let is_rival = |answer: &&GreetResponse| answer.cluster_id == own.cluster_id && !may_be_ours(own, answer);
     let rivals = || answers.iter().filter(is_rival);
@@ -126,8 +133,9 @@ pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Opti
         .or_else(|| rivals().find_map(|answer| is_replaced(own, answer)))
 }
 
-/// Returns a refusal if another cluster was founded with the same nodes and has removed this one. Then the machines of removed nodes have
-/// come back with empty data directories, and have founded a cluster beside the one that replaced them.
+/// Returns a refusal if a rival cluster has the same founders as this node's cluster and has removed this node. This
+/// happens when the machines of removed nodes come back with empty data directories, and found a second cluster next to
+/// the original.
 fn is_replaced(own: &ThisNode<'_>, rival: &GreetResponse) -> Option<String> {
     let founders = &own.origin.founders;
     let has_same_founders = !founders.is_empty() && Origin::parse(&rival.origin).founders == *founders;
@@ -140,7 +148,7 @@ fn is_replaced(own: &ThisNode<'_>, rival: &GreetResponse) -> Option<String> {
     })
 }
 
-/// Returns a refusal if this node's cluster is no majority without the nodes of another one.
+/// Returns a refusal if the nodes that remain without `others`, which belong to another cluster, are not a majority.
 fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> {
     if own.nodes.saturating_sub(others.len()) * 2 > own.nodes {
         return None;
@@ -158,7 +166,7 @@ pub(in crate::cluster) fn list(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Explains that a node must not take part because its data directory is not the one known to the cluster.
+/// Returns the error message for a node whose data directory differs from the directory that the cluster has on record.
 pub(in crate::cluster) fn other_directory(node_id: u64) -> String {
     format!(
         "node {node_id} is a member with another data directory, and this one knows none of its votes: start a node \
@@ -190,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_that_knows_is_enough() {
+    fn one_response_is_enough_to_admit_or_refuse_a_node() {
         let nobody = answer("", false, "active", "");
         let known = answer("c", true, "active", "mine");
         let unknown = answer("c", false, "active", "");
@@ -220,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_peers_are_mostly_of_another_cluster_does_not_go_on() {
+    fn a_node_is_refused_if_most_peers_belong_to_another_cluster() {
         let why = refusal("a/3", &[from(1, "b/1,2,3"), from(2, "b/1,2,3")]);
         assert!(why.contains("another cluster than that of the nodes 1, 2"), "{why}");
         // With node 2, this node is in the majority.

@@ -1,6 +1,7 @@
-//! Compares this node's clock with those of the other nodes: at the start, as a machine that has just booted may have
-//! the wrong time, then regularly, and at once after a jump. Compares raw machine clocks, not corrected ones, so that
-//! nodes cannot follow each other in a circle.
+//! Compares this node's clock with the other nodes' clocks: at startup, because a freshly booted machine may have the
+//! wrong time, then periodically, and immediately after a jump.
+//!
+//! Nodes exchange their raw wall clocks, not their corrected clocks, so that they cannot follow each other in a circle.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -17,11 +18,11 @@ use crate::periodic;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for checking whether the clock has jumped.
 const JUMP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same until the first successful comparison after the start.
+/// Replaces `JUMP_CHECK_INTERVAL` after startup, until the clock is trusted.
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Runs until dropped.
+/// Compares clocks periodically and after each wall clock jump. Runs until dropped.
 pub(super) async fn watch_clock(router: Arc<Router>) {
     let mut compared = Instant::now();
     loop {
@@ -45,7 +46,8 @@ pub(in crate::cluster) async fn compare_clocks(router: &Router, more: &[String])
     clock::compare(own, &ahead, addresses.len() + 1);
 }
 
-/// Collects answers until a majority agrees or the time is up. A node that does not answer delays no other answer.
+/// Collects the other nodes' clock offsets until a majority agrees or the timeout expires. An unresponsive node does
+/// not delay the other responses.
 async fn collect_answers<F: Future<Output = i64>>(asked: impl Iterator<Item = F>, nodes: usize) -> Vec<i64> {
     let asked: FuturesUnordered<F> = asked.collect();
     let mut answers = asked.take_until(Box::pin(sleep(ANSWER_TIMEOUT)));
@@ -57,7 +59,7 @@ async fn collect_answers<F: Future<Output = i64>>(asked: impl Iterator<Item = F>
     ahead
 }
 
-/// Asks a node for its time until it answers. A node that is just starting does not answer.
+/// Asks a node for its wall clock time, and retries until it responds, because the node may still be starting.
 async fn time(address: &str, router: &Router) -> i64 {
     loop {
         match ask(address, router).await {
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_does_not_answer_hides_no_answers() {
+    async fn an_unresponsive_node_does_not_delay_other_responses() {
         let collected = |answers: &'static [Option<i64>]| {
             let one = |answer: &'static Option<i64>| async move {
                 match answer {

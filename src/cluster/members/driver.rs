@@ -1,5 +1,10 @@
-//! Runs on each shard's leader. Changes the Raft group step by step until it matches the shard's placement, and moves
-//! the leadership to where operators want it. A step that could cost the quorum waits.
+//! The membership driver, which runs on each shard's leader. It changes the Raft group step by step until the group
+//! matches the shard's placement, and moves the leadership to where operators want it.
+//!
+//! The steps are, in order: add missing nodes as learners, wait until the new voters have caught up, change the voters,
+//! drop the learners that have left the cluster, and mark the placement as settled. A leader that is losing its vote
+//! first hands over to a remaining voter. A step that could cost the quorum waits. The next step is always computed
+//! from the placement and the group's current state, so a new leader continues where the old leader stopped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +30,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct DesiredGroup {
     voters: BTreeSet<u64>,
-    /// All nodes with a replica. Those that are not voters are learners, which serve reads.
+    /// All nodes that should have a replica. Members that are not voters are learners, which serve reads.
     members: BTreeSet<u64>,
     version: u64,
     settled: bool,
@@ -105,7 +110,7 @@ fn lead_elsewhere(desired: &DesiredGroup, current: &CurrentGroup) -> Option<Step
     to.map(Step::HandOver)
 }
 
-/// Runs until dropped.
+/// Drives the membership changes of all shards that this node leads. Runs until dropped.
 pub(in crate::cluster) async fn drive(router: Arc<Router>) {
     let mut changed = router.directory.row_versions.watch_cluster();
     loop {
@@ -129,8 +134,8 @@ async fn one_step(router: &Arc<Router>, group: Arc<Group>) -> bool {
     if next(&desired, &observe(router, &group)).is_none() {
         return false;
     }
-    // Something seems to be left to do: check again with up-to-date rows and as the confirmed leader. This takes a
-    // round trip.
+    // The local rows suggest a step, but they may be stale. Check again with a linearizable read and a confirmed
+    // leadership. Both cost a round trip, so the cheap check comes first.
     let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let Ok(rows) = router.read(Target::System, deadline).await else { return true };
     let Some(desired) = Rows::read(&rows).ok().as_ref().and_then(|rows| desired_group(rows, group.shard())) else {
@@ -175,7 +180,7 @@ async fn perform(router: &Router, group: &Group, desired: &DesiredGroup, step: &
             let op = Op { kind: Some(op::Kind::SettleShard(settle)) };
             let settled = router.propose(Target::System, op, Instant::now() + PROPOSE_TIMEOUT).await;
             let committed = settled.map_err(|error| error.to_string())?;
-            // The next check must see the op's effect.
+            // Wait until `SettleShard` is applied locally, so that the next check sees the placement as settled.
             let applied = router.wait_applied(committed.shard, committed.index, Instant::now() + PROPOSE_TIMEOUT).await;
             applied.map_err(|error| error.to_string())
         }
@@ -225,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_joins_step_by_step_and_at_any_point_again() {
+    fn a_node_joins_in_steps_that_any_leader_can_resume() {
         let mut desired = desired_voters(&[1, 2, 4], &[1, 2, 3, 4]);
         desired.settled = false;
         let mut now = current(&[1, 2, 3], &[], &[2, 3]);
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_voter_can_be_replaced_but_not_the_quorum() {
+    fn a_dead_voter_is_replaced_but_a_change_without_quorum_waits() {
         let desired = desired_voters(&[1, 2, 4], &[1, 2, 3, 4]);
         assert_eq!(next(&desired, &current(&[1, 2, 3], &[4], &[2, 4])), Some(Step::ChangeVoters(set(&[1, 2, 4]))));
         let fewer = desired_voters(&[1, 2], &[1, 2, 3]);
@@ -258,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_loses_its_place_hands_over_first() {
+    fn a_leader_that_loses_its_vote_hands_over_first() {
         let desired = desired_voters(&[2, 3, 4], &[1, 2, 3, 4]);
         assert_eq!(next(&desired, &current(&[1, 2, 3], &[4], &[3, 4])), Some(Step::HandOver(3)));
         assert_eq!(next(&desired, &current(&[1], &[2, 3, 4], &[2, 3, 4])), Some(Step::ChangeVoters(set(&[2, 3, 4]))));

@@ -12,7 +12,7 @@ use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until dropped.
+/// Periodically probes the nodes that have several possible addresses. Runs until dropped.
 pub(super) async fn find_nodes(router: Arc<Router>) {
     loop {
         periodic::wait(CHECK_INTERVAL).await;
@@ -24,7 +24,8 @@ pub(super) async fn find_nodes(router: Arc<Router>) {
 async fn find(router: &Router, node: u64, addresses: &[String]) {
     let mut address = first_answering(router, node, addresses).await;
     if address.is_some() && address != addresses.first() {
-        // The node may have started during the search, and listen at the first address after all.
+        // Search again: the node may have started during the first search, and listen at the preferred address after
+        // all.
         address = first_answering(router, node, addresses).await;
     }
     if let Some(address) = address {
@@ -32,8 +33,8 @@ async fn find(router: &Router, node: u64, addresses: &[String]) {
     }
 }
 
-/// Returns the first address at which the node answers. Gives up if an address accepts the connection but stays silent:
-/// the node may be there, behind a network partition.
+/// Returns the first address at which the node responds. Gives up if an address accepts the connection but stays
+/// silent, because the node may be at that address, behind a network partition.
 async fn first_answering<'p>(router: &Router, node: u64, addresses: &'p [String]) -> Option<&'p String> {
     for address in addresses {
         match greet_address(address, router).await {

@@ -1,6 +1,6 @@
-//! Switches the cluster to a newer data format. The leader of the system shard does this when every node supports the
-//! format. Nodes of earlier versions cannot take part afterwards, so an upgraded cluster first waits for an hour, in
-//! which a downgrade is still possible.
+//! Switches the cluster to a newer data format. The system shard's leader proposes the switch once every node supports
+//! the format. Earlier versions cannot take part afterwards, so an upgraded cluster first waits an hour, during which a
+//! rollback is still possible.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which every node must have run the new version before the switch. `everstep cluster upgrade` does not wait.
 const SWITCH_DELAY: Duration = Duration::from_secs(60 * 60);
 
-/// Runs until dropped.
+/// Proposes a format switch when one is due and this node leads the system shard. Runs until dropped.
 pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
     loop {
         periodic::wait(CHECK_INTERVAL).await;
@@ -26,7 +26,8 @@ pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
         let Some(cluster) = router.directory.cluster() else { continue };
         let status = router.status().await;
         let Ok(format) = newest_of_all(&status) else { continue };
-        // A cluster created in this format has never run an older version to which it could go back.
+        // A cluster created by a version that supports this format has no older version to roll back to, so it need not
+        // wait.
         let created_in_it = cluster.first_format >= format.number();
         if format <= router.directory.format()
             || !(created_in_it || has_run_long_enough(&status, crate::cluster::now()))
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_of_the_first_version_holds_the_format() {
+    fn the_oldest_node_determines_the_format() {
         assert_eq!(newest_of_all(&status(&[2, 0, 2])), Ok(Format::V1));
         assert_eq!(newest_of_all(&status(&[2, 2, 2])), Ok(Format::V2));
         assert_eq!(newest_of_all(&status(&[9, 9])), Ok(Format::NEWEST), "this node knows no more");

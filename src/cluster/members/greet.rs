@@ -1,6 +1,9 @@
-//! A starting node greets the other nodes and asks whether it may take part. It must not vote if it was removed, if it
-//! lost its data directory, if it runs twice, or if the others belong to another cluster. A node that is leaving keeps
-//! asking, to learn when it may stop. The others learn the node's address from its greeting.
+//! The `Greet` RPC's client side. A starting node greets the other nodes to ask whether it may take part, and they
+//! learn its address from the greeting.
+//!
+//! A node must not vote if it was removed, if it has lost its data directory, if it is running twice, or if its peers
+//! belong to another cluster; `admission` decides. A leaving node keeps greeting, to learn when its removal is complete
+//! and it may stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +22,21 @@ use crate::periodic;
 use crate::raft::Origin;
 
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Greetings to a node that takes the connection and does not answer: it may only be busy.
+/// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.
 const GREETINGS_MAX: usize = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a leader after which a node asks whether it was removed. Leaders send heartbeats several times a
 /// second.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// Asks all addresses at once and decides by the answers. Ignores those that do not answer, busy ones only after a while.
+/// Greets all addresses concurrently, and decides from the responses whether this node may take part. Unreachable nodes
+/// are ignored, and silent nodes are ignored after `GREETINGS_MAX` attempts.
 pub(in crate::cluster) async fn greet(router: &Router, cluster_id: &str, addresses: &[String]) -> Admission {
     greet_and(router, cluster_id, addresses, decide).await
 }
 
-/// Returns why this running node must stop, if so many of the addresses belong to another cluster that its own is no majority.
+/// Greets the addresses, and returns why this running node must stop if another cluster with the same name has
+/// outnumbered or replaced its own.
 pub(in crate::cluster) async fn outnumbered(router: &Router, addresses: &[String]) -> Option<String> {
     let cluster_id = router.directory.cluster()?.cluster_id.clone();
     greet_and(router, &cluster_id, addresses, admission::outnumbered).await
@@ -61,7 +66,7 @@ pub(super) enum Answer {
     Greeting(GreetResponse),
     /// No node listens at the address.
     Nobody,
-    /// The connection was accepted, but no answer came. A node behind a network partition looks like this.
+    /// The connection was accepted, but no response came. A node behind a network partition looks like this.
     Silence,
 }
 
@@ -111,7 +116,8 @@ pub(in crate::cluster) async fn stop_if_removed(router: Arc<Router>, tasks: Task
             MemberState::Leaving => is_removed(&router).await,
             // The removal may not have reached the local replica, or its disk was too full to store it.
             _ if router.directory.has_lost_leader(SYSTEM_SHARD, LEADER_SILENCE_MAX) => is_removed(&router).await,
-            // Removed nodes that were started from copies of their disks elect one another, but no member follows them.
+            // Removed nodes that were restarted from copies of their disks can elect a leader among themselves, but no
+            // real member follows that leader.
             _ if router.directory.has_lost_follower(SYSTEM_SHARD, LEADER_SILENCE_MAX) => is_removed(&router).await,
             _ => false,
         };

@@ -1,5 +1,5 @@
-//! Asks an existing cluster to admit this new node. The answer lists all nodes; everything else comes with the system
-//! shard's log.
+//! Asks an existing cluster to admit this new node. The response lists all nodes; the node learns everything else from
+//! the system shard's log.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Asks the addresses in turn until one of them admits this node; returns the origin of the cluster. Returns the reason
-/// as an error if one refuses.
+/// Tries the addresses in turn until a member admits this node, and returns the cluster's origin. If a member refuses
+/// the node, returns the reason as an error.
 pub(in crate::cluster) async fn join(
     router: &Router,
     cluster_id: &str,

@@ -1,4 +1,5 @@
-//! Changes of membership: adds, removes and replaces nodes while the cluster works.
+//! Membership changes: adds, removes and replaces nodes while the cluster keeps serving. A shard's *placement* is the
+//! row in the system shard that lists the voters that the shard should have.
 //!
 //! ```text
 //!   operator ─► admin RPC ─► checks ─► JoinNode, RemoveNode, DrainNode  (requests, stored in the system shard)
@@ -46,8 +47,9 @@ pub fn keep_members(router: &Arc<Router>, tasks: &Tasks) {
     tasks.spawn("check for removal", greet::stop_if_removed(router.clone(), tasks.clone()));
 }
 
-/// Returns true if a node ends for the reason that it was removed. It may learn that from its own rows, from the answer to its greeting
-/// or from the system shard's refusal, which all begin alike.
+/// Returns true if the error message `why` says that this node was removed. A node learns of its removal from its own
+/// rows, from a greeting response or from a Reject of the system shard, and all three messages begin with "node N was
+/// removed".
 pub fn says_removed(why: &str) -> bool {
     let rest = why.strip_prefix("node ").map(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_digit()));
     rest.is_some_and(|rest| rest.starts_with(" was removed"))

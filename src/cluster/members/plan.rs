@@ -6,7 +6,8 @@ use crate::cluster::SYSTEM_SHARD;
 
 /// Number of voters of a data shard, and of the system shard in a small cluster.
 const VOTERS: usize = 3;
-/// Number of nodes from which on the system shard has `SYSTEM_VOTERS`, as all other shards depend on it.
+/// Cluster size from which the system shard has `SYSTEM_VOTERS` voters. It gets more than a data shard because all
+/// other shards depend on it.
 const LARGE_CLUSTER: usize = 5;
 const SYSTEM_VOTERS: usize = 5;
 
@@ -17,11 +18,11 @@ pub(super) struct PlanInput {
     pub(super) eligible: BTreeSet<u64>,
     /// Nodes that are up. Only these become new voters.
     pub(super) up: BTreeSet<u64>,
-    /// Replacements of leaving nodes.
+    /// Maps each leaving node to the node that replaces it.
     pub(super) replaced_by: BTreeMap<u64, u64>,
     /// Current voters by shard.
     pub(super) voters_now: BTreeMap<u32, BTreeSet<u64>>,
-    /// Current leaders by shard. Followers are moved rather than leaders.
+    /// Current leaders by shard. The planner prefers to move a follower's vote rather than the leader's.
     pub(super) leaders: BTreeMap<u32, u64>,
 }
 
@@ -125,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_in_order_stays_as_it_is() {
+    fn a_balanced_cluster_keeps_its_voters() {
         let all: &[u64] = &[1, 2, 3];
         assert_eq!(voters(&plan(&plan_input(all, &[all, all, all, all]))), vec![all; 4]);
     }
 
     #[test]
-    fn a_new_node_gets_its_share_from_those_with_most() {
+    fn a_new_node_takes_votes_from_the_most_loaded_nodes() {
         let all: &[u64] = &[1, 2, 3];
         let mut before = plan_input(&[1, 2, 3, 4], &[all, all, all, all]);
         before.leaders = BTreeMap::from([(1, 1), (2, 2), (3, 3)]);
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_gets_what_the_other_had() {
+    fn a_replacement_gets_the_votes_of_the_old_node() {
         let all: &[u64] = &[1, 2, 3];
         let mut before = plan_input(&[1, 2, 4], &[all, all, all, all]);
         before.replaced_by = BTreeMap::from([(3, 4)]);
@@ -168,7 +169,7 @@ mod tests {
 
     /// From any state, a few rounds lead to a stable plan with as many voters as possible, evenly spread.
     #[test]
-    fn every_history_of_nodes_comes_to_rest_evenly() {
+    fn random_joins_and_removals_converge_to_an_even_plan() {
         let mut seed = 1_u64;
         let mut random = |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

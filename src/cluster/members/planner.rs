@@ -1,5 +1,6 @@
-//! Runs on the leader of the system shard. Turns operators' requests into placements, one op at a time, and marks
-//! completed joins and removals as finished.
+//! The membership planner, which runs on the system shard's leader. It turns operators' requests into placements (the
+//! voters that each shard should have), one op at a time. Once the `driver` has settled all placements, the planner
+//! marks joins and removals as finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use super::plan::{plan, PlanInput};
 use crate::cluster::{Router, Target, SYSTEM_SHARD};
 use crate::periodic;
 
-/// Interval of checks, as this node may have become the leader. Changes of the rows also wake the planner.
+/// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node counts as up if its replica answered within this time.
+/// A node counts as up if its system shard replica has responded to the leader within this time.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -71,14 +72,15 @@ fn voters_of(place: &Placement) -> BTreeSet<u64> {
     place.voters.iter().copied().collect()
 }
 
-/// Returns the voters of a placement, without planned new voters that are down: the shard would wait for them.
+/// Returns a placement's voters, leaving out planned new voters that are down, because the shard would wait for them to
+/// catch up.
 fn reachable(place: &Placement, up: &BTreeSet<u64>) -> BTreeSet<u64> {
     let settled = place.settled == place.version;
     let stays = |node: &u64| settled || place.previous.contains(node) || up.contains(node);
     place.voters.iter().copied().filter(stays).collect()
 }
 
-/// Runs until dropped.
+/// Plans membership changes while this node leads the system shard. Runs until dropped.
 pub(in crate::cluster) async fn plan_members(router: Arc<Router>) {
     let mut changed = router.directory.row_versions.watch_cluster();
     loop {
@@ -101,7 +103,8 @@ async fn step(router: &Arc<Router>) -> Result<bool, String> {
     if !router.directory.leads(SYSTEM_SHARD) || next(router, &router.directory.rows()).is_none() {
         return Ok(false);
     }
-    // Something seems to be left to do: check again with up-to-date rows. This takes a round trip.
+    // The local rows suggest an op, but they may be stale. Check again with a linearizable read, which costs a round
+    // trip.
     let deadline = Instant::now() + READ_TIMEOUT;
     let rows = router.read(Target::System, deadline).await.map_err(|error| error.to_string())?;
     let rows = Rows::read(&rows).map_err(|fault| fault.to_string())?;
@@ -153,7 +156,8 @@ fn next_op(
     }
     for shard in 0..=rows.data_shards {
         if !rows.placements.contains_key(&shard) {
-            // A cluster created before placements were stored: the current voters are recorded.
+            // The shard has no placement yet, as in a cluster from before placements were stored. Record its current
+            // voters.
             let voters = voters(shard).filter(|voters| !voters.is_empty())?;
             return Some(place(shard, &voters, 0));
         }
@@ -190,7 +194,7 @@ fn place(shard: u32, voters: &BTreeSet<u64>, version: u64) -> Kind {
 mod tests {
     use super::*;
 
-    /// Applies ops like the core, with Raft groups that change at once.
+    /// Applies the planner's ops as the state machine would, assuming that Raft groups change instantly.
     fn settle(rows: &mut Rows) -> Vec<String> {
         let mut story = Vec::new();
         while let Some(kind) = next_op(rows, BTreeMap::new(), rows.nodes.clone(), &|_| Some(BTreeSet::from([1, 2, 3])))
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_cluster_is_written_down_and_a_node_joins_and_replaces() {
+    fn placements_are_recorded_and_follow_a_join_and_a_replacement() {
         let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
         assert_eq!(settle(&mut rows), ["0 [1, 2, 3]", "1 [1, 2, 3]", "2 [1, 2, 3]"]);
         rows.nodes.insert(4);
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_under_way_is_placed_anew_only_for_a_node_that_leaves() {
+    fn an_unsettled_shard_is_replanned_only_for_a_leaving_node() {
         let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
         settle(&mut rows);
         for place in rows.placements.values_mut() {

@@ -1,5 +1,5 @@
-//! Checks of operators' requests. Without them, the planner and the driver would wait silently for ever; a refusal
-//! gives the reason at once.
+//! Validates operators' membership requests before they are committed. The planner and the driver would silently wait
+//! forever on an impossible request; a refusal gives the operator the reason at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,10 @@ use crate::cluster::problems::shard_name as name;
 /// Reason why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cluster) enum Refusal {
-    /// Does not depend on which nodes are up.
+    /// The request is impossible no matter which nodes are up.
     Always(String),
-    /// Depends on nodes that seem to be down, or on a cluster that is new. They may only be slow or starting.
+    /// The request is impossible only because nodes seem to be down or the cluster is new. A retry may succeed, since
+    /// the nodes may only be slow or starting.
     WhileDown(String),
 }
 
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_needs_somebody_to_take_it() {
+    fn drains_and_transfers_need_an_eligible_new_leader() {
         let all = status(&[1, 2, 3, 4]);
         assert_eq!(draining(&rows(3), &all, 1), Ok(()));
         let nobody = "no other node could lead the system shard";

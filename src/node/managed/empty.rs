@@ -1,4 +1,5 @@
-//! A node without data. It waits until it finds a cluster, or is asked to create or restore one.
+//! A managed node with an empty data directory. It waits until it finds a cluster to join, or until `everstep init`
+//! asks it to create or restore a cluster.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -23,10 +24,11 @@ use crate::storage::identity;
 
 const CONNECTIONS_MAX: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Number of lines of a failed restore's output that its caller gets.
+/// How many of the last lines of a restore's standard error are returned to `everstep init`.
 const ERROR_LINES: usize = 5;
 
-/// Serves the peer port until this node has a place in a cluster. Returns its id, and how to start.
+/// Serves the `Lifecycle` service on the peer port until this node can join or create a cluster. Returns the node id to
+/// use, and how to start.
 pub(super) async fn wait_for_cluster(config: &Config, file: &Path) -> anyhow::Result<(u64, Start)> {
     let (mut certificates, tasks) = (Certificates::read(config)?, Tasks::new());
     certificates.keep_current(&tasks);
@@ -43,7 +45,7 @@ pub(super) async fn wait_for_cluster(config: &Config, file: &Path) -> anyhow::Re
     stop.cancel();
     if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
         server.abort();
-        // The port is free once the task has ended.
+        // Wait for the aborted task, which holds the peer port until it has ended.
         let _aborted = server.await;
     }
     cut.cancel();
@@ -62,7 +64,7 @@ impl EmptyNode<'_> {
     async fn find_place(&self, mut requested: mpsc::Receiver<InitCall>) -> anyhow::Result<(u64, Start)> {
         let mut logged = String::new();
         loop {
-            // An operator may have run `everstep backup restore` beside this process.
+            // An operator may have run `everstep backup restore` on the data directory while this node was waiting.
             if identity::has_replicas(&self.config.data_dir)? {
                 return Ok((self.config.node_id, Start::Join));
             }
@@ -86,7 +88,7 @@ impl EmptyNode<'_> {
             let start = if request.restore.is_some() { Start::Join } else { Start::Create };
             let created = self.create(request).await;
             let is_created = created.is_ok();
-            // The cluster is created even if the caller has left.
+            // The cluster is created even if `everstep init` has disconnected.
             let _gone = answer.send(created);
             if is_created {
                 return Ok((self.config.node_id, start));
@@ -107,7 +109,8 @@ impl EmptyNode<'_> {
         Ok(InitResponse { report })
     }
 
-    /// Runs `everstep backup restore` in a process of its own, which has this node's credentials. Returns what it prints.
+    /// Runs `everstep backup restore` as a child process, which inherits this node's credentials. Returns the child's
+    /// output.
     async fn restore(&self, restore: Restore) -> anyhow::Result<String> {
         tracing::info!(storage = restore.storage, "restoring a backup");
         let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);

@@ -1,5 +1,6 @@
-//! Runs a node for Kubernetes (`everstep server --managed`): its id belongs to its data directory, and it stops only when the cluster
-//! can do without it. [`crate::cluster::lifecycle`] has the rules.
+//! Runs a node under Kubernetes (`everstep server --managed`). A managed node takes its id from its data directory
+//! rather than from the configuration, and delays its shutdown while a quorum needs it. [`crate::cluster::lifecycle`]
+//! has the rules.
 
 mod empty;
 mod probe;
@@ -28,20 +29,21 @@ pub struct Options {
     pub file: PathBuf,
     /// Address for `/ready`, without TLS.
     pub probe: Option<SocketAddr>,
-    /// Serve `/metrics` there too.
+    /// Also serve `/metrics` at the probe address.
     pub probe_metrics: bool,
-    /// Longest time for which the node serves after `stop`, because a quorum needs it.
+    /// Maximum time to keep serving after a stop request while a shard needs this node for its quorum.
     pub quorum_wait: Duration,
 }
 
-/// How a node gets its cluster.
+/// How a managed node enters its cluster at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
-    /// It creates the cluster alone.
+    /// The node creates a new cluster, with itself as the only voter.
     Create,
-    /// It asks the nodes of `join`, unless its rows have a cluster.
+    /// The node asks the nodes in `join` to admit it, unless its data directory already contains a cluster.
     Join,
-    /// It is a member. It must not ask again, because after a crash the others may need its vote to answer.
+    /// The node is already a member. It must not ask to join again: the response needs a leader, and after a crash the
+    /// election may need this node's vote.
     Resume,
 }
 
@@ -52,7 +54,8 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     if let Some(address) = options.probe {
         probe::serve(address, seen, options.probe_metrics).await?;
     }
-    // A new cluster gets no clients while one volume has its only copy.
+    // A node that starts empty is not ready until every shard has a second voter, so that a new cluster gets no clients
+    // while its data exists on only one volume.
     let voters_min = if identity::has_replicas(&config.data_dir)? { 0 } else { config.join.len().min(2) };
     let node = tokio::select! {
         node = start(config.clone(), &options, &readiness) => node.map_err(name_removal)?,
@@ -71,7 +74,8 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     readiness.send_replace(Readiness::NoMember);
     node.shutdown().await;
     match failure {
-        // Kubernetes would start it again at once, and it would join as a new node.
+        // A removed node idles instead of exiting. Kubernetes would restart it at once, and it would then rejoin as a
+        // new node.
         Some(why) if says_removed(&why) => {
             tracing::info!(
                 "this node stays idle; when it is started again, it deletes its data and joins with a new id"
@@ -84,7 +88,8 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     }
 }
 
-/// Lets the first node of `join` create or restore a cluster, unless there is one. `report` gets the progress, line by line.
+/// Asks the first node in `join` to create or restore a cluster, unless a cluster exists. `report` receives progress
+/// messages.
 pub async fn init(
     config: &Config,
     restore: Option<Restore>,
@@ -112,7 +117,8 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     Node::start_with(config, plan).await
 }
 
-/// Returns the id of the data directory, and how to start with it. `None` if it has no data that the cluster can use.
+/// Returns the node id stored in the data directory, and how to start with it. Returns `None` if the directory is
+/// empty. A directory that belongs to a removed or replaced node is emptied first.
 async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
     let directory = &config.data_dir;
     if !identity::has_replicas(directory)? {
@@ -137,7 +143,7 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
 
 fn start_of(node_id: u64, origin: &Origin) -> Start {
     match origin {
-        // It may have ended before all shards existed.
+        // This node founded the cluster, and may have crashed before it had created all shards.
         Origin { founders, .. } if *founders == BTreeSet::from([node_id]) => Start::Create,
         Origin { uuid: Some(_), .. } => Start::Resume,
         Origin { uuid: None, .. } => Start::Join,
@@ -149,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_directory_that_began_a_cluster_goes_on_creating_it() {
+    fn only_the_founding_node_resumes_creating_the_cluster() {
         let start = |node_id, origin| start_of(node_id, &Origin::parse(origin));
         assert_eq!([start(1, "/1"), start(1, "a/1")], [Start::Create; 2]);
         assert_eq!([start(101, "a/1"), start(1, "a/1,2,3"), start(1, "restored/")], [Start::Resume; 3]);

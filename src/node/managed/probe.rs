@@ -1,4 +1,4 @@
-//! Serves `/ready`, and `/metrics` if wanted, without TLS: probes of Kubernetes have no client certificate.
+//! Serves `/ready`, and optionally `/metrics`, without TLS, because Kubernetes probes have no client certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,13 +21,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// The node waits for a cluster, stops, or was removed. It has no metrics, so that its scrape fails.
+    /// The node is waiting for a cluster, is stopping, or was removed. `/metrics` returns an error in this state, so
+    /// that scrapes fail.
     NoMember,
     Unready,
     Ready,
 }
 
-/// Serves until the process ends.
+/// Starts the probe server, which runs until the process ends.
 pub(super) async fn serve(address: SocketAddr, seen: watch::Receiver<Readiness>, metrics: bool) -> anyhow::Result<()> {
     let listener = Listener::bind("--probe", address, CONNECTIONS_MAX).await?;
     let answer = |page: fn(Readiness) -> Response| {
@@ -59,8 +60,11 @@ fn metrics_page(readiness: Readiness) -> Response {
     page.unwrap_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, "this node has no metrics now\n").into_response())
 }
 
-/// Keeps a node that has started ready while it reaches the leader of any shard. A Service without ready pods refuses all calls, also
-/// those for shards that work. It is not ready before every shard has `voters_min`. Runs until dropped.
+/// Keeps `readiness` up to date. Runs until dropped.
+///
+/// The node first becomes ready when every shard has `voters_min` voters. It then stays ready as long as it reaches the
+/// leader of at least one shard. Requiring all leaders would be worse: a Kubernetes Service without ready pods refuses
+/// all requests, including those for healthy shards.
 pub(super) async fn follow(router: &Arc<Router>, readiness: &watch::Sender<Readiness>, voters_min: usize) {
     while router.node_status().replicas.iter().any(|replica| replica.voters.len() < voters_min) {
         sleep(VOTERS_INTERVAL).await;
@@ -71,12 +75,13 @@ pub(super) async fn follow(router: &Arc<Router>, readiness: &watch::Sender<Readi
         let leaderless = troubles.borrow_and_update().leaderless_shards().len();
         let is_ready = leaderless <= router.directory.data_shards().len();
         readiness.send_replace(if is_ready { Readiness::Ready } else { Readiness::Unready });
-        // The router has the sender.
+        // Cannot fail: the router holds the watch channel's sender.
         let _changed = troubles.changed().await;
     }
 }
 
-/// A shard counts as leaderless only after some seconds, so that says nothing about a node that has just started.
+/// Waits until a read barrier passes on any shard. `Troubles` cannot tell this for a node that has just started,
+/// because it reports a shard as leaderless only after several seconds.
 async fn until_a_leader_answers(router: &Arc<Router>) {
     loop {
         let deadline = Instant::now() + READ_TIMEOUT;
