@@ -1,4 +1,4 @@
-//! Measures lists and counts in a namespace with many closed runs, whose rows are the same as the core's.
+//! Measures lists and counts in a namespace with many closed runs. The rows are the same as the state machine writes.
 //!
 //! ```text
 //! TMPDIR=/on/a/disk cargo bench --bench lists          RUNS sets the number of runs, by default 1000000

@@ -81,7 +81,7 @@ impl Shard {
         ready.expect("a workflow task")
     }
 
-    /// Hands the task out and completes it.
+    /// Starts the workflow task and completes it with these commands.
     fn answer(&mut self, task: TaskRef, commands: Vec<Command>) {
         let poller = Poller { identity: "A".into(), request_id: "poll".into(), ..Default::default() };
         let started = self.commit(Kind::StartTask(op::StartTask { task: Some(task), poller: Some(poller) }));
@@ -248,7 +248,7 @@ fn snapshots(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Matching's environment on a single node.
+/// Stands in for the cluster that matching needs, as a single node.
 struct Alone;
 
 impl Topology for Alone {

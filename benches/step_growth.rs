@@ -1,5 +1,5 @@
-//! Measures one more step of large workflows: with 50,000 events, 2,000 pending activities, 10,000 signals or 2,000 updates. Runs the
-//! core's `apply` on a store in memory, and prints the cost in relation to a small workflow.
+//! Measures the cost of one more step in a large workflow, relative to a small workflow. Large means 50,000 events,
+//! 2,000 pending activities, 10,000 signals or 2,000 updates. Runs the state machine's `apply` on an in-memory store.
 //!
 //! ```text
 //! cargo bench -p statemachine --features testing --bench step_growth
@@ -62,8 +62,8 @@ fn main() {
     assert!(!over, "a step costs more than {RATIO_MAX} times as much as in a small workflow");
 }
 
-/// Returns the shortest of criterion's samples, in nanoseconds. It is the most reliable one, because other work on the machine only adds
-/// time.
+/// Returns criterion's fastest sample, in nanoseconds. The minimum is the most reliable figure, because other work on
+/// the machine only adds time.
 fn measure(criterion: &mut Criterion, name: &str, mut step: impl FnMut() -> Applied) -> f64 {
     let mut samples = Vec::new();
     criterion.bench_function(name, |bencher| {
@@ -118,7 +118,8 @@ impl Workflow {
 
     fn with_activities(count: usize) -> Self {
         let mut workflow = Self::small();
-        // With as few workflow tasks as possible, which is the most expensive case, because their events are then adjacent.
+        // Uses as few workflow tasks as possible. That is the most expensive case, because the events are then
+        // adjacent.
         for first in (1..count).step_by(1_000) {
             let signal = workflow.signal();
             workflow.commit(signal);

@@ -1,4 +1,4 @@
-//! The cases: each goes to the limits that the default configuration allows.
+//! The benchmark's cases. Each case builds an entry that is as costly as the default limits allow.
 
 use std::ops::Range;
 
@@ -212,7 +212,7 @@ fn heavy() -> Shard {
     shard
 }
 
-/// Returns a tick after this time.
+/// Returns a case whose entry is a Tick, proposed after `time` has passed.
 fn after(mut shard: Shard, time: i64) -> Case {
     shard.harness.now += time;
     shard.case(Kind::Tick(op::Tick { max: u32::MAX }))
@@ -241,7 +241,8 @@ fn most(create: fn(usize) -> Kind) -> Case {
     Shard::default().case(largest(create))
 }
 
-/// Creates a schedule whose calendars match every second, all of which are excluded, in a zone with summer time.
+/// Creates a schedule that never fires: its calendars match every second, but every second is also excluded. Its time
+/// zone has daylight saving time.
 fn never(calendars: usize, backfills: usize) -> Kind {
     let range = |start, end| vec![api::Range { start, end, step: 1 }];
     let always = api::StructuredCalendarSpec {

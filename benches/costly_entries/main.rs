@@ -25,9 +25,9 @@ use statemachine::{MemoryKv, Txn};
 const MILLIS_MAX: f64 = 100.0;
 const MEGABYTES_MAX: f64 = 64.0;
 const RUNS: usize = 3;
-/// Number of entries after which endless work is no longer followed.
+/// Maximum entries measured for work that keeps continuing in later entries.
 const ENTRIES_MAX: u64 = 200;
-/// Names the directory of a case for the process that measures it.
+/// Environment variable that passes a case's directory to the child process that measures it.
 const CASE: &str = "COSTLY_ENTRY";
 
 fn main() -> ExitCode {
@@ -68,7 +68,7 @@ fn id(index: u64) -> LogId {
     LogId { term: 1, leader: 1, index }
 }
 
-/// Stores a case, and returns what another process has measured.
+/// Writes a case to disk, measures it in a child process, and returns the child's output.
 fn run(rows: &MemoryKv, proposal: &Proposal) -> String {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());

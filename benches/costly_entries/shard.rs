@@ -17,7 +17,7 @@ use statemachine::{budget, MemoryKv, QueueKey, TaskType};
 /// Largest gRPC request.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Rows, and the entry to measure on them.
+/// A shard's rows, and the proposal to measure on them.
 pub type Case = (MemoryKv, Proposal);
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ pub fn command(kind: CommandType, attributes: Attributes) -> Command {
     Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() }
 }
 
-/// Returns the op with the most parts that a node would still propose.
+/// Returns the largest op from `with_parts` (which takes a number of parts) that a node would still propose.
 pub fn largest(with_parts: impl Fn(usize) -> Kind) -> Kind {
     let is_proposed = |parts| {
         let op = Op { kind: Some(with_parts(parts)) };
@@ -59,7 +59,7 @@ pub fn largest(with_parts: impl Fn(usize) -> Kind) -> Kind {
 }
 
 impl Shard {
-    /// Returns a shard with the workflow `w`, whose first task waits.
+    /// Returns a shard with one workflow, `w`, whose first workflow task is waiting for a worker.
     pub fn started(request: StartWorkflowExecutionRequest) -> Self {
         let mut shard = Self::default();
         shard.commit(shard.start("w", request));
@@ -106,7 +106,7 @@ impl Shard {
         self.commit(Kind::SignalWorkflow(op::SignalWorkflow { namespace: self.namespace(), request: Some(request) }));
     }
 
-    /// Starts the waiting workflow task, and returns what makes its completion from commands.
+    /// Starts the waiting workflow task. Returns a function that builds the task's completion op from commands.
     pub fn take_task(&mut self) -> impl Fn(Vec<Command>) -> Kind + use<> {
         let queue = QueueKey {
             namespace_id: self.harness.namespace.id.clone(),
@@ -126,14 +126,14 @@ impl Shard {
         }
     }
 
-    /// Completes the waiting workflow task, and makes another one wait.
+    /// Completes the waiting workflow task, and causes the next workflow task to be scheduled.
     pub fn work(&mut self, commands: Vec<Command>) {
         let complete = self.take_task();
         self.commit(complete(commands));
         self.signal(None);
     }
 
-    /// Delivers all messages, and those that result from them.
+    /// Delivers all outbox messages, including the messages that those deliveries produce.
     pub fn deliver(&mut self) {
         while let Some(row) = tables::outbox_after(&self.harness.kv, 0, 1).expect("no fault").pop() {
             self.commit(Kind::Deliver(op::Deliver {

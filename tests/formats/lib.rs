@@ -1,7 +1,8 @@
-//! Contents of the files in `logs`: the log of a node that ran a released version, and its rows at many moments.
+//! The format of the recordings in `logs`. A recording has the Raft log of a node that ran a released version, and the
+//! node's rows at many points in time.
 //!
 //! ```text
-//!   record/record.py ─► released program ─► data directory ─► observe ─► logs/VERSION/NAME.xz ─► replay
+//!   record/record.py ─► released binary ─► data directory ─► observe ─► logs/VERSION/NAME.xz ─► replay
 //! ```
 //!
 //! A file is a [`Recording`] in protobuf's encoding, compressed with xz. Field numbers never change.
@@ -24,7 +25,7 @@ pub struct Shard {
     pub stretches: Vec<Stretch>,
 }
 
-/// The entries between two moments at which the rows were read, and the difference between the two readings.
+/// The log entries between two readings of a shard's rows, and the row changes between those readings.
 #[derive(prost::Message)]
 pub struct Stretch {
     #[prost(message, repeated, tag = 1)]

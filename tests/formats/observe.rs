@@ -14,15 +14,15 @@ use formats::{Change, Entry, Recording, Shard, Stretch};
 use prost::Message;
 use rocksdb::{Direction, IteratorMode, Options, DB};
 
-/// A node flushes at most once a second.
+/// Interval between two readings of the rows. A node flushes at most once a second.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
-/// Prefix of a state store's own keys.
+/// Key prefix of a state store's metadata.
 const META_PREFIX: &[u8] = &[0xff; 4];
 const META_APPLIED: &[u8] = &[0xff, 0xff, 0xff, 0xff, 1];
 /// The values of `peer.v1.EntryKind` that carry a proposal.
 const PROPOSAL_KINDS: [u8; 2] = [1, 3];
 
-/// The readings of one shard.
+/// Everything read so far from one shard's state store.
 #[derive(Default)]
 struct Observed {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -37,7 +37,7 @@ fn main() -> Result<()> {
     let input = std::thread::spawn(|| std::io::stdin().lines().count());
     while !input.is_finished() {
         for number in shard_numbers(data) {
-            // The node may remove a file during the reading. The next reading then includes these changes.
+            // A reading fails if the node removes a file meanwhile. The next reading then includes the missed changes.
             shards.entry(number).or_default().read(data, number).ok();
         }
         std::thread::sleep(READ_INTERVAL);
@@ -56,7 +56,7 @@ fn shard_numbers(data: &Path) -> Vec<u32> {
 }
 
 impl Observed {
-    /// Adds a moment if the shard has flushed new entries.
+    /// Reads the shard's rows, and records their changes if the shard has flushed new entries.
     fn read(&mut self, data: &Path, shard: u32) -> Result<()> {
         let folder = data.join("state").join(shard.to_string());
         let live = folder.join(fs_err::read_to_string(folder.join("LIVE"))?.trim());
@@ -81,7 +81,8 @@ impl Observed {
         Ok(())
     }
 
-    /// Puts the log's entries between the moments. Entries after the last moment may not be committed and are left out.
+    /// Groups the log's entries by the readings that they lie between. Entries after the last reading may be
+    /// uncommitted and are left out.
     fn with_log(mut self, data: &Path, number: u32) -> Result<Shard> {
         let mut log = read_log(data, number)?;
         let mut shard = Shard { number, ..Default::default() };

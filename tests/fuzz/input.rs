@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Separates the parts of an input. UTF-8 never contains it, and a change of one part leaves the others their meaning.
+/// Separates the parts of an input. UTF-8 never contains this byte, and mutating one part does not change the meaning
+/// of the others.
 pub const SEPARATOR: u8 = 0xff;
 
 pub fn parts(input: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -19,7 +20,8 @@ pub fn texts<const N: usize>(input: &[u8]) -> [Cow<'_, str>; N] {
     std::array::from_fn(|_| text(parts.next().unwrap_or_default()))
 }
 
-/// Choices of one byte each. 0 is the plainest choice, and also what follows the end of the input.
+/// Reads an input as a series of choices, one byte each. The byte 0 selects the simplest option, and an exhausted input
+/// yields zeros.
 pub struct Choices<'i>(pub &'i [u8]);
 
 impl<'i> Choices<'i> {
@@ -31,17 +33,17 @@ impl<'i> Choices<'i> {
         usize::from(self.byte()) % bound
     }
 
-    /// Returns true for one in `number` bytes, and never for 0.
+    /// Returns true for about one in `number` byte values, and never for the byte 0.
     pub fn one_in(&mut self, number: usize) -> bool {
         self.below(number) == number - 1
     }
 
-    /// Chooses from items that are not empty.
+    /// Chooses one of `items`, which must not be empty.
     pub fn of<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len())].clone()
     }
 
-    /// Chooses from items, if there are any.
+    /// Chooses one of `items`, or returns `None` if there are none.
     pub fn any<'t, T>(&mut self, items: &'t [T]) -> Option<&'t T> {
         items.get(self.below(items.len().max(1)))
     }

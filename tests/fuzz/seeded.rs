@@ -14,9 +14,9 @@ pub fn run(name: &str) {
     }
 }
 
-/// scripts/fuzz finds the targets by these files.
+/// scripts/fuzz discovers the targets by listing the seed files.
 #[test]
-fn the_files_of_seeds_are_those_of_the_targets() {
+fn every_target_has_exactly_one_seed_file() {
     let files = fs_err::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/seeds")).expect("the folder exists");
     let files: BTreeSet<_> = files.map(|file| file.expect("it can be read").file_name()).collect();
     assert_eq!(files, TARGETS.iter().map(|target| format!("{}.txt", target.name).into()).collect());
@@ -30,7 +30,7 @@ fn a_printed_line_is_read_as_the_same_input() {
 }
 
 #[test]
-fn new_steps_follow_whole_old_ones() {
+fn the_mutator_keeps_a_prefix_of_complete_steps() {
     let old = [b"ab\xff".repeat(10), vec![0; 70]].concat();
     let changed = (0..20).filter_map(|seed| {
         let mut buffer = old.clone();

@@ -19,7 +19,7 @@ pub fn of(target: &Target) -> Vec<Vec<u8>> {
     lines.map(|line| percent_decode_str(line).collect()).collect()
 }
 
-/// Returns an input as a line of such a file.
+/// Encodes an input as a line of a seed file.
 pub fn line(input: &[u8]) -> String {
     const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b'#').add(b' ');
     percent_encode(input, ENCODED).to_string()
@@ -42,8 +42,8 @@ pub fn generated(target: &Target, seed: u64) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Mostly replaces the steps at the end of an input of `apply` by new ones, and returns its new length. An input takes
-/// so long that libFuzzer's changes of a few bytes would try too few ops.
+/// Custom mutator for the `apply` target: usually replaces the input's last steps with new steps, and returns the new
+/// length. Each input is slow to run, so libFuzzer's mutations of a few bytes would try too few ops.
 #[cfg(any(test, feature = "libfuzzer"))]
 pub fn continue_steps(target: &Target, buffer: &mut [u8], length: usize, seed: u32) -> Option<usize> {
     let mut random = StdRng::seed_from_u64(seed.into());
@@ -56,7 +56,7 @@ pub fn continue_steps(target: &Target, buffer: &mut [u8], length: usize, seed: u
     Some(kept + added)
 }
 
-/// Returns random parts. Some have many zeros, the plainest choice.
+/// Returns random input parts. Some contain many zeros, which select the simplest choices.
 fn parts(random: &mut StdRng) -> Vec<u8> {
     let mut input = Vec::new();
     for _ in 0..random.random_range(1..60) {
@@ -85,7 +85,7 @@ fn changed(mut input: Vec<u8>, seeds: &[Vec<u8>], random: &mut StdRng) -> Vec<u8
     input
 }
 
-/// Returns a random range of at most `most` out of `length` places.
+/// Returns a random range of at most `most` positions within `0..length`.
 fn range(length: usize, most: usize, random: &mut StdRng) -> std::ops::Range<usize> {
     let start = random.random_range(0..=length);
     start..length.min(start + random.random_range(0..=most))

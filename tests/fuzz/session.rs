@@ -28,9 +28,9 @@ pub static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     })
 });
 static FOLDER: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os("EVERSTEP_FUZZ_FOLDER").map(Into::into));
-/// Place and message of the current input's first panic, also of one in a task that a runtime has caught.
+/// Source location and message of the current input's first panic, even if an async runtime caught the panic.
 static PANIC: Mutex<Option<(String, String)>> = Mutex::new(None);
-/// Length of the kept input, by place.
+/// Length of the shortest failing input so far, by the panic's source location.
 static KEPT: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
 
 /// Finds the target, and writes its seeds and a dictionary to the folder.
@@ -47,7 +47,7 @@ pub fn begin() {
 
 pub fn run(input: &[u8]) {
     let Some(folder) = &*FOLDER else { return (TARGET.check)(input) };
-    // The hook has noted the error.
+    // The panic hook has already recorded the failure.
     panic::catch_unwind(|| (TARGET.check)(input)).ok();
     let Some((place, message)) = PANIC.lock().take() else { return };
     let mut kept = KEPT.lock();

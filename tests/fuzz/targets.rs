@@ -10,7 +10,7 @@ pub struct Target {
     pub name: &'static str,
     /// Panics if a property does not hold for the input.
     pub check: fn(&[u8]),
-    /// Content of its file in `seeds`.
+    /// Content of the target's seed file.
     pub seeds: &'static str,
     /// Number of generated inputs in `cargo test`.
     #[cfg(test)]

@@ -1,7 +1,9 @@
-//! Stands in for the API: refuses the calls that never reach the core, and fills in the same defaults.
+//! Stands in for the API layer: refuses the requests that would never reach the state machine, and fills in the same
+//! defaults.
 //!
-//! The checks are the server's own, `src/api/validate`, compiled a second time. Steps draw ids, names and masks that the handlers
-//! accept, and leave everything else to this file. Commands of workflow tasks pass unchecked, as in the server.
+//! The checks are the server's own, `src/api/validate`, compiled a second time. Steps generate only ids, names and
+//! masks that the handlers accept, and leave all other validation to this file. Workflow task commands pass unchecked,
+//! as in the server.
 
 #[allow(dead_code, unused_imports, reason = "the server uses more of it than the simulation does")]
 #[path = "../../src/api/validate/mod.rs"]
@@ -89,7 +91,7 @@ impl Api {
             }
             Kind::Schedule(op) => op.kind.as_mut().map_or(Ok(()), |kind| self.schedule(kind)),
             Kind::Standalone(op) => op.kind.as_mut().map_or(Ok(()), |kind| self.standalone(kind)),
-            // An op without a check here gets more kinds of input than in the server, never fewer.
+            // Other ops pass unchecked, so the state machine sees more kinds of input than in the server, never fewer.
             _ => Ok(()),
         }
     }

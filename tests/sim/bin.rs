@@ -1,5 +1,5 @@
-//! The program `sim`: runs several seeds in parallel, and prints the shortest list of steps that leads to the first violation. See
-//! README.md.
+//! The `sim` binary: runs several seeds in parallel, and prints the shortest list of steps that leads to the first
+//! violation. See README.md.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

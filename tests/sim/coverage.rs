@@ -1,4 +1,4 @@
-//! What runs have reached: ops by format, and situations that need several steps to come about.
+//! Coverage of the simulation: the ops accepted in each format, and rare situations that take several steps to arise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,13 +28,13 @@ macro_rules! situations {
 situations! {
     /// A message is delivered between shards of different formats.
     MessageBetweenFormats,
-    /// Rows from before the index of lists get their postings.
+    /// Visibility rows that predate the list index get their postings.
     OldRowsIndexed,
     /// A run that has continued as new is reset.
     ResetAlongChain,
     /// The new run of a reset has pending children.
     ResetWithChildren,
-    /// A reset has operations that follow it.
+    /// A reset has post-reset operations.
     ResetWithOperations,
     /// The last shard has deleted the executions of a namespace.
     NamespaceRemoved,
@@ -56,16 +56,16 @@ situations! {
     CostQuarantined,
     /// A deadline of a quarantined subject is parked.
     DeadlineParked,
-    /// So is a message.
+    /// A message of a quarantined subject is parked.
     MessageParked,
-    /// So is a ready task, a callback or a running batch operation.
+    /// A quarantined subject's ready task, callback or running batch operation is parked.
     TaskParked,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
     pub ops: BTreeMap<(OpName, Format), Count>,
-    /// Ops that were accepted from the step that [`OpName::step`] names.
+    /// Ops that were accepted when proposed by their designated step, [`OpName::step`].
     pub generated: BTreeSet<OpName>,
     pub situations: BTreeSet<Situation>,
 }
@@ -82,7 +82,7 @@ impl Coverage {
         self.ops.entry((op, format)).or_default().refused += 1;
     }
 
-    /// Records a situation if it `has_come`.
+    /// Records the situation as reached if `has_come` is true.
     pub fn note(&mut self, situation: Situation, has_come: bool) {
         if has_come {
             self.situations.insert(situation);

@@ -1,4 +1,4 @@
-//! Observes every entry that a leader applies: checks the invariants about single entries, and records what the entry has reached.
+//! Observes every entry that a leader applies: checks the per-entry invariants, and records coverage.
 
 use statemachine::op::{op::Kind, Proposal};
 use statemachine::tables::{self, RunKey, Shelf, Table};
@@ -13,7 +13,7 @@ use crate::shard::Writes;
 use crate::world::is_reject;
 use crate::{sound, trace, view, Checked, World};
 
-/// Must be called before the entry's rows are written.
+/// Checks one applied entry. Must be called before the entry's rows are written.
 pub fn observe(world: &mut World, shard: usize, proposal: &Proposal, outcome: &Outcome, writes: &Writes) -> Checked {
     let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else { return Ok(()) };
     let kv = &world.shards[shard].kv;
@@ -61,7 +61,7 @@ fn note_rows(world: &mut World, outcome: &Outcome, writes: &Writes) -> Checked {
     Ok(())
 }
 
-/// A resync may start a deleted child again with the same run id.
+/// Removes deleted runs from the ledger, because a resync may start a deleted child again with the same run id.
 fn forget_deleted_runs(ledger: &mut Ledger, shard: usize, writes: &Writes) {
     for (key, _) in writes.iter().filter(|(key, value)| key[2] == Table::Run as u8 && value.is_none()) {
         let run = key[3..].try_into().expect("the key of a run ends with its id");

@@ -1,5 +1,5 @@
-//! Faults of the core that frozen formats keep. Steps avoid the input that causes one, or an invariant tolerates it, in the formats that
-//! have it and only there.
+//! Known state machine bugs that frozen formats must keep. In the formats that have such a bug, and only there, the
+//! steps avoid the input that triggers it or an invariant tolerates it.
 
 use statemachine::{Format, Rule};
 
@@ -17,26 +17,29 @@ pub enum KnownFault {
     ClosedActivityReturned,
     /// A reset without a run id is applied again if it is repeated after its workflow has got yet another run.
     ResetRepeated,
-    /// A start whose first events exceed the history limit is answered as running, and as terminated when it is repeated.
+    /// A start whose first events exceed the history limit reports the run as running, but its retry reports it as
+    /// terminated.
     StartOverHistoryLimit,
     /// A cron schedule that waits for centuries overflows the end of the execution timeout.
     CronWaitOverflows,
-    /// A timeout wraps the longest chain of causes in one more failure, which is counted in the size of the history but never read.
+    /// A timeout wraps a maximum-length chain of failure causes in one more failure. The extra cause counts towards the
+    /// history size but is never read.
     CauseBeyondKept,
-    /// Deleting an earlier run of a standalone activity after its latest one is gone leaves a row for the id for ever.
+    /// Deleting an earlier run of a standalone activity after its latest run is gone leaks the activity's id row.
     DeletedActivityLeavesId,
     /// A reset that keeps the Started event of an activity without its final event runs the activity as if it had never started.
     ResetWithinActivity,
     /// After a closed run is reset, the new run may never learn of the end of a child that it takes over.
     ResetOfClosedRunLosesChild,
-    /// Reports of a child reach the new run of a reset only through the run that was reset. They are lost once that is deleted.
+    /// A child's reports reach a reset's new run only through the base run, so they are lost once the base run is
+    /// deleted.
     DeletedBaseLosesChild,
     /// A reset terminates the open run of another chain with the same workflow id without telling that run's parent.
     ResetEndsOtherChainSilently,
 }
 
 impl KnownFault {
-    /// Returns the rule that mends the fault, or `None` if even the newest format has it.
+    /// Returns the rule that fixes the bug, or `None` if even the newest format has the bug.
     fn mended_by(self) -> Option<Rule> {
         match self {
             Self::PausedActivityReturned => Some(Rule::ReturnedActivityStaysPaused),

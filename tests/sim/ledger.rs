@@ -1,4 +1,5 @@
-//! Facts that later states must agree with: acknowledged signals, applied messages, and batches of history seen before.
+//! The ledger remembers what later states must agree with: acknowledged signals, applied messages, and history batches
+//! seen before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +11,9 @@ use crate::view::Deadline;
 pub struct Ledger {
     /// Names of acknowledged signals, by run id.
     pub signals: BTreeMap<String, BTreeSet<String>>,
-    /// Names of signals whose calls were repeated later.
+    /// Names of signals whose requests were repeated later.
     pub repeated_signals: BTreeSet<String>,
-    /// First run ids of the chains that a known fault may have cut off from their parents or children.
+    /// First run ids of the chains that a known bug may have cut off from their parents or children.
     pub cut_off: BTreeSet<String>,
     /// Runs whose deletion cuts their chain off from its children, by the chain's first run id.
     pub reset_bases: BTreeMap<String, BTreeSet<String>>,
@@ -24,7 +25,7 @@ pub struct Ledger {
     pub verified: BTreeMap<(usize, RunKey), u64>,
     /// Time of each shard's last op.
     pub times: BTreeMap<usize, i64>,
-    /// Hash of the end of each closed standalone activity and batch operation, by run id.
+    /// Hash of the outcome of each closed standalone activity and batch operation, by run id.
     pub outcomes: BTreeMap<String, u64>,
     /// Deadlines that were parked at some time.
     pub parked_deadlines: BTreeSet<Deadline>,
@@ -40,7 +41,7 @@ impl Ledger {
         self.signals.entry(run_id).or_default().insert(name);
     }
 
-    /// Forgets the facts about a run that was deleted.
+    /// Forgets everything about a deleted run.
     pub fn forget_run(&mut self, shard: usize, key: RunKey) {
         self.signals.remove(&id_text(&key.run));
         self.verified.remove(&(shard, key));

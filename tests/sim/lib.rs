@@ -1,5 +1,5 @@
-//! Deterministic simulation of the core: shards with their leaders and followers, clients and workers, in one thread and controlled by one
-//! seed. See README.md.
+//! Deterministic simulation of the state machine: shards with their leaders and followers, clients and workers, in one
+//! thread and controlled by one seed. See README.md.
 //!
 //! ```text
 //!   seed ─► Settings + list of Steps ─► World ── propose ─► Shard: log ─► leader's rows ─► answer, effects
@@ -53,12 +53,12 @@ impl std::fmt::Display for Violation {
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
-/// Returns true if two values are equal. Unlike `==`, it takes NaN for equal to itself.
+/// Returns true if two values are equal. Unlike `==`, this treats NaN as equal to itself.
 pub fn is_same<T: PartialEq + std::fmt::Debug>(left: &T, right: &T) -> bool {
     left == right || format!("{left:?}") == format!("{right:?}")
 }
 
-/// Turns a fault of the core into a violation.
+/// Turns a fault of the state machine into a violation.
 pub fn sound<T>(result: Result<T, statemachine::Fault>) -> Checked<T> {
     result.map_err(|fault| Violation { invariant: "no_fault", what: fault.to_string() })
 }

@@ -1,4 +1,4 @@
-//! What the API's nodes know about namespaces. It comes from the rows of the system shard, and is out of date until they read them again.
+//! The API's cached namespace metadata. It comes from the system shard's rows, and is stale until it is read again.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use statemachine::time::nanos_or_zero;
 pub struct Namespaces {
     /// The namespaces that clients use.
     pub used: Vec<NamespaceMetadata>,
-    /// All that were ever used, by id. Workers still have tasks of deleted ones.
+    /// Every namespace ever used, by id. Workers may still hold tasks of deleted namespaces.
     known: BTreeMap<String, NamespaceMetadata>,
 }
 
 impl Namespaces {
-    /// Makes clients use this row from now on for its name.
+    /// Caches this namespace row, so that clients use it for its name.
     pub fn learn(&mut self, row: &Namespace) {
         let retention = row.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref());
         let metadata = NamespaceMetadata {

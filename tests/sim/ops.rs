@@ -1,4 +1,4 @@
-//! Every op of the core, with the step that generates it.
+//! Every op of the state machine, with the step that generates it.
 //!
 //! The table becomes one `match` without a wildcard, so a new op does not compile until it has a line here. The fixed seeds then
 //! fail until its step makes the core accept it, in every format that has it.
@@ -18,7 +18,7 @@ macro_rules! ops {
             $($nested:ident = $variant:ident $(since $nested_rule:ident)? by $nested_step:ident;)*
         })*
     ) => {
-        /// A kind of op. Ops with kinds of their own have a name for each of them.
+        /// A kind of op. An op with nested kinds has a separate name for each nested kind.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum OpName { $($name,)* $($($nested,)*)* }
 
@@ -114,7 +114,7 @@ ops! {
     SettleCallback by SettleCallback;
     Deliver by Deliver;
     AckOutbox by Acknowledge;
-    // Messages, which the core itself sends
+    // Messages that the state machine sends to other shards
     StartChild by Deliver;
     ReportChildStart by Deliver;
     ScheduleFirstTask by Deliver;

@@ -20,7 +20,8 @@ pub struct Settings {
     pub first_format: Format,
     /// The newest format that it may switch to.
     pub last_format: Format,
-    /// Ids of workflows, schedules, batch operations and standalone activities. Few, so that calls often concern the same one.
+    /// Ids of workflows, schedules, batch operations and standalone activities. There are few, so that requests often
+    /// collide.
     pub workflow_ids: Vec<String>,
     /// Ids of activities, timers and updates within a workflow.
     pub inner_ids: Vec<String>,
@@ -30,11 +31,11 @@ pub struct Settings {
     /// Retention of a new namespace, in ns.
     pub retention: i64,
     pub limits: Limits,
-    /// Odd values in a thousand; see `values`.
+    /// Odd (unusual but valid) values per thousand; see `values`.
     pub odd: u64,
-    /// Wrong values in a thousand.
+    /// Invalid values per thousand.
     pub wrong: u64,
-    /// Whether messages may be lost for good, so that only a resync ends the waiting for them.
+    /// Whether messages between shards may be lost permanently, so that their senders wait until a resync.
     pub loses_messages: bool,
     /// Percentage of effects that are lost.
     pub lost_effects: u64,
@@ -96,8 +97,8 @@ impl Settings {
     }
 }
 
-/// Makes some themes and kinds of steps rare or impossible in a seed and others frequent, to find bugs that need one kind much more often than
-/// another.
+/// Returns this seed's weight for each kind of step. Some kinds become rare or impossible and others frequent, to find
+/// bugs that need a skewed mix of steps.
 fn weights(random: &mut Random) -> Vec<u64> {
     let mut themes = BTreeMap::from([(Theme::Vital, 4)]);
     let scale = |kind: &StepKind| {
@@ -123,7 +124,7 @@ fn limits(random: &mut Random) -> Limits {
     let mut limits = Limits { history_events: 300, ..Limits::default() };
     limits.run_gap_min = random.one_of([0, SECOND]);
     limits.workflow_task_heartbeat = random.one_of([5 * SECOND, 30 * MINUTE]);
-    // Far below what the server allows, because the runs are small.
+    // These budgets are far below the server's minimum, because simulated workflows are small.
     match random.below(6) {
         0 | 1 => limits.entry_steps = random.one_of([2400, 4000, 10_000]),
         2 => limits.entry_bytes = random.one_of([64 << 10, 512 << 10]),

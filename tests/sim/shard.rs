@@ -30,7 +30,7 @@ struct Follower {
     kv: MemoryKv,
     /// Index of the next entry to apply.
     next: u64,
-    /// The state from which a restart continues, and the next entry to apply then.
+    /// The dump from which this follower restarts. `dumped` is the index of the next entry to apply after it.
     dump: Vec<u8>,
     dumped: u64,
 }
@@ -55,7 +55,7 @@ impl Shard {
         Self { followers, leader_format: format, first_format: format, ..Self::default() }
     }
 
-    /// Returns the format that the shard has reached. No later entry is applied by an older one.
+    /// Returns the format that the shard has reached. No later entry is applied in an older format.
     pub fn format(&self) -> Format {
         tables::shard_row(&self.kv).expect("the shard's row decodes").format.max(self.first_format)
     }

@@ -1,4 +1,4 @@
-//! Finds the executions that calls are about.
+//! Chooses the executions that simulated requests target.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::op::{op::Kind, Answer, NamespaceMetadata};
@@ -23,7 +23,7 @@ impl Target {
         Self { namespace: world.namespace(random), id: world.workflow_id(random), run_id: String::new() }
     }
 
-    /// Returns in most cases an execution of a list, named with or without its run.
+    /// Returns a target, usually an existing execution from `list`, with or without its run id.
     pub fn draw(world: &World, random: &mut Random, list: List) -> Checked<Self> {
         let listed = Self::listed(world, random, list)?.filter(|_| random.percent(70));
         let mut target = listed.unwrap_or_else(|| Self::by_name(world, random));
@@ -78,7 +78,7 @@ impl Target {
         sound(run::find(self.rows(world), &self.namespace.id, &self.id, &self.run_id))
     }
 
-    /// Returns a source of values for a call about the target.
+    /// Returns a source of values for a request about the target.
     pub fn values<'d>(&'d self, world: &'d World, random: &'d mut Random) -> Draw<'d> {
         Draw::new(world, random, &self.namespace, &self.id)
     }

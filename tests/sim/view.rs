@@ -134,7 +134,7 @@ pub fn name(namespace_id: &str, id: &str) -> Name {
     (tables::id_bytes(namespace_id).unwrap_or_default(), id.to_owned())
 }
 
-/// Returns a store with only this key, for tables whose keys the core decodes only in scans.
+/// Returns a store with only this key. The state machine decodes some tables' keys only in scans, which need a store.
 fn only(key: &[u8]) -> MemoryKv {
     let mut kv = MemoryKv::default();
     kv.rows.insert(key.to_vec(), Vec::new());
@@ -145,7 +145,7 @@ fn fault(fault: Fault) -> Violation {
     Violation { invariant: "rows_decode", what: fault.to_string() }
 }
 
-/// Decodes the key of a deadline. The core's scans never reach those at the end of time.
+/// Decodes a deadline's key by hand, because the state machine's scans never reach deadlines at the maximum time.
 pub fn deadline(key: &[u8]) -> Result<Deadline, Fault> {
     let mut key = KeyReader::new(key)?;
     Ok((key.i64()?, key.u8()?, RunKey { slot: key.u16()?, run: key.id()? }, key.i64()?, key.u64()?))
@@ -174,7 +174,7 @@ impl<'k> ShardView<'k> {
         for (key, rows) in &mut view.standalones {
             let Some(of_run) = view.by_run.get_mut(key) else { continue };
             rows.activities = std::mem::take(&mut of_run.activities);
-            // Any other row with the key is left, as an orphan.
+            // If the run key has any other row, the rows stay in the view and are reported as orphans.
             if of_run.count == rows.activities.len() {
                 view.by_run.remove(key);
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use statemachine::op::TaskRef;
 use statemachine::TaskType;
 
-/// Maximum tasks in work. Beyond it, the oldest one is lost, as if its worker had died.
+/// Maximum tasks that workers hold. Beyond that, the oldest task is lost, as if its worker had died.
 const HELD_MAX: usize = 48;
 const SPENT_MAX: usize = 32;
 
@@ -55,7 +55,7 @@ impl Workers {
         }
     }
 
-    /// Records that a task was answered, and keeps its token for later misuse.
+    /// Records that a task was completed, and keeps its token so that a later step can try to reuse it.
     pub fn spend(&mut self, held: Held) {
         self.spent.push_back(held);
         if self.spent.len() > SPENT_MAX {

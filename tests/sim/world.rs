@@ -26,10 +26,10 @@ use crate::{entries, sound, Checked, Random, Settings};
 /// Number of the system shard. The data shards follow it.
 pub const SYSTEM: usize = 0;
 
-/// Number of recent calls that may be repeated later.
+/// Number of recent requests that may be repeated later.
 const RECENT_MAX: usize = 24;
 
-/// A call of a client or a worker. All its attempts have the same id.
+/// A request of a client or a worker. All its attempts have the same id.
 #[derive(Debug, Clone)]
 pub struct Call {
     pub shard: usize,
@@ -44,15 +44,15 @@ pub struct World {
     pub shards: Vec<Shard>,
     pub leaders: Vec<LeaderState>,
     pub namespaces: Namespaces,
-    /// The place that the leader of the system shard has reached in a sweep.
+    /// The position that the system shard's leader has reached in a sweep.
     pub sweeping: Option<sweeps::Cursor>,
     pub workers: Workers,
     pub ledger: Ledger,
     pub coverage: Coverage,
     pub recent: VecDeque<Call>,
-    /// Calls that the core has asked to propose again.
+    /// Requests whose ops are unfinished, and that the state machine has asked to be proposed again.
     pub unfinished: VecDeque<Call>,
-    /// Number of the next entries that fail on every replica.
+    /// Number of upcoming entries that will fail on every replica.
     pub failing: u32,
     /// Deliveries that may be repeated after their acknowledgement.
     pub stragglers: VecDeque<Call>,
@@ -138,7 +138,7 @@ impl World {
         self.names.get()
     }
 
-    /// Makes a new call to the shard of a workflow.
+    /// Makes a new request to the shard of a workflow.
     pub fn call_workflow(
         &mut self,
         random: &mut Random,
@@ -150,7 +150,7 @@ impl World {
         self.call(random, shard, kind)
     }
 
-    /// Makes a new call, unless the API refuses it, and remembers it so that it may be repeated.
+    /// Makes a new request, unless the API refuses it, and remembers it so that it may be repeated.
     pub fn call(&mut self, random: &mut Random, shard: usize, mut kind: Kind) -> Checked<Answer> {
         if let Err(reject) = Api::new(&self.settings.limits, self.format()).check(&mut kind) {
             return Ok(refused(reject));
@@ -163,7 +163,8 @@ impl World {
         self.attempt(random, &call)
     }
 
-    /// Makes a call that is repeated at once or never, because its caller waits for it before it does anything else.
+    /// Sends a request that is retried immediately or never, because its caller waits for the response before doing
+    /// anything else.
     pub fn call_in_turn(&mut self, random: &mut Random, shard: usize, kind: Kind) -> Checked<Answer> {
         let call = self.new_call(shard, kind);
         self.attempt(random, &call)
@@ -173,7 +174,7 @@ impl World {
         Call { shard, op_id: self.fresh_number().to_be_bytes().to_vec().into(), kind }
     }
 
-    /// Makes one attempt of a call.
+    /// Makes one attempt of a request.
     pub fn attempt(&mut self, random: &mut Random, call: &Call) -> Checked<Answer> {
         let reset = resets::Attempt::of(self, call)?;
         if reset.as_ref().is_some_and(|reset| reset.is_avoided) {
@@ -200,7 +201,8 @@ impl World {
         Ok(outcome.answer.clone())
     }
 
-    /// Returns the proposal of a call as the replicas apply it: with their refusal if it is to fail.
+    /// Returns a request's proposal as the replicas apply it. If the entry is meant to fail, the proposal carries the
+    /// replicas' agreed refusal.
     fn entry(&mut self, random: &mut Random, call: &Call) -> Checked<Proposal> {
         let mut proposal = self.proposal(random, call);
         if failures::is_spared(self, call)? {

@@ -1,4 +1,4 @@
-//! Names the kinds of ops as the `.proto` files do, and checks that the logs of a release have all of its kinds.
+//! Names op kinds as the `.proto` files do, and checks that a release's recorded logs contain every kind it has.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use formats::Entry;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
 
-/// The versions after the first, each with the kinds that it added. A kind includes those nested in it. The last one is
-/// the version in development, whose ops no recording has yet.
+/// The op kinds that each version after the first has added. A kind includes its nested kinds. The last version is the
+/// one in development, which has no recording yet.
 const ADDED: &[(&str, &[&str])] = &[
     (
         "0.2.0",
@@ -28,7 +28,7 @@ const ADDED: &[(&str, &[&str])] = &[
 
 /// Kinds that no release writes to a log.
 const NEVER_LOGGED: &[&str] = &[
-    // `backup restore` applies it straight to the rows, so no other version ever applies the same op.
+    // `backup restore` applies this op directly to the rows, so no other version ever replays it.
     "restore_cluster",
 ];
 
@@ -55,7 +55,7 @@ pub fn assert_complete(release: &str, found: &BTreeSet<String>) {
     assert!(early.is_empty(), "{release} wrote {early:?}, which is listed as newer or as never logged");
 }
 
-/// Returns the kinds of an `Op` message. Those of a nested one have a prefix: `schedule.create`.
+/// Returns all kinds of an `Op` message. Nested kinds have their parent as a prefix: `schedule.create`.
 fn all_in(op: &MessageDescriptor) -> BTreeSet<String> {
     let mut kinds = BTreeSet::new();
     for field in op.fields() {
@@ -67,7 +67,7 @@ fn all_in(op: &MessageDescriptor) -> BTreeSet<String> {
     kinds
 }
 
-/// Returns the kind of an entry's op. For a delivery, the kind of its message follows.
+/// Returns the kind of an entry's op and, if the op is a delivery, also the kind of the delivered message.
 pub fn of(entry: &Entry) -> Vec<String> {
     let proposal = DynamicMessage::decode(descriptor("everstep.op.v1.Proposal"), entry.proposal.as_slice()).ok();
     let op = proposal.as_ref().and_then(|proposal| proposal.get_field_by_name("op"));

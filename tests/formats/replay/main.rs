@@ -1,5 +1,5 @@
-//! Applies the logs that released versions wrote with today's core, and requires the rows that those versions had
-//! (README.md).
+//! Replays the logs of released versions with the current state machine, and checks that it produces the rows that
+//! those versions stored. See ../README.md.
 
 mod kinds;
 mod report;
@@ -54,13 +54,15 @@ fn read(path: &Path) -> Recording {
     Recording::decode(bytes.as_slice()).expect("a recording decodes")
 }
 
-/// Describes the first moment at which the rows differ. Adds the kinds of the ops that were not refused to `accepted`.
+/// Replays a shard's log. Fails with a description of the first reading at which the rows differ. Adds the kind of
+/// every accepted op to `accepted`.
 fn replay_shard(shard: Shard, accepted: &mut BTreeSet<String>) -> Result<(), String> {
     let mut released = MemoryKv::default();
     released.write(shard.initial_rows.into_iter().map(|Change { key, value }| (key, value)));
     let mut today = released.clone();
     for stretch in shard.stretches {
-        // All rows were equal before the stretch, so only those that either side has written can differ after it.
+        // All rows were equal before this stretch of entries, so only rows that the release or the replay has written
+        // can differ after it.
         let mut last_writers: BTreeMap<Vec<u8>, Option<&Entry>> = BTreeMap::new();
         for Change { key, value } in stretch.changes {
             last_writers.insert(key.clone(), None);

@@ -13,10 +13,11 @@ use crate::kinds;
 const ROWS_MAX: usize = 3;
 const FIELDS_MAX: usize = 6;
 const LETTERS_MAX: usize = 400;
-/// Stands for the message of a table whose values are plain bytes.
+/// Placeholder for the message name of a table whose values are plain bytes.
 const BYTES: &str = "";
 
-/// Tables with the message of their values. Other tables, and values that do not decode, are shown as numbers.
+/// The protobuf message stored in each table. Values of other tables, and values that do not decode, are shown as
+/// numbers.
 const TABLES: &[(Table, &str)] = &[
     (Table::Cluster, "everstep.state.v1.Cluster"),
     (Table::Node, "everstep.state.v1.Node"),
@@ -50,7 +51,7 @@ const TABLES: &[(Table, &str)] = &[
     (Table::ApiKey, "everstep.key.v1.Key"),
 ];
 
-/// Describes the rows that differ after a stretch of entries, in the order in which today's core wrote them last.
+/// Describes the rows that differ after a stretch of entries, in the order in which the replay last wrote them.
 pub fn rows_differ(
     stretch: &[Entry],
     last_writers: &BTreeMap<Vec<u8>, Option<&Entry>>,
@@ -93,7 +94,7 @@ fn row_differences(message: &str, released: Option<&Vec<u8>>, today: Option<&Vec
     let as_message = |row: Option<&Vec<u8>>| row.and_then(|row| decoded(message, row)).unwrap_or_else(|| as_bytes(row));
     let fields = differences("value", &as_message(released), &as_message(today));
     if fields.is_empty() {
-        // The same fields in another encoding.
+        // The fields are equal but encoded differently, so compare the bytes.
         return differences("bytes", &as_bytes(released), &as_bytes(today));
     }
     fields

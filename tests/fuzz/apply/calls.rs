@@ -1,4 +1,4 @@
-//! Steps that are calls of clients, workers and operators.
+//! Fuzzing steps that send the requests of clients, workers and operators.
 
 use proto::everstep::schedule::v1 as schedule;
 use proto::temporal::api::command::v1::Command;
@@ -17,7 +17,7 @@ use super::{known, leader, validation, Step};
 use crate::input::Choices;
 use crate::messages::{Generator, Known};
 
-/// Number of wild ops that are generated to find one that the API accepts.
+/// Maximum wild ops (ops with many fields and odd values) to generate in search of an op that the API accepts.
 const TRIES: usize = 8;
 
 /// Generates one of the named ops. Returns `None` if the API would refuse it.
@@ -30,7 +30,7 @@ fn generate(world: &World, choices: &mut Choices<'_>, known: &Known, names: &[&s
     if !choices.one_in(2) {
         return valid(Generator::new(choices, known));
     }
-    // Wild ops need more choices than a step has.
+    // A wild op needs more random choices than a step's input has bytes, so seed a generator from the input.
     let mut random = StdRng::seed_from_u64(choices.number());
     (0..TRIES).find_map(|_| valid(Generator::wild(&mut Choices(&random.random::<[u8; 1024]>()), known)))
 }
@@ -48,12 +48,12 @@ fn call(world: &mut World, choices: &mut Choices<'_>, known: &Known, names: &[&s
     }
 }
 
-/// Takes a step with the plainest choices, so that the next one has a subject.
+/// Runs a step with default choices, to create something for the next step to work on.
 fn prepare(world: &mut World, step: Step) {
     step(world, &mut Choices(&[]));
 }
 
-/// Chooses a run, after starting one if none is open.
+/// Chooses a run. Starts a workflow first if no run is open.
 fn any_run(world: &mut World, choices: &mut Choices<'_>) -> Known {
     if known::runs(world).iter().all(|run| run.close_time != 0) {
         prepare(world, start);
@@ -112,7 +112,7 @@ pub fn on_schedule(world: &mut World, choices: &mut Choices<'_>) {
     let names = ["schedule.patch", "schedule.update", "schedule.patch", "schedule.delete"];
     let Some(mut kind) = generate(world, choices, &known, &names) else { return };
     if let Kind::Schedule(schedule::Op { kind: Some(schedule::op::Kind::Delete(op)) }) = &mut kind {
-        // The API reads the UUID.
+        // The API looks up the schedule's UUID before it proposes the op.
         let found = tables::schedule_by_id(&world.data.kv, &world.namespaces[0].id, &op.schedule_id);
         let Some(key) = found.expect("no fault") else { return };
         op.id = tables::id_text(&key.run);
@@ -161,7 +161,7 @@ pub fn on_system(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// Returns a task that a worker has: mostly one that it has just started.
+/// Returns a task that a worker holds, usually a task that was just started.
 fn token(world: &mut World, choices: &mut Choices<'_>, task_type: TaskType) -> Option<TaskRef> {
     let is_of_type = |task: &TaskRef| task.task_type == task_type as i32;
     let is_older = choices.one_in(5);
@@ -189,7 +189,8 @@ pub fn workflow_task(world: &mut World, choices: &mut Choices<'_>) {
     propose(world, choices, kind);
 }
 
-/// Mostly does what every SDK does: answers updates, names the types of commands, and closes the run last.
+/// Usually makes a workflow task completion look like an SDK's: it answers updates, sets command types, and puts the
+/// closing command last.
 fn make_likely(op: &mut CompleteWorkflowTask, choices: &mut Choices<'_>, known: &Known) {
     let Some(request) = op.request.as_mut().filter(|_| !choices.one_in(16)) else { return };
     op.bad_binary = false;
@@ -215,7 +216,7 @@ fn type_of(command: &Command) -> CommandType {
 pub fn activity_task(world: &mut World, choices: &mut Choices<'_>) {
     let Some(mut task) = token(world, choices, TaskType::Activity) else { return };
     if choices.one_in(4) {
-        // As the calls that name an activity by its id.
+        // Names the activity by its id instead of a task token, as the `…ById` RPCs do.
         let TaskRef { namespace_id, workflow_id, run_id, task_type, standalone, .. } = task;
         let activity_id = if standalone { workflow_id.clone() } else { choices.of(&["a", "b"]).into() };
         task = TaskRef { namespace_id, workflow_id, run_id, task_type, standalone, activity_id, ..Default::default() };

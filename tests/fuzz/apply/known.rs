@@ -1,4 +1,4 @@
-//! Finds ids in the rows, so that generated calls are about things that exist.
+//! Collects ids from the stored rows, so that generated requests refer to things that exist.
 
 use prost::Message;
 use proto::everstep::standalone::v1::Execution;
@@ -38,7 +38,7 @@ pub fn key_of(run: &Run) -> RunKey {
     RunKey::new(&run.namespace_id, &run.workflow_id, &run.run_id).expect("a stored run id is a UUID")
 }
 
-/// Returns what a call in a namespace can know without a row.
+/// Returns the ids that any request in a namespace can use, without reading a row.
 pub fn in_namespace(world: &World, namespace_id: &str) -> Known {
     let mut known = Known { now: world.now / SECOND, ..Default::default() };
     let metadata = world.namespaces.iter().find(|metadata| metadata.id == namespace_id).unwrap_or(&world.namespaces[0]);
@@ -48,12 +48,12 @@ pub fn in_namespace(world: &World, namespace_id: &str) -> Known {
     known
 }
 
-/// Chooses a run and returns what a call about it can know.
+/// Chooses a run and returns the ids that a request about it can use.
 pub fn of_any_run(world: &World, choices: &mut Choices<'_>) -> Known {
     of_one_of(world, &runs(world), choices)
 }
 
-/// The same for a run that has activities.
+/// Like `of_any_run`, for a run that has activities.
 pub fn of_run_with_activities(world: &World, choices: &mut Choices<'_>) -> Known {
     let runs: Vec<_> = runs(world).into_iter().filter(|run| run.pending_activities > 0).collect();
     of_one_of(world, &runs, choices)
@@ -69,7 +69,7 @@ fn of_one_of(world: &World, runs: &[Run], choices: &mut Choices<'_>) -> Known {
     known
 }
 
-/// Returns what the worker of a task can know. Its commands may name any workflow.
+/// Returns the ids that a task's worker can use. The worker's commands may name any workflow.
 pub fn of_task(world: &World, task: &TaskRef) -> Known {
     let runs = runs(world);
     let run = runs.iter().find(|run| run.run_id == task.run_id);
@@ -98,7 +98,7 @@ fn of_run(world: &World, run: &Run) -> Known {
     known
 }
 
-/// Chooses a standalone activity and returns what a call about it can know.
+/// Chooses a standalone activity and returns the ids that a request about it can use.
 pub fn of_any_standalone(world: &World, choices: &mut Choices<'_>) -> Known {
     let mut known = in_namespace(world, "");
     if let Some(execution) = choices.any(&rows::<Execution>(&world.data.kv, Table::Standalone, &[0])) {
@@ -108,7 +108,7 @@ pub fn of_any_standalone(world: &World, choices: &mut Choices<'_>) -> Known {
     known
 }
 
-/// Chooses a schedule and returns what a call about it can know.
+/// Chooses a schedule and returns the ids that a request about it can use.
 pub fn of_any_schedule(world: &World, choices: &mut Choices<'_>) -> Known {
     let mut known = in_namespace(world, "");
     let schedules = rows::<proto::everstep::schedule::v1::Schedule>(&world.data.kv, Table::Schedule, &[]);

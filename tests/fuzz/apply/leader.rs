@@ -19,10 +19,10 @@ use super::world::World;
 use crate::input::{text, Choices};
 use statemachine::op::deliver::Later;
 
-/// The clock stays within the lifetime of a cluster.
+/// Upper bound of the simulated clock, which stays within a plausible cluster lifetime.
 const END: i64 = START + 30 * 365 * DAY;
 
-/// Moves the clock, mostly to the next deadline, and handles some of what is due.
+/// Advances the clock, usually to the next deadline, and processes some of the due deadlines.
 pub fn tick(world: &mut World, choices: &mut Choices<'_>) {
     let due = DeadlineKey::first(&world.data.kv).expect("no fault").map(|key| key.due).filter(|due| *due < END);
     world.now = match due {
@@ -70,7 +70,7 @@ pub fn start_task(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// Takes a task from a poller that has gone, or from a sticky queue without one.
+/// Takes a task back from a disconnected poller, or from a sticky queue that nobody polls.
 pub fn take_task_back(world: &mut World, choices: &mut Choices<'_>) {
     let kind = match choices.one_in(2) {
         true => {
@@ -124,7 +124,7 @@ pub fn settle_callback(world: &mut World, choices: &mut Choices<'_>) {
     }));
 }
 
-/// Applies one page of a change to all runs.
+/// Applies one page of a sweep: a change to all runs of a namespace.
 pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
     let (namespace, max) = (&mut world.namespaces[choices.below(2)], choices.of(&[100, 1]));
     let namespace_id = namespace.id.clone();
@@ -142,7 +142,7 @@ pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// Puts something in quarantine or releases it, or makes everything ask again for what it waits for.
+/// Quarantines or releases a subject, or starts a resync, in which runs send their unanswered messages again.
 pub fn recover(world: &mut World, choices: &mut Choices<'_>) {
     if !world.format.has(Rule::Quarantine) {
         return;

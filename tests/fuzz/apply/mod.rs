@@ -23,7 +23,7 @@ const STEPS_MAX: usize = 100;
 
 type Step = fn(&mut World, &mut Choices<'_>);
 
-/// Steps that move workflows on come several times.
+/// The steps to choose from. Steps that advance workflows are listed several times, to be chosen more often.
 const STEPS: [Step; 33] = [
     calls::start,
     calls::workflow_task,
@@ -106,7 +106,7 @@ mod tests {
         }
     }
 
-    /// A generator whose ops are all refused would find nothing.
+    /// Guards the generator itself: if the state machine refused all its ops, fuzzing would find nothing.
     #[test]
     fn generated_ops_are_accepted_and_record_events() {
         let inputs = crate::seeds::generated(&TARGETS[0], 2).take(50);

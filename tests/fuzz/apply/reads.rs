@@ -20,7 +20,7 @@ pub fn check(world: &World) {
         let ids = events_of(kv, &run).into_iter().map(|event| event.event_id);
         assert!(ids.eq(1..run.next_event_id), "the history of {} has a gap", run.run_id);
         if let Err(shown) = fold::check_run(kv, &run) {
-            // A state with NaN is not equal to itself, but is shown alike.
+            // A state that contains NaN is not equal to itself, so compare the printed states instead.
             let (folded, stored) = shown.split_once("\nand stored is\n").unwrap_or_default();
             assert!(!stored.is_empty() && folded.ends_with(stored), "{shown}");
         }

@@ -19,7 +19,7 @@ impl Shard {
         let proposal = Proposal::decode(proposal.encode_to_vec().as_slice()).expect("the log can hold the entry");
         show("everstep.op.v1.Proposal", &proposal);
         let op = proposal.op.as_ref().expect("it has an op");
-        // What a leader asks about an op before it proposes it.
+        // A leader reads this metadata from an op before proposing it. Reading it must not panic.
         std::hint::black_box((op_metadata::completed_run(op), op_metadata::purpose(op), op_metadata::task_hints(op)));
         let mut txn = Txn::new(&self.kv);
         let outcome = apply(&mut txn, &proposal).unwrap_or_else(|fault| panic!("a Fault: {fault}"));
@@ -60,15 +60,16 @@ impl Shard {
     }
 }
 
-/// Returns true for the refusals that are no rollback (ARCHITECTURE.md), and if a waiting task has started whatever
-/// became of the op.
+/// Returns true if a refused op may still write rows: Temporal records this refusal (see ARCHITECTURE.md), or a waiting
+/// task started in the same entry.
 fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str, kv: &MemoryKv) -> bool {
     let has_row = |table: Table| kv.rows.keys().any(|key| key[2] == table as u8);
     let is_over_limit = message.starts_with("Workflow history ") && message.ends_with(" exceeds limit.");
     let is_recorded = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-        // Invalid commands, and too many heartbeats. The message of the former begins with the name of its cause.
+        // A workflow task fails for invalid commands or for too many heartbeats. For invalid commands, the error
+        // message begins with the cause's name.
         Some(Kind::CompleteWorkflowTask(_)) => is_task_failure(message),
-        // The leader's ops for a quarantined subject park the row that has asked for them.
+        // If the subject is quarantined, these leader ops park the row that triggered them.
         Some(Kind::StartTask(_) | Kind::UnqueueTask(_) | Kind::SettleCallback(_) | Kind::Batch(_))
             if message.contains(" is quarantined because ") =>
         {

@@ -1,8 +1,9 @@
-//! Checks a generated op with the API's own functions, which also fill in defaults.
+//! Validates a generated op with the API's own functions, which also fill in defaults.
 //!
-//! The handlers need a running node, so this file calls their checks as they do. It leaves out checks that a handler
-//! makes itself and that the core must not depend on, such as the length of an identity: it may let more ops pass than
-//! the API, but never fewer. Requests without a request id are dropped, because the API would make a random one.
+//! The gRPC handlers need a running node, so this file calls the handlers' validation functions directly. It omits
+//! checks that a handler makes inline and that the state machine must not depend on, such as the length of an identity.
+//! It may therefore accept more ops than the API, but never fewer. Requests without a request id are dropped, because
+//! the API would generate a random id.
 
 use std::sync::LazyLock;
 
@@ -123,7 +124,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
             proto::everstep::key::v1::op::Kind::Create(create) => sent(&mut create.key).map(drop),
             proto::everstep::key::v1::op::Kind::Revoke(_) => Ok(()),
         },
-        // The other ops of the system shard are taken as they are generated.
+        // The remaining system shard ops pass without validation.
         Kind::DeprecateNamespace(_)
         | Kind::DeleteNamespace(_)
         | Kind::ChangeSearchAttributes(_)
@@ -141,7 +142,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::SwitchFormat(_)
         | Kind::RecoverCluster(_)
         | Kind::RestoreCluster(_) => Ok(()),
-        // `leader` makes these from the rows.
+        // The `leader` module builds these ops from the rows.
         Kind::StartTask(_)
         | Kind::UnqueueTask(_)
         | Kind::ReturnTask(_)
@@ -154,7 +155,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::SettleCallback(_)
         | Kind::Deliver(_)
         | Kind::AckOutbox(_) => require(false),
-        // The core puts these into the outbox.
+        // The state machine itself writes these messages to the outbox.
         Kind::StartChild(_)
         | Kind::ReportChildStart(_)
         | Kind::ScheduleFirstTask(_)

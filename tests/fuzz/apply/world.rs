@@ -23,14 +23,14 @@ use crate::input::Choices;
 const REPEATS_MAX: usize = 4;
 
 pub struct World {
-    /// Holds all slots, so messages between workflows return to it.
+    /// The only data shard. It holds all slots, so it also receives every message that it sends.
     pub data: Shard,
     pub system: Shard,
     pub now: i64,
     pub format: Format,
-    /// `default` and `other`.
+    /// The namespaces `default` and `other`.
     pub namespaces: [NamespaceMetadata; 2],
-    /// Tasks that workers have got, the newest first. They are kept when they are outdated.
+    /// Tasks handed to workers, newest first. Outdated tasks stay in the list.
     pub tokens: Vec<TaskRef>,
     /// Where the next page of a sweep begins.
     pub cursor: bytes::Bytes,
@@ -108,7 +108,8 @@ impl World {
         self.commit(&proposal)
     }
 
-    /// Proposes an op together with a poll, which waits for a new task or gets one that is ready.
+    /// Proposes an op together with a reserved poll, which receives a task that the op creates or that is already
+    /// ready.
     pub fn propose_with_poll(&mut self, kind: Kind, choices: &mut Choices<'_>) {
         let ready = leader::ready_tasks(self);
         let task = choices.any(&ready).filter(|_| choices.one_in(2));
@@ -141,7 +142,8 @@ impl World {
         self.data.apply(&proposal);
     }
 
-    /// Commits an entry, and again while its op is unfinished, as the router does. After some entries the caller leaves.
+    /// Commits an entry, and repeats it while its op is unfinished, as the router does. Gives up after a few entries,
+    /// like a caller that disconnects.
     fn commit(&mut self, proposal: &Proposal) -> Answer {
         let mut answer = self.data.apply(proposal);
         for _ in 0..REPEATS_MAX {
@@ -181,7 +183,8 @@ impl World {
             7 => (limits.suggest_continue_events, limits.suggest_continue_bytes) = (few.into(), few.into()),
             8 => (limits.run_gap_min, limits.workflow_task_heartbeat) = (-1, few.into()),
             9 => (limits.eager_activities, limits.cross_namespace_commands) = (false, false),
-            // Far less than a node accepts, so that small ops are split, refused or quarantined.
+            // Far below the smallest budget that a node accepts, so that even small ops are split, refused or
+            // quarantined.
             10 => limits.entry_bytes = 100_000 * u64::from(few),
             _ => limits.entry_steps = 2000 * u64::from(few),
         }

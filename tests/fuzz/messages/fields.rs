@@ -1,11 +1,11 @@
-//! What the names of fields say about them: which ones a message needs, and which texts mean something.
+//! Hints by field name: which fields a message requires, and which strings are meaningful values for a field.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use prost_reflect::FieldDescriptor;
 
-/// Fields without which a message is refused or does nothing, wherever they are.
+/// Names of required fields. Without such a field, a message of any type is refused or does nothing.
 static REQUIRED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
     "accepted_request_message_id accepted_request_sequencing_event_id action activity_id activity_options activity_type \
      body end_time execution incarnation job_id key marker_name message_id meta name node node_id outcome patch paths \
@@ -40,7 +40,8 @@ pub fn is_usual(field: &FieldDescriptor) -> bool {
     }
 }
 
-/// Returns how likely a member of a oneof is. Commands that begin something give later steps their subjects.
+/// Returns the relative probability of a oneof member. Commands that start something matter most, because later steps
+/// work on what they create.
 pub fn weight(field: &FieldDescriptor) -> usize {
     match field.name() {
         "schedule_activity_task_command_attributes" => 5,
@@ -50,7 +51,7 @@ pub fn weight(field: &FieldDescriptor) -> usize {
     }
 }
 
-/// Returns texts that a field of this name understands.
+/// Returns meaningful values for a string field with this name.
 pub fn meaningful(name: &str) -> &'static [&'static str] {
     match name {
         "cron_schedule" | "cron_string" => &[
@@ -84,7 +85,7 @@ pub fn meaningful(name: &str) -> &'static [&'static str] {
             "heartbeat_timeout",
             "start_delay",
         ],
-        // Only checked and stored.
+        // These URLs are only validated and stored, never contacted.
         "url" => &["http://127.0.0.1/a", "temporal://system", "https://user@localhost:1/é?b#c"],
         "visibility_query" => &["WorkflowType = 'a'", "Int > 1"],
         "permissions" => &["default:read"],

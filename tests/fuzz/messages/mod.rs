@@ -1,9 +1,9 @@
-//! Generates any protobuf message from its descriptor, so that every field of Temporal's API gets values without code
-//! of its own.
+//! Generates any protobuf message from its descriptor, so that every field of Temporal's API gets values without
+//! dedicated code.
 //!
-//! The plainest choices give a message that passes validation: it has the fields that `fields` lists, with values that
-//! the caller knows to exist. Other choices add fields, leave some out, and use values that are empty, not ASCII, or
-//! at the limits of their type.
+//! All-zero choices give a message that passes validation: it has the required fields (see `fields`), filled with ids
+//! that the caller knows to exist. Other choices add or omit fields, and use values that are empty, not ASCII, or at
+//! the limits of their type.
 
 mod fields;
 mod values;
@@ -18,7 +18,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, Messa
 use crate::input::Choices;
 pub use values::ZONE_DATA;
 
-/// Below this depth, messages are empty.
+/// Maximum nesting depth. Messages nested deeper are left empty.
 const DEPTH_MAX: usize = 10;
 
 static POOL: LazyLock<DescriptorPool> =
@@ -38,7 +38,7 @@ pub fn show(name: &str, message: &(impl Message + std::fmt::Debug)) {
     }
 }
 
-/// Values that refer to something.
+/// Field values that refer to existing things, such as workflow ids and run ids.
 #[derive(Default)]
 pub struct Known {
     /// Likely values by the name of their field, the likeliest first.
@@ -54,7 +54,7 @@ pub struct Generator<'g, 'i> {
     choices: &'g mut Choices<'i>,
     known: &'g Known,
     depth: usize,
-    /// Messages have a third of all their fields, and odd values are frequent.
+    /// If set, messages get a third of all their fields, and odd values are frequent.
     is_wild: bool,
 }
 
@@ -63,7 +63,7 @@ impl<'g, 'i> Generator<'g, 'i> {
         Self { choices, known, depth: 0, is_wild: false }
     }
 
-    /// Tries many fields and odd values at once. Most of its messages are refused.
+    /// Returns a generator that sets many fields and odd values at once. Most of its messages are refused.
     pub fn wild(choices: &'g mut Choices<'i>, known: &'g Known) -> Self {
         Self { is_wild: true, ..Self::new(choices, known) }
     }
@@ -155,7 +155,7 @@ impl<'g, 'i> Generator<'g, 'i> {
             Kind::Bytes => put(number, &self.bytes(name), into),
             Kind::Bool => scalar(WireType::Varint, 1),
             Kind::Enum(kind) => {
-                // The first value means that the field is absent.
+                // An enum's first value means "unspecified", so skip it.
                 let numbers: Vec<_> = kind.values().skip(1).map(|value| value.number()).chain([0]).collect();
                 let value =
                     if self.choices.one_in(64) { self.choices.of(&[99, -1]) } else { self.choices.of(&numbers) };
@@ -172,7 +172,7 @@ impl<'g, 'i> Generator<'g, 'i> {
     }
 }
 
-/// Appends a field that has a length.
+/// Appends a length-delimited protobuf field.
 pub fn put(number: u32, content: &[u8], into: &mut Vec<u8>) {
     encode_key(number, WireType::LengthDelimited, into);
     encode_varint(content.len() as u64, into);

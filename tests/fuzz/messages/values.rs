@@ -29,7 +29,8 @@ const ATTRIBUTES: [(&str, &str); 12] = [
     ("TemporalReportedProblems", "null"),
 ];
 
-/// Seconds at the limits: of timeouts, of 64 bits of nanoseconds, of protobuf's range, and of the field.
+/// Extreme numbers of seconds: the limits of timeouts, of 64-bit nanoseconds, of protobuf's range, and of the field's
+/// type.
 const EXTREME_SECONDS: [i64; 9] =
     [0, -1, 3_153_599_999, 7_500_000_000, 9_223_372_036, -9_223_372_037, 315_576_000_000, i64::MAX, i64::MIN];
 const EXTREME_NANOS: [i32; 6] = [0, 1, 999_999_999, -1, i32::MAX, i32::MIN];
@@ -52,10 +53,10 @@ impl Generator<'_, '_> {
             1 => {
                 self.choices.of(&["\0", "😀", "/_sys/a/1", "a.b:c", "00000000-0000-0000-0000-000000000000"]).to_owned()
             }
-            // Whole characters up to the limit of ids, and a character across each even limit.
+            // Two-byte characters that fill an id exactly, or that straddle every even length limit.
             2 => "é".repeat(500),
             3 => format!("a{}", "é".repeat(self.choices.of(&[100, 488, 1100]))),
-            // Longer than the lengths in keys can say.
+            // Longer than an id may be, or than a length prefix in a key can express.
             4 => "a".repeat(self.choices.of(&[1001, 65_536, 70_000])),
             _ => text(self.choices.bytes()).into_owned(),
         }
@@ -118,7 +119,7 @@ impl Generator<'_, '_> {
             12 => ("binary/plain", self.odd_text()),
             13 => ("json/plain", self.choices.of(&ATTRIBUTES).1.to_owned()),
             14 => ("json/plain", serde_json::Value::from(self.odd_text()).to_string()),
-            // A fitting value with something else in its middle.
+            // A valid value with one character replaced.
             15 => {
                 let mut letters: Vec<char> = fitting.chars().collect();
                 let at = self.choices.below(letters.len());

@@ -37,8 +37,8 @@ impl KeyStore for OneKey {
 static AUTHENTICATOR: LazyLock<Authenticator> =
     LazyLock::new(|| Authenticator::new(&Auth::default(), &Login::default(), Arc::new(OneKey)));
 
-/// Input: the header `authorization`, or a permission. Exactly the key is accepted, and a permission is read as it is
-/// written.
+/// Input: an `authorization` header, or a permission. Only the exact API key is accepted, and a permission survives a
+/// round trip.
 pub fn credentials(input: &[u8]) {
     if let Ok(header) = HeaderValue::from_bytes(input) {
         let credentials = Credentials { authorization: Some(header), certificate: None };

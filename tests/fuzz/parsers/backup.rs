@@ -1,4 +1,4 @@
-//! The names of a backup's objects, and its segments of the log.
+//! Fuzz targets for backup object names and log segments.
 
 use std::io::Write;
 
@@ -9,7 +9,7 @@ use flate2::Compression;
 
 use crate::input::{parts, text, Choices};
 
-/// Input: each part is a name. Names are written as they are read, and the log after a snapshot has no gap.
+/// Input: each part is an object name. Names survive a round trip, and the log segments after a snapshot have no gap.
 pub fn names(input: &[u8]) {
     let (mut objects, mut again) = (ShardObjects::default(), ShardObjects::default());
     parts(input).for_each(|name| objects.add(&text(name), 1));
@@ -28,7 +28,8 @@ pub fn names(input: &[u8]) {
     assert!(objects.lost_entries().iter().all(|lost| lost.first <= lost.last));
 }
 
-/// Input: a segment, or its content. Entries are read as they were written, and damage never gives other entries.
+/// Input: a log segment, or its content. Entries survive a round trip, and a damaged segment never decodes to different
+/// entries.
 pub fn log_segment(input: &[u8]) {
     read(&input.to_vec().into()).ok();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::none());

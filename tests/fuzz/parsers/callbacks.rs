@@ -1,4 +1,4 @@
-//! Addresses of completion callbacks, and the answers from them. Requests are built and never sent.
+//! Fuzz targets for completion callback URLs and responses. Requests are built but never sent.
 
 use everstep::api::validate;
 use everstep::config::AllowedAddress;
@@ -34,7 +34,7 @@ pub fn url(input: &[u8]) {
     }
 }
 
-/// Matches a pattern with `*` by following all places of the host at once.
+/// Reference matcher for patterns with `*`. It tracks all possible positions in the host name at once.
 fn matches(pattern: &str, host: &str) -> bool {
     let mut reached: Vec<bool> = (0..=host.len()).map(|at| at == 0).collect();
     for letter in pattern.bytes() {

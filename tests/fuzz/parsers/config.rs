@@ -5,7 +5,7 @@ use setting::amount;
 
 use crate::input::{text, texts};
 
-/// A file means the same in every encoding.
+/// Checks that a configuration file gives the same settings in every text encoding.
 pub fn file(input: &[u8]) {
     let Ok(text) = decode(input) else { return };
     let units = || [0xfeff].into_iter().chain(text.encode_utf16());
@@ -44,7 +44,7 @@ pub fn value(input: &[u8]) {
     }
 }
 
-/// A valid configuration is written as a file that means the same.
+/// Checks that a valid configuration survives being written to a file and read again.
 fn check(config: &Config) {
     if config.validate().is_ok() {
         std::hint::black_box(config.core_limits().to_proposal());

@@ -1,4 +1,4 @@
-//! What one node reads from another.
+//! Fuzz target for the values that a node receives from its peers.
 
 use everstep::cluster::sessions::Session;
 use everstep::raft::{codec, Origin};
@@ -8,7 +8,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::input::text;
 
-/// Input: an origin, a session, a log entry or a membership. What is read is written in a form that reads the same.
+/// Input: a cluster origin, a session, a log entry or a membership. Whatever decodes must survive a round trip.
 pub fn peer_values(input: &[u8]) {
     let origin = Origin::parse(&text(input));
     assert_eq!(Origin::parse(&origin.to_string()), origin);

@@ -1,4 +1,5 @@
-//! What reads protobuf by hand: two messages, and the weighing of all.
+//! Fuzz target for the hand-written protobuf code: the `History` and `Failure` messages, and the code that weighs
+//! encoded messages.
 
 use prost::Message;
 use prost_reflect::DynamicMessage;
@@ -11,10 +12,10 @@ use statemachine::tables::HistoryBatch;
 use crate::input::Choices;
 use crate::messages::{descriptor, put, Generator, Known};
 
-/// Input: an encoded message, and also choices that generate one. It is encoded as prost-reflect reads it from the
-/// .proto files, and a chain of causes of any length can be read again.
+/// Input: an encoded message, also used as choices to generate a message. The encoding must agree with prost-reflect's,
+/// and a failure with any number of nested causes must decode again.
 pub fn history_and_failure(input: &[u8]) {
-    // The check of a request's weight skips short ones for this reason.
+    // The weight check skips short requests, which is safe only because of this bound.
     assert!([Shape::OP, Shape::HISTORY].iter().all(|shape| shape.weigh(input) <= 3 * input.len() as u64));
     let (mut choices, known) = (Choices(input), Known::default());
     let levels = choices.of(&[0, 1, CAUSES_KEPT, 150]);
@@ -22,7 +23,7 @@ pub fn history_and_failure(input: &[u8]) {
     let (failure, event): (Failure, HistoryEvent) = (generator.message(), generator.message());
     for mut encoded in [input.to_vec(), failure.encode_to_vec()] {
         for _ in 0..levels {
-            // As the field `cause`.
+            // Nests the failure as the `cause` field of another failure.
             put(4, &std::mem::take(&mut encoded), &mut encoded);
         }
         if let Some(failure) = check::<Failure>("temporal.api.failure.v1.Failure", &encoded) {

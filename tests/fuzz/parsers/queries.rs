@@ -36,7 +36,7 @@ static NAMESPACE: LazyLock<state::Namespace> = LazyLock::new(|| state::Namespace
     ..Default::default()
 });
 
-/// The same runs without the index, and with it.
+/// Two shards with the same runs: one without the visibility index, and one with it.
 static SHARDS: LazyLock<[MemoryKv; 2]> = LazyLock::new(|| {
     let mut plain = MemoryKv::default();
     let empty = MemoryKv::default();
@@ -87,8 +87,8 @@ fn accepted<T>(read: Decided<T>) -> Option<T> {
     }
 }
 
-/// Input: a query, and the position in a page token. A list is the same with the index and without, and in one page or
-/// several, and a count agrees with it.
+/// Input: a query, and a page token's position. The list must be the same with and without the index, and in one page
+/// or several. The count must agree with the list.
 pub fn list_query(input: &[u8]) {
     let (query, position) = input.split_at(parts(input).next().unwrap_or_default().len());
     let (query, [plain, indexed]) = (text(query), &*SHARDS);
@@ -113,7 +113,7 @@ pub fn list_query(input: &[u8]) {
     }
 }
 
-/// The grammar is that of lists, and a query finds the same workers if it is joined with itself.
+/// Checks that worker queries have the grammar of list queries, and that `q AND q` finds the same workers as `q`.
 pub fn worker_query(input: &[u8]) {
     let text = text(input);
     let is_valid = Query::for_list(&text, &NAMESPACE.search_attributes, List::Workflows).is_ok();
@@ -122,7 +122,7 @@ pub fn worker_query(input: &[u8]) {
         WorkerHeartbeat {
             task_queue: "é".into(), start_time: Some(timestamp(START)), status: 1, ..Default::default()
         };
-    // A comment, a quote or a clause could take in the parenthesis.
+    // A comment, a quote or a trailing clause in the text could swallow the closing parenthesis.
     let twice = WorkerQuery::parse(&format!("({text}\n) AND ({text}\n)")).ok();
     let is_plain = !text.contains(['\0', ';', '#']) && !text.contains("/*");
     for worker in [worker, WorkerHeartbeat::default()] {
@@ -131,7 +131,8 @@ pub fn worker_query(input: &[u8]) {
     }
 }
 
-/// Input: the JSON of a value. What the core stores, it accepts again unchanged, and lists can read it.
+/// Input: a search attribute value as JSON. A stored value must be accepted again unchanged, and lists must be able to
+/// read it.
 pub fn search_attribute(input: &[u8]) {
     let metadata = NamespaceMetadata { search_attributes: NAMESPACE.search_attributes.clone(), ..Default::default() };
     let payload = Payload { data: input.to_vec().into(), ..Default::default() };
@@ -141,7 +142,8 @@ pub fn search_attribute(input: &[u8]) {
         for format in Format::ALL {
             let stored = check(&metadata, &sent, format);
             if kind == Type::Datetime {
-                // The core checks only the shape of a time, so it also stores some that lists leave out.
+                // The state machine checks only the shape of a timestamp, so it also stores some timestamps that lists
+                // ignore.
                 assert!(stored.is_ok() || !matches!(decoded, Ok(Some(_))), "a valid time is refused");
             } else {
                 assert!(stored.is_err() || decoded.is_ok(), "{kind:?} is stored and cannot be read");

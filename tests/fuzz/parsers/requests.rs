@@ -1,4 +1,4 @@
-//! Tokens, and the headers of gRPC calls.
+//! Tokens, and the headers of gRPC requests.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use statemachine::tables::id_text;
 
 use crate::input::{texts, Choices};
 
-/// Only a token that the cluster has sealed opens: unchanged, as its kind, and in its namespace.
+/// Checks that a token is accepted only if the cluster sealed it, and only unchanged, as its own kind, and in its own
+/// namespace.
 pub fn token(input: &[u8]) {
     let (tokens, kind, namespace) = (Tokens::new(b"key"), TokenKind::ListPage, id_text(&[7; 16]));
     let open = |token: &[u8]| tokens.open::<ListPage>(kind, &namespace, token);
@@ -45,7 +46,7 @@ pub fn headers(input: &[u8]) {
         assert!(again.deadline.is_some_and(|deadline| read - (deadline - again.received) < Duration::from_millis(1)));
     }
     check(Client { name: "temporal-go", version: &version, supported_server_versions: &one }).ok();
-    // `None`: it is no range.
+    // Returns `None` if the text is not a valid version range.
     let supports = |range: &str| match check(Client { name: "other", version: "1", supported_server_versions: range }) {
         Ok(()) => (!range.is_empty()).then_some(true),
         Err(reject) => reject.0.detail.is_some().then_some(false),

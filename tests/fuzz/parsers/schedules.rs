@@ -12,12 +12,13 @@ use statemachine::Format;
 use crate::input::{texts, Choices};
 use crate::messages::{show, Generator, Known, ZONE_DATA};
 
-/// A new year, and the moments before Europe's clocks are set forward and back.
+/// Test times: New Year, and the moments just before European clocks go forward and back.
 const MOMENTS: [i64; 3] = [START, START + 87 * DAY + HOUR - 1, START + 297 * DAY + HOUR - 1];
-/// A search may take as long as its caller lets it.
+/// Maximum candidate times per search. The search itself has no limit: its caller sets one.
 const CANDIDATES_MAX: usize = 1000;
 
-/// A workflow's next time is in the future and the first one. What an old format accepts, the later ones do too.
+/// Checks that a cron workflow's next time is the first matching time in the future, and that later formats accept
+/// whatever an older format accepts.
 pub fn cron(input: &[u8]) {
     let [text] = texts(input);
     let accepted = Format::ALL.map(|format| cron::check(&text, format) != Err("invalid CronSchedule."));
@@ -27,7 +28,8 @@ pub fn cron(input: &[u8]) {
         let Some(wait) = cron::wait(&text, 0, now, Format::NEWEST) else { continue };
         assert!(wait > 0);
         assert_eq!(cron::wait(&text, 0, now + wait / 2, Format::NEWEST), Some(wait - wait / 2), "a time was skipped");
-        // Schedules mean something else by two conditions on the day, and count intervals from the epoch.
+        // Schedules differ from cron workflows if both day fields are restricted, and they count intervals from the
+        // epoch.
         let fields: Vec<_> = text.split_whitespace().collect();
         let spec = canonical(&ScheduleSpec { cron_string: vec![text.to_string()], ..Default::default() });
         if let (Ok(spec), [.., _, _, _, _, "*"]) = (spec, fields.as_slice()) {
@@ -64,14 +66,15 @@ pub fn time_zone(input: &[u8]) {
     for data in [input.to_vec(), [head, input, b"\n"].concat()] {
         check(&ScheduleSpec { timezone_data: data.into(), ..spec.clone() });
     }
-    // With a prefix, because an unknown name is compared with all names, which is slow.
+    // Zone names need a prefix, so that few inputs are names: an unknown name is compared with all zones, which is
+    // slow.
     if let Some(name) = texts::<1>(input)[0].strip_prefix("name=") {
         check(&ScheduleSpec { timezone_name: name.into(), ..spec });
     }
 }
 
-/// The canonical form is its own canonical form. Its next time is within its bounds, is in a calendar or an interval and
-/// in no exclusion, and is the first such time.
+/// Checks a schedule spec. Canonicalizing it twice must change nothing. Its next time must be the first time that is
+/// within its bounds, matches a calendar or an interval, and is not excluded.
 fn check(spec: &ScheduleSpec) {
     let Ok(spec) = canonical(spec) else { return };
     show("temporal.api.schedule.v1.ScheduleSpec", &spec);
@@ -101,7 +104,7 @@ fn search(times: &Times, after: i64, candidates_max: usize) -> Next {
     times.search(after, &mut |_| candidates.next().is_some())
 }
 
-/// Tests a second against the specification, as plainly as possible.
+/// Reference implementation, as simple as possible: returns true if the spec matches this second.
 fn has(spec: &ScheduleSpec, second: i64) -> bool {
     let zone: Tz = spec.timezone_name.parse().unwrap_or(Tz::UTC);
     let local =

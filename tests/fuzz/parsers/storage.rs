@@ -13,7 +13,7 @@ const HEADER: usize = 7;
 pub fn wal(input: &[u8]) {
     assert!(end_before_damage(input).is_none_or(|end| end < input.len()));
     let mut choices = Choices(input);
-    // Where each write ends, and the places of each fragment with the number of its write.
+    // The end offset of each write, and each fragment's byte range with the number of its write.
     let (mut wal, mut ends, mut fragments) = (Vec::new(), vec![0], Vec::new());
     for write in 0..=choices.below(4) {
         let mut left = choices.of(&[1, 100, BLOCK - 20, 2 * BLOCK - 30]) + choices.below(32);
@@ -45,7 +45,7 @@ fn fragment(kind: u8, length: usize) -> Vec<u8> {
     [&checksum.to_le_bytes()[..], &(length as u16).to_le_bytes(), &content].concat()
 }
 
-/// Input: a key or value of the log, or the text of a file. What is read is written in a form that reads the same.
+/// Input: a log store key or value, or the text of a metadata file. Whatever decodes must survive a round trip.
 pub fn log_rows(input: &[u8]) {
     rows::decode_entry(input, input).ok();
     if let Ok(row) = rows::decode_entry(&rows::entry_key(1, 2), input) {

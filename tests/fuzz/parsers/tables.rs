@@ -5,8 +5,8 @@ use statemachine::MemoryKv;
 
 use crate::input::text;
 
-/// Input: the end of a key, which is also its value. A damaged row is at worst a Fault. A key that is read is written in a
-/// form that reads the same, and ids are those of the crate uuid.
+/// Input: a key suffix, also used as the row's value. A damaged row may cause a Fault but no panic. Decoded keys must
+/// survive a round trip, and ids must agree with the uuid crate.
 pub fn keys(input: &[u8]) {
     let text = text(input);
     let uuid = text.parse::<uuid::fmt::Hyphenated>().ok();

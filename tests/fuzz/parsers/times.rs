@@ -22,7 +22,7 @@ pub fn duration(input: &[u8]) {
         let again = input::duration("field", &input::duration_text(Some(&entered)));
         assert_eq!(again.ok(), Some(Some(entered)), "a form reads what it shows");
     }
-    // After `@every`, these begin a phase and a comment.
+    // After `@every`, `/` begins a phase and `#` begins a comment.
     let every = if text.contains(['/', '#']) { String::new() } else { format!("@every {text}") };
     let spec = canonical(&ScheduleSpec { cron_string: vec![every.clone()], ..Default::default() }).ok();
     let of_schedule = spec.map(|spec| nanos_or_zero(spec.interval[0].interval.as_ref()));
@@ -38,7 +38,8 @@ pub fn duration(input: &[u8]) {
     }
 }
 
-/// Times are those that chrono reads. Like Go, the parser differs from RFC 3339 in a few named points.
+/// Checks the time parser against chrono. Like Go's parser, it deviates from RFC 3339 in a few points, which are listed
+/// below.
 pub fn time(input: &[u8]) {
     let text = text(input);
     let ours = rfc3339::nanos(&text);

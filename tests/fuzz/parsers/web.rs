@@ -16,8 +16,8 @@ use crate::messages::{Generator, Known};
 
 const MARKDOWN_ELEMENTS: &str = "p a h3 em strong del code pre blockquote ul ol li br hr table thead tbody tr th td";
 
-/// Input: a field of a form, which is also the header `host`; then `origin` and `cookie`. A text survives the way
-/// through a link or a form, and a request from another origin is recognised.
+/// Input: a form field (also used as the `host` header), then the `origin` and `cookie` headers. Text must survive a
+/// round trip through a link or a form, and cross-origin requests must be recognised.
 pub fn input(input: &[u8]) {
     let [entered, origin, _] = texts(input);
     let mut encoded = String::new();
@@ -42,8 +42,8 @@ pub fn input(input: &[u8]) {
     assert!(cookie(&headers, "a").is_none_or(|value| !value.contains(';')));
 }
 
-/// Input: the data of a payload, an event of an exported history, and also choices that generate an event. No text of a
-/// workflow becomes markup.
+/// Input: payload data or an exported history event, also used as choices to generate an event. Text from a workflow
+/// must never become HTML markup.
 pub fn output(input: &[u8]) {
     for encoding in [b"json/plain", input] {
         let metadata = [("encoding".to_owned(), encoding.to_vec().into())].into();
@@ -66,7 +66,7 @@ pub fn output(input: &[u8]) {
     }
 }
 
-/// The only elements are those around payloads.
+/// Checks that the only HTML elements are those that wrap payloads.
 fn check_markup(markup: &str) {
     let [encoded, plain] = ["<span data-payload=\"", "<span data-json>"].map(|start| markup.matches(start).count());
     let counts = ['<', '>', '"'].map(|sign| markup.matches(sign).count());

@@ -1,4 +1,5 @@
-//! Calls as a careful client makes them: to a given node, with a deadline, and with the outcome told honestly.
+//! The harness's gRPC client. Each request goes to a given node with a deadline, and its outcome is recorded as
+//! acknowledged, refused or unknown.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ pub fn connect(cluster: &Cluster, node: u64, deadline: Duration) -> Client {
     Client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// What a refusal or a failure means: refusals that depend on stored state or on the request were not done; everything
-/// else, timeouts and lost connections above all, is unknown.
+/// Classifies an error. A refusal that depends on the request or on stored state means that the operation had no
+/// effect. Any other error, above all a timeout or a lost connection, leaves the outcome unknown.
 pub fn outcome_of(status: &Status) -> Outcome {
     match status.code() {
         Code::InvalidArgument
@@ -60,7 +61,7 @@ pub fn outcome_of(status: &Status) -> Outcome {
     }
 }
 
-/// An operation that is about to be made.
+/// Describes an operation before it is sent.
 pub struct Ask<'a> {
     pub workload: &'a str,
     pub process: u32,
@@ -70,7 +71,7 @@ pub struct Ask<'a> {
     pub input: Value,
 }
 
-/// Makes a call and records it. `read` makes the record's output out of the answer.
+/// Sends a request and records it in the history. `read` extracts the recorded output from the response.
 pub async fn call<T, F>(
     recorder: &Arc<Recorder>,
     ask: Ask<'_>,
@@ -94,12 +95,12 @@ where
     answer
 }
 
-/// What a refusal tells besides its text.
+/// Returns the error details of a refused request.
 fn details(status: &Status) -> Value {
     found_run(status).map_or(Value::Null, |run| serde_json::json!({ "run": run }))
 }
 
-/// The open run that a refused start found.
+/// Returns the id of the open run that caused a start to be refused.
 pub fn found_run(status: &Status) -> Option<String> {
     use prost::Message;
     use proto::google::rpc;
@@ -109,7 +110,7 @@ pub fn found_run(status: &Status) -> Option<String> {
     AlreadyStarted::decode(found.value.as_ref()).ok().map(|found| found.run_id)
 }
 
-/// Calls again, the same, until the outcome is known or the time is over. For what is not itself recorded.
+/// Retries a request until its outcome is known or `patience` runs out. The attempts are not recorded in the history.
 pub async fn persist<T, F>(patience: Duration, mut call: impl FnMut(usize) -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<Response<T>, Status>>,
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn values_go_through_payloads() {
+    fn values_survive_a_round_trip_through_payloads() {
         let value = serde_json::json!({ "n": 7 });
         assert_eq!(value_in(payloads(&value).as_ref()), value);
         assert_eq!(value_in(None), Value::Null);

@@ -1,5 +1,5 @@
-//! What happened, as clients saw it: one record for each operation, kept in memory for the checkers and as JSON lines
-//! in the folder of the run.
+//! The history of a run as clients saw it, with one record per operation. It is kept in memory for the checkers, and
+//! written as JSON lines to the run's folder.
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -19,11 +19,11 @@ pub type Nanos = u64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Acknowledged: it was done, once, between `invoke` and `complete`.
+    /// Acknowledged: the operation took effect once, between `invoke` and `complete`.
     Ok,
-    /// Refused: it was not done and never will be.
+    /// Refused: the operation had no effect and never will.
     Fail,
-    /// Unknown: it may have been done, may be done later, or never.
+    /// Unknown: the operation may have taken effect, may do so later, or never.
     Info,
 }
 
@@ -31,9 +31,9 @@ pub enum Outcome {
 pub struct Op {
     pub id: u64,
     pub workload: String,
-    /// Who asked. A process has one operation at a time.
+    /// The logical client, called a process as in Jepsen. A process runs one operation at a time.
     pub process: u32,
-    /// The node that was asked.
+    /// The node that the request was sent to.
     pub node: u64,
     /// The operation's name: `signal`, `start`, `describe`.
     pub f: String,
@@ -62,7 +62,7 @@ impl Op {
         self.output.get(field).or_else(|| self.input.get(field)).and_then(Value::as_i64).unwrap_or_default()
     }
 
-    /// One line for a counter-example.
+    /// Formats the operation as one line of a counterexample.
     pub fn line(&self) -> String {
         format!(
             "{:>9.3}–{:>9.3} s  process {:<3} node {}  {} {} {} → {:?} {} {}",
@@ -80,13 +80,13 @@ impl Op {
     }
 }
 
-/// An event of a workflow's history, reduced to what checkers ask for.
+/// A workflow history event, reduced to the fields that the checkers need.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     pub id: i64,
-    /// Nanoseconds since the epoch, as the server stamped it.
+    /// The event's time according to the server, in nanoseconds since the epoch.
     pub time: i64,
-    /// `WorkflowExecutionSignaled`.
+    /// The event type, such as `WorkflowExecutionSignaled`.
     pub kind: String,
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub facts: Value,
@@ -102,7 +102,7 @@ impl Event {
     }
 }
 
-/// A run as read after the end, when everything had healed.
+/// A workflow run, as read from the healed cluster at the end of the test.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Run {
     pub workload: String,
@@ -111,7 +111,7 @@ pub struct Run {
     /// `Running`, `Completed`, …, as Describe says; empty if there is no such workflow.
     pub status: String,
     pub events: Vec<Event>,
-    /// Nodes whose answer was different, and how.
+    /// Describes each node whose response differed from the others'.
     pub differences: Vec<String>,
 }
 
@@ -120,7 +120,7 @@ pub struct Run {
 pub struct History {
     pub ops: Vec<Op>,
     pub runs: Vec<Run>,
-    /// Other facts by name: lists after the end, digests of shards.
+    /// Other final observations by name, such as workflow lists and shard digests.
     pub finals: std::collections::BTreeMap<String, Value>,
 }
 
@@ -158,7 +158,7 @@ pub fn write_lines<T: Serialize>(path: &Path, rows: &[T]) -> anyhow::Result<()> 
     Ok(file.flush()?)
 }
 
-/// Takes down operations while the run goes on.
+/// Records operations during the run.
 pub struct Recorder {
     began: Instant,
     sleeps: Mutex<Vec<Sleep>>,
@@ -166,7 +166,7 @@ pub struct Recorder {
     kept: Mutex<Kept>,
 }
 
-/// Time that all machines slept through: clocks went on, programs did not.
+/// A simulated suspension of all machines, during which clocks advance but processes do not run.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Sleep {
     /// End of the sleep, on the run's clock.
@@ -203,14 +203,14 @@ impl Recorder {
         self.sleeps.lock().clone()
     }
 
-    /// An id for an operation, unique in the run.
+    /// Returns an operation id that is unique within the run.
     pub fn id(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
     pub fn push(&self, op: Op) {
         let mut kept = self.kept.lock();
-        // The lines are for people and for `jep check`; the run itself works from memory.
+        // The file is for people and for `jep check`. The run itself checks the copy in memory.
         let written = serde_json::to_writer(&mut kept.file, &op).map_err(std::io::Error::from);
         if let Err(error) = written.and_then(|()| kept.file.write_all(b"\n")) {
             eprintln!("operations.jsonl: {error}");
@@ -218,7 +218,7 @@ impl Recorder {
         kept.ops.push(op);
     }
 
-    /// Everything so far, in order of invocation.
+    /// Returns all operations recorded so far, in invocation order.
     pub fn take(&self) -> anyhow::Result<Vec<Op>> {
         let mut kept = self.kept.lock();
         kept.file.flush()?;

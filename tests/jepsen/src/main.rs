@@ -28,7 +28,7 @@ use clap::Parser;
 
 use options::{Command, Options};
 
-/// The harness failed before there was anything to say about Everstep.
+/// Exit code for a harness failure, which says nothing about Everstep's correctness.
 const HARNESS: u8 = 2;
 
 fn main() -> ExitCode {

@@ -10,8 +10,8 @@ use crate::nemesis::Kind;
 use crate::workload::sdk::Language;
 use crate::workload::Workload;
 
-/// Runs Everstep clusters under faults and checks what clients saw. Ends with 0: pass, 1: violation, 2: the run shows
-/// nothing because the harness failed.
+/// Runs Everstep clusters under faults and checks what clients saw. Exit codes: 0 pass, 1 violation, 2 harness failure
+/// (the run proves nothing).
 #[derive(Parser)]
 #[command(name = "jep")]
 pub struct Options {
@@ -21,11 +21,11 @@ pub struct Options {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// One run: a cluster, clients, faults, checkers, a report.
+    /// Starts a cluster, runs clients while injecting faults, checks the results, and writes a report.
     Run(Box<Run>),
     /// Runs the checkers again on the files of a run.
     Check { folder: PathBuf },
-    /// Prints the faults that a run with these options would make.
+    /// Prints the faults that a run with these options would inject.
     Plan(Box<Run>),
 }
 
@@ -33,16 +33,16 @@ pub enum Command {
 pub enum NetMode {
     /// TCP proxies of the harness; needs no root.
     Proxy,
-    /// A network namespace for each node, nftables; needs root, and cannot delay.
+    /// A network namespace with nftables for each node. Needs root, and cannot delay packets.
     Netns,
 }
 
 #[derive(Args, Clone)]
 pub struct Run {
-    /// The program under test.
+    /// The `everstep` binary under test.
     #[arg(long, value_name = "PATH", default_value = "target/debug/everstep")]
     pub everstep: PathBuf,
-    /// What clients do.
+    /// The workloads that clients run.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [
         Workload::Signals, Workload::Register, Workload::Steps, Workload::Timers, Workload::Updates,
         Workload::Accounts, Workload::Children, Workload::Chains])]
@@ -53,16 +53,16 @@ pub struct Run {
     /// No faults at all.
     #[arg(long, conflicts_with = "nemesis")]
     pub calm: bool,
-    /// While every other fault holds, one of another kind is made as well, where they can be taken back one by one.
+    /// Combine every other fault with a fault of another kind, where the two can be undone independently.
     #[arg(long)]
     pub combine: bool,
     /// Seconds of load.
     #[arg(long, default_value_t = 60)]
     pub time: u64,
-    /// So many faults, however long that takes, and `--time` at least.
+    /// Inject this many faults, however long that takes. The load still lasts at least `--time`.
     #[arg(long, value_name = "NUMBER")]
     pub faults: Option<usize>,
-    /// What is chosen at random is chosen by this.
+    /// Seed of the fault schedule and of the clients' random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
@@ -72,25 +72,26 @@ pub struct Run {
     /// Multiplies the pauses between the clients' operations.
     #[arg(long, default_value_t = 1.0)]
     pub pace: f64,
-    /// Cut logs and make snapshots after little, so that followers that were away need snapshots.
+    /// Take snapshots and purge logs early, so that lagging followers need snapshots.
     #[arg(long)]
     pub small_logs: bool,
-    /// Keep a continuous backup in a faulty store. After the run, restore so many random moments of it, and recover node 1.
+    /// Keep a continuous backup in a faulty store. After the run, restore this many random points in time, and recover
+    /// node 1.
     #[arg(long, value_name = "NUMBER")]
     pub restores: Option<usize>,
-    /// Use TLS with client certificates on all ports.
+    /// Use mTLS on all ports.
     #[arg(long, conflicts_with_all = ["sdk", "sdk_go"])]
     pub tls: bool,
-    /// A Python that has the Temporal SDK: real workers and clients are under load as well, one process for each node.
+    /// A Python interpreter with the Temporal SDK installed. Adds real SDK workers and clients, one process per node.
     #[arg(long, value_name = "PYTHON")]
     pub sdk: Option<PathBuf>,
-    /// The program built from `tests/jepsen/sdk/go`: the same with the SDK for Go, besides `--sdk` or without it.
+    /// The binary built from `tests/jepsen/sdk/go`. Adds Go SDK workers and clients, with or without `--sdk`.
     #[arg(long, value_name = "PROGRAM")]
     pub sdk_go: Option<PathBuf>,
-    /// They connect through a balancer, which passes a connection on to any node that takes it; else each to its node.
+    /// Connect SDK workers through a TCP load balancer, instead of each directly to its node.
     #[arg(long)]
     pub balanced: bool,
-    /// Where the run's files go; a folder of its own is made in it.
+    /// The folder in which each run creates its own subfolder.
     #[arg(long, value_name = "DIR", default_value = "jepsen-runs")]
     pub out: PathBuf,
     /// Keep the nodes' data after a pass, too.
@@ -109,7 +110,7 @@ impl Run {
         }
     }
 
-    /// The SDKs whose workers are under load, with what runs them.
+    /// Returns the SDKs to run, each with its interpreter or binary.
     pub fn sdks(&self) -> Vec<(Language, &Path)> {
         let python = self.sdk.as_deref().map(|python| (Language::Python, python));
         let go = self.sdk_go.as_deref().map(|program| (Language::Go, program));

@@ -25,11 +25,11 @@ use crate::worker::Workers;
 use crate::workload::sdk::{self, Sdk};
 use crate::workload::{Context, Workload};
 
-/// After the load: what clients are at is finished or given up.
+/// Time that clients get to finish their current operations after the load ends.
 const FINISH: Duration = Duration::from_secs(60);
 const SAMPLE: Duration = Duration::from_millis(250);
 
-/// What the load and the faults left behind.
+/// The recorded results of the load and the faults.
 struct Outcome {
     history: History,
     faults: Vec<Fault>,
@@ -48,7 +48,7 @@ impl Outcome {
         self.faults.iter().map(excuse).collect()
     }
 
-    /// Writes what was read, for `jep check`: before the checkers, which may take long.
+    /// Saves the final reads for `jep check`. This happens before the checkers run, because they may take long.
     fn keep(&mut self, folder: &Path) -> anyhow::Result<()> {
         let outages = serde_json::json!(self.outages());
         self.history.finals.insert("outages".into(), outages);
@@ -168,7 +168,8 @@ async fn load(options: &Run, cluster: &Arc<Cluster>, folder: &Path) -> anyhow::R
         history.finals.insert(sdk.language().checker().into(), sdk.finish(folder).await?);
     }
     if broken.is_none() {
-        // A whole cluster answers; one that does not is a finding, and what was read until then says nothing.
+        // A healthy cluster must respond. If the final reads fail, that is a violation, and the partial reads are
+        // useless.
         let read = observe::everything(&context, &mut history).await;
         broken = read.err().map(|error| Broken::Everstep(format!("with everything healed: {error:#}")));
     }
@@ -189,7 +190,7 @@ async fn finish(clients: &mut JoinSet<()>) {
     }
 }
 
-/// Who leads what, over and over.
+/// Samples the leader of each shard periodically.
 async fn sample(cluster: Arc<Cluster>, recorder: Arc<Recorder>, stop: CancellationToken) -> Vec<Leaders> {
     let mut leaders = Vec::new();
     while !stop.is_cancelled() {
@@ -213,7 +214,7 @@ fn judge(
 ) -> (Summary, History, Vec<Leaders>) {
     let outages = outcome.outages();
     let Outcome { history, faults, leaders, shards, broken, revived, seconds, .. } = outcome;
-    // Without the reads after the end there is nothing to compare with.
+    // If the run was aborted, there are no final reads for the checkers to compare with.
     let mut checked = if broken.is_none() { checker::all(&history, &outages) } else { Vec::new() };
     checked.extend(revived);
     checked.push(processes(&broken, wrong, &log_lines));
@@ -245,7 +246,7 @@ fn judge(
     (summary, history, leaders)
 }
 
-/// Nodes that died by themselves, panicked, did not give up when they had to, or never became a cluster again.
+/// Reports nodes that exited unexpectedly, panicked or failed to fence themselves, and a cluster that never recovered.
 fn processes(broken: &Option<Broken>, wrong: Vec<(u64, String)>, log_lines: &[String]) -> Checked {
     let mut checked = Checked::new("processes");
     checked.compared = 1;
@@ -261,7 +262,7 @@ fn processes(broken: &Option<Broken>, wrong: Vec<(u64, String)>, log_lines: &[St
     checked
 }
 
-/// Why the run shows nothing, although nothing wrong was seen.
+/// Returns the reasons why a run without violations still proves nothing, such as a checker that compared nothing.
 fn empty(options: &Run, faults: &[Struck], checked: &[Checked]) -> Vec<String> {
     let mut reasons = Vec::new();
     if faults.is_empty() && !options.calm {
@@ -328,7 +329,7 @@ fn tell(summary: &Summary, folder: &Path) {
     println!("{}: {}", summary.verdict.word(), folder.join("report.html").display());
 }
 
-/// The checkers alone, on the files of a run.
+/// Runs only the checkers, on the files of a finished run.
 pub fn check_again(folder: &Path) -> anyhow::Result<Verdict> {
     let history = History::load(folder)?;
     let outages = history.finals.get("outages").cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Which shard a workflow lies in, so that a run can put load on each and tell how long each was silent.
+//! Maps workflow ids to shards, so that a run can load every shard and measure how long each was unavailable.
 
 use anyhow::{ensure, Context};
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
@@ -9,13 +9,13 @@ use crate::client::{self, NAMESPACE};
 use crate::cluster::Cluster;
 
 const SLOTS: u32 = 4096;
-/// From the first leaders to the last shard of a new cluster.
+/// Time that a new cluster may take to create all its shards after it has its first leaders.
 const PLACED: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
 pub struct Shards {
     namespace_id: String,
-    /// First slot, slots, shard.
+    /// Slot ranges as (first slot, number of slots, shard).
     ranges: Vec<(u32, u32, u32)>,
 }
 
@@ -45,7 +45,7 @@ impl Shards {
         owner.map_or(0, |range| range.2)
     }
 
-    /// A workflow id that begins like this and lies in the shard.
+    /// Returns a workflow id with this prefix that hashes to `shard`.
     pub fn id_in(&self, shard: u32, prefix: &str) -> String {
         let mut ids = (0_u32..).map(|n| format!("{prefix}-{n}"));
         ids.find(|id| self.shard_of(id) == shard).unwrap_or_else(|| prefix.to_owned())
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slot_is_the_servers() {
+    fn the_slot_hash_matches_the_server() {
         assert_eq!(["a", "order-1", "order-2", "ünï"].map(|id| slot_of("ns", id)), [4095, 401, 1976, 1217]);
     }
 

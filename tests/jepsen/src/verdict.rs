@@ -1,4 +1,4 @@
-//! What a run says in the end, and the exit code for it (semantics.md).
+//! The verdict of a run, and its exit code (semantics.md).
 
 use std::process::ExitCode;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 /// Something that Everstep must never do, found by a checker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The checker that found it.
+    /// The name of the checker that found the violation.
     pub checker: String,
-    /// What it is about: a workflow id, a shard.
+    /// The affected workflow id or shard.
     pub key: String,
     pub what: String,
-    /// The fewest operations that show it, one line each.
+    /// A minimal list of operations that show the violation, one per line.
     pub example: Vec<String>,
 }
 
@@ -22,11 +22,11 @@ impl Violation {
     }
 }
 
-/// What one checker looked at.
+/// The result of one checker.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Checked {
     pub checker: String,
-    /// How many things were compared; a checker that compared nothing shows nothing.
+    /// Number of things compared. A checker that compared nothing has proved nothing.
     pub compared: u64,
     pub violations: Vec<Violation>,
 }
@@ -47,12 +47,12 @@ pub enum Verdict {
     Pass,
     /// Everstep did what it must not do.
     Violation,
-    /// The run shows nothing, for these reasons: something of ours failed, or a fault hit no operation.
+    /// The run proves nothing, for these reasons: the harness failed, or a fault affected no operation.
     HarnessFailure(Vec<String>),
 }
 
 impl Verdict {
-    /// A violation counts even if the harness failed elsewhere: what was seen was seen.
+    /// Returns the verdict. An observed violation counts even if the harness also failed.
     pub fn of(violations: bool, failures: Vec<String>) -> Self {
         match (violations, failures.is_empty()) {
             (true, _) => Self::Violation,
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_violation_outweighs_a_failure_of_the_harness() {
+    fn a_violation_outweighs_a_harness_failure() {
         assert_eq!(Verdict::of(true, vec!["no fault hit anything".into()]), Verdict::Violation);
         assert_eq!(Verdict::of(false, Vec::new()), Verdict::Pass);
         assert_ne!(Verdict::of(false, vec!["x".into()]), Verdict::Pass);

@@ -20,7 +20,7 @@ pub struct Client {
     number: u64,
     settings: Arc<Settings>,
     random: Random,
-    /// The node that it is connected to.
+    /// The node that the client is connected to.
     at: u64,
     stream: Option<TcpStream>,
     calls: u64,
@@ -36,7 +36,7 @@ impl Client {
         Self { number, settings, random, at, stream: None, calls: 0 }
     }
 
-    /// Makes calls until all faults are repaired. Then a last call to every shard must succeed.
+    /// Makes requests until all faults are repaired. Then a last request to every shard must succeed.
     pub async fn run(mut self) -> turmoil::Result {
         while !record::with(|record| record.healed) {
             let pause = self.random.below(self.settings.pause.as_millis() as u64 + 1);
@@ -117,8 +117,8 @@ impl Client {
         }
     }
 
-    /// Makes one attempt. A missing reply counts as not done. Now and then the client gives up for good, but not after the faults are
-    /// repaired.
+    /// Makes one attempt, and treats a missing reply as "not done". While faults are active, the client sometimes
+    /// abandons the request.
     async fn attempt(&mut self, request: &Request) -> Option<Reply> {
         if self.random.percent(2) {
             let anywhere = 1 + self.random.below(self.settings.nodes);
@@ -129,7 +129,7 @@ impl Client {
         if let Ok(Ok(reply)) = answered {
             return Some(reply);
         }
-        // A late reply on this connection would be taken for the reply to the next call.
+        // Drops the connection, because a late reply would be mistaken for the reply to the next request.
         self.stream = None;
         let gives_up = self.random.percent(3) && !record::with(|record| record.healed);
         (!gives_up).then(Reply::default)

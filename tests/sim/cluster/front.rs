@@ -1,5 +1,5 @@
-//! Serves a node's clients in place of the gRPC API: stamps and proposes their operations, and reads like the server, with a read index
-//! that a quorum has confirmed.
+//! Serves a node's clients in place of the gRPC API. Like the server, it proposes their operations with a time and
+//! seed, and reads at a read index that a quorum has confirmed.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

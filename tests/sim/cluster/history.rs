@@ -1,4 +1,4 @@
-//! Calls of clients and their results, in the order in which they happened.
+//! Client requests and their results, in the order in which they happened.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ pub type Workflow = (u32, String);
 pub struct Call {
     pub workflow: Workflow,
     pub invoked: u64,
-    /// Moment of its acknowledgement, if any.
+    /// When the signal was acknowledged, if it was.
     pub answered: Option<u64>,
 }
 
@@ -22,11 +22,11 @@ pub struct Reading {
     pub known: usize,
 }
 
-/// The history of all calls. Moments are increasing numbers.
+/// The history of all client requests. Time is a logical counter.
 #[derive(Debug, Default)]
 pub struct History {
     moment: u64,
-    /// Signal calls, by the name of the signal.
+    /// Signal requests, by the name of the signal.
     pub calls: BTreeMap<String, Call>,
     /// The longest list of signals read from each workflow.
     pub longest: BTreeMap<Workflow, Vec<String>>,

@@ -1,5 +1,5 @@
-//! Simulates whole clusters with turmoil: the server's own Raft groups (`src/raft`), core and network code run on simulated connections,
-//! disks and clocks, in one process and one thread per seed. See ../README.md.
+//! Simulates whole clusters with turmoil: the server's own Raft groups (`src/raft`), state machine and network code run
+//! on simulated connections, disks and clocks, in one process and one thread per seed. See ../README.md.
 //!
 //! ```text
 //!   client ─► front ─► raft::Group ─► openraft ─► storage (simulated: in memory, crash-aware) ─► statemachine::apply

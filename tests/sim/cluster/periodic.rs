@@ -1,3 +1,3 @@
-//! Replaces `src/periodic.rs`, whose seconds count from the start of the process. A run must depend on its seed alone.
+//! Replaces `src/periodic.rs`, which counts seconds from the process's start. A run must depend on its seed alone.
 
 pub use tokio::time::sleep as wait;

@@ -23,7 +23,7 @@ static RECORD: LazyLock<Mutex<Record>> = LazyLock::new(Mutex::default);
 /// A command of the simulation to a node.
 #[derive(Debug, Clone, Copy)]
 pub enum Command {
-    /// Makes its clocks jump ahead, as after a pause of the process.
+    /// Makes the node's clocks jump ahead, as after a process pause.
     Leap(Duration),
     /// Transfers the leadership of a shard, if the node leads it.
     Transfer { shard: u32, to: u64 },
@@ -41,7 +41,7 @@ pub struct Record {
     pub commands: BTreeMap<u64, Vec<Command>>,
     /// True once the groups have their first voters.
     pub bootstrapped: bool,
-    /// True once all faults are repaired and clients finish their last calls.
+    /// True once all faults are repaired and clients finish their last requests.
     pub healed: bool,
     pub history: History,
     pub committed: Committed,

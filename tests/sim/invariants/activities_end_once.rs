@@ -61,7 +61,7 @@ pub fn check(run: &Subject<'_>) -> Checked {
         |id: &i64, life: &Life| !run.rows.is_open() && life.cancel_requested > last_task && !pending.contains(id);
     let unended: Vec<i64> =
         lives.iter().filter(|(id, life)| !life.ended && !unsaid(id, life)).map(|(id, _)| *id).collect();
-    // Buffered final events have already removed the row.
+    // An activity whose final event is still buffered has already lost its row.
     let known = unended.iter().filter(|id| pending.contains(id)).count() == pending.len();
     let all = unended.len() == pending.len() || !run.rows.buffered.is_empty();
     require(known && all, NAME, || {

@@ -1,5 +1,6 @@
-//! Once all messages are delivered, every signal, cancel request and child start of an open run has an answer, and no parent waits for a
-//! child that has closed. Nor does a schedule wait for the start of a workflow, or for one that has closed.
+//! Once all messages are delivered, nothing waits for another workflow in vain. Every signal, cancel request and child
+//! start of an open run has an outcome, and no parent waits for a closed child. No schedule waits for a workflow to
+//! start, or for a closed workflow.
 
 use statemachine::schedule::is_open;
 use statemachine::state::{Child, Run};
@@ -10,7 +11,7 @@ use crate::{require, Checked, World};
 
 const NAME: &str = "answered";
 
-/// Checks nothing while a run that is closing still refuses a message.
+/// Runs `check`, unless a message is still undelivered because a closing run refuses it.
 pub fn check_if_delivered(world: &World) -> Checked {
     for shard in &world.shards {
         let view = ShardView::read(&shard.kv)?;
@@ -21,7 +22,7 @@ pub fn check_if_delivered(world: &World) -> Checked {
     check(world)
 }
 
-/// Must be called when all messages are delivered.
+/// Checks that nothing waits for a message. Must be called only when all messages are delivered.
 pub fn check(world: &World) -> Checked {
     let views = world.shards.iter().map(|shard| ShardView::read(&shard.kv)).collect::<Checked<Vec<_>>>()?;
     let undelivered: usize = views.iter().map(|view| view.outbox.len()).sum();
@@ -48,7 +49,7 @@ pub fn check(world: &World) -> Checked {
     Ok(())
 }
 
-/// Returns true if a known fault of resets may have kept a child's end from its parent.
+/// Returns true if a known reset bug may have kept the parent from learning that its child has closed.
 fn is_cut_off(ledger: &Ledger, views: &[ShardView<'_>], parent: &Run, child: &Child) -> bool {
     let is_deleted = |run_id: &String| !views.iter().flat_map(|view| &view.runs).any(|run| run.run_id == *run_id);
     let mut bases = ledger.reset_bases.get(&parent.first_run_id).into_iter().flatten();

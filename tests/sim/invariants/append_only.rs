@@ -1,4 +1,4 @@
-//! A batch of history never changes.
+//! A stored batch of history events never changes.
 
 use statemachine::tables::RunKey;
 

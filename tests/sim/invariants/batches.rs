@@ -1,5 +1,5 @@
-//! A batch operation has its id, its request and, while it runs, a row that tells the leader. Every target that it has read is done,
-//! has failed, or is stored.
+//! A batch operation has an id row, a request row and, while it runs, a row by which the leader finds it. Every target
+//! that it has read is done, has failed, or is stored.
 
 use std::collections::BTreeMap;
 

@@ -25,7 +25,7 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     require(is_counted, NAME, || format!("{} rows of {written} bytes for {spent:?}: {proposal:?}", writes.len()))?;
 
     let most = budget.plus(SHARD_ROW);
-    // A quarantined workflow can be ended whatever that costs.
+    // Terminating or deleting a quarantined workflow may exceed the budget.
     if !spent.exceeds(most) || quarantine_ended_by(kv, proposal).is_some_and(|row| !row.releasing) {
         return Ok(());
     }
@@ -33,8 +33,8 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
     require(is_reject(&outcome.answer) || has_waiting_task || has_more(&outcome.answer), NAME, || what(most))?;
 
-    // A single step of the work is not interrupted, and may copy the op or a row several times. Recording the refusal has a part of a
-    // budget of its own.
+    // Allows some overshoot: a single step of work is not interrupted, and may copy the op or a row several times.
+    // Recording the refusal also gets part of a second budget.
     let largest = kv.rows.values().map(Vec::len).max().unwrap_or_default() + proposal.encoded_len();
     let most = budget.plus(budget).plus(Cost { steps: largest as u64 / 4, bytes: largest as u64 * 32 });
     require(!spent.exceeds(most), NAME, || what(most))

@@ -10,7 +10,7 @@ const NAME: &str = "buffered";
 
 pub fn check(run: &Subject<'_>) -> Checked {
     let held = &run.rows.buffered;
-    // Each event counts as in the format in which it arrived.
+    // An event's size is computed by the rules of the format in which it arrived.
     let bytes = |format| held.iter().map(|row| buffer::size(row, format)).sum::<i64>();
     let (bytes, counted) =
         (bytes(Format::OLDEST)..=bytes(Format::NEWEST), (run.row.buffered_events, run.row.buffered_bytes));

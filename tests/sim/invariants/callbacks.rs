@@ -1,4 +1,5 @@
-//! Completion callbacks wait while their run is open, and are scheduled when its chain ends. Exactly the scheduled ones have a ready row.
+//! Completion callbacks wait while their run is open, and are scheduled when the run's chain ends. A callback has a
+//! ready row exactly if it is scheduled.
 
 use std::collections::BTreeSet;
 

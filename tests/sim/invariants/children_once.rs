@@ -1,4 +1,4 @@
-//! An event of a parent starts at most one child, and the parent has that child's run id.
+//! Each child-start event of a parent starts at most one child, and the parent records that child's run id.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! A closed run has no deadlines, waiting tasks or pending operations. Those of its activities may be left to a cleanup.
+//! A closed run has no deadlines, waiting tasks or pending operations, except that its activities' deadlines and tasks
+//! may await a later cleanup.
 
 use statemachine::state::update::Stage;
 

@@ -1,4 +1,5 @@
-//! A workflow id has at most one current run, which is the open one if there is any, and its row agrees with that run.
+//! A workflow id has at most one current run. If a run is open, it is the current run, and the `Current` row agrees
+//! with it.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Every execution, task, activity, timer and callback has the deadline rows that it refers to, and there are no others. Parked ones
-//! count as rows.
+//! Every execution, task, activity, timer and callback has the deadline rows that it refers to, and no other deadline
+//! rows exist. Parked deadlines count too.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ const NAME: &str = "deadlines_owned";
 /// Kinds of the deadlines of a run's activities and timers.
 const OF_PENDING: [DeadlineKind; 3] = [DeadlineKind::ActivityTimeout, DeadlineKind::ActivityRetry, DeadlineKind::Timer];
 
-/// Kinds that no row refers to. They are due at once, or within a second.
+/// Deadline kinds that no other row refers to. Such deadlines are due at once, or within a second.
 const UNOWNED: [DeadlineKind; 5] = [
     DeadlineKind::Release,
     DeadlineKind::Dropped,
@@ -27,7 +27,7 @@ const UNOWNED: [DeadlineKind; 5] = [
     DeadlineKind::ResyncSchedule,
 ];
 
-/// Time after its latest entry at which the draft of a reset expires.
+/// How long a reset's draft is kept after the last entry that worked on it.
 const DRAFT_KEPT_FOR: i64 = 60 * SECOND;
 
 #[derive(Default)]

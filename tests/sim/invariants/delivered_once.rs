@@ -11,7 +11,7 @@ use statemachine::op::op::Kind;
 
 const NAME: &str = "delivered_once";
 
-/// Delivers the message with the given source shard and id.
+/// Delivers the outbox message with the given source shard and id.
 pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u64)) -> Checked<Answer> {
     let later = match &call.kind {
         Kind::Deliver(deliver) => deliver.later.iter().map(|later| (id.0, later.id)).collect(),
@@ -19,7 +19,7 @@ pub fn attempt(world: &mut World, random: &mut Random, call: &Call, id: (u32, u6
     };
     if later.iter().chain([&id]).all(|id| world.ledger.delivered.contains(id)) {
         let mut proposal = world.proposal(random, call);
-        // Waiting tasks start whatever becomes of the message.
+        // Without reservations, because waiting tasks would start even if the message has no effect.
         proposal.reservations.clear();
         let (_, writes) = world.shards[call.shard].apply(&proposal)?;
         let changed = doubled::changes(&world.shards[call.shard].kv, &writes);

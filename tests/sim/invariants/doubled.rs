@@ -22,7 +22,7 @@ const NAME: &str = "doubled";
 pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outcome) -> Checked {
     let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
     if matches!(kind, Some(Kind::Tick(_) | Kind::DropNamespace(_) | Kind::MakePostings(_))) {
-        return Ok(()); // A second one processes the next rows.
+        return Ok(()); // A second such op processes the next rows.
     }
     let budget = Cost::of_entry(&Limits::from_proposal(proposal.limits.as_ref()));
     let has_budget = world.shards[shard].format().has(Rule::EntryBudget);
@@ -46,8 +46,8 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
     }
     let mut expected = first.answer.clone();
     expected.reserved.clear();
-    // Leaders propose the first four themselves, and ignore their answers or read the rows again. A deleted workflow cannot be found a
-    // second time.
+    // These ops may get a different answer the second time. Leaders propose the first four kinds themselves, and ignore
+    // the answer or read the rows again. A deleted workflow is not found a second time.
     let is_unheard = matches!(
         kind,
         Some(
@@ -58,7 +58,8 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
                 | Kind::DeleteWorkflow(_)
         )
     );
-    // Nor can a quarantine that held only an id, which a termination ends without closing a run.
+    // The answer also differs if the op terminated a quarantined id that had no run: the quarantine is gone the second
+    // time.
     let was_only_an_id = budget::quarantine_ended_by(&world.shards[shard].kv, proposal)
         .is_some_and(|row| row.releasing)
         && !is_reject(&first.answer)
@@ -86,7 +87,7 @@ fn has_closed_at_start(outcome: &Outcome) -> bool {
     outcome.effects.iter().any(closes)
 }
 
-/// Returns the keys of changed rows, except the records of earlier calls and the count of writes.
+/// Returns the keys of the changed rows, ignoring request deduplication records and the write counter.
 pub fn changes(kv: &MemoryKv, writes: &Writes) -> Vec<Vec<u8>> {
     let is_change = |(key, value): &(&Vec<u8>, &Option<Vec<u8>>)| {
         let before = kv.rows.get(*key);

@@ -8,7 +8,8 @@ use crate::{require, Checked};
 
 pub fn check(run: &Subject<'_>, kv: &MemoryKv) -> Checked {
     let Err(what) = fold::check_run(kv, run.row) else { return Ok(()) };
-    // The core compares with `==`, for which a state with NaN differs from itself. Its message shows both states.
+    // The state machine compares with `==`, so a state that contains NaN differs from itself. Compare the two states
+    // printed in its error message instead.
     let shown: Vec<_> = what.lines().rev().collect();
     let is_same = matches!(shown[..], [stored, "and stored is", folded, ..] if stored == folded);
     require(is_same, "folded", || what.clone())

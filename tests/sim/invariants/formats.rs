@@ -1,4 +1,5 @@
-//! A shard never returns to an older format, and accepts no op and has no table that an older program of its format does not know.
+//! A shard never returns to an older format. It accepts no op and has no table that the oldest binary supporting its
+//! format would not know.
 
 use statemachine::tables::Table;
 use statemachine::{Format, Rule};
@@ -34,7 +35,7 @@ pub fn check_order(before: Format, after: Format) -> Checked {
 }
 
 pub fn check_accepted(op: OpName, format: Format) -> Checked {
-    // The sender's format decides whether there is such a message, and the core accepts it in any.
+    // The sender's format decides whether this message is sent. The receiving shard accepts it in every format.
     let is_asked = op == OpName::AskChild;
     require(op.is_in(format) || is_asked, NAME, || format!("{op:?} was accepted in {format:?}"))
 }

@@ -1,4 +1,5 @@
-//! The invariants, one per file. Those of a run are checked only if its row has changed since the last check.
+//! The invariants, one per file. A workflow run's invariants are checked only if its row has changed since the last
+//! check.
 
 pub mod activities_end_once;
 pub mod activity_ids;
@@ -95,7 +96,7 @@ const OF_SHARDS: &[fn(&ShardView<'_>) -> Checked] = &[
     visible_rows::check,
 ];
 
-/// Checks everything.
+/// Checks all invariants on all shards.
 pub fn check_all(world: &mut World, random: &mut Random) -> Checked {
     for shard in &mut world.shards {
         shard.catch_up(random)?;

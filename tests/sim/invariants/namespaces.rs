@@ -1,4 +1,5 @@
-//! Every namespace is found by its name, and by no other. Settings of queues belong to a namespace.
+//! Every namespace is found by its own name and by no other name. All task queue settings belong to an existing
+//! namespace.
 
 use statemachine::tables::{self, Table};
 use statemachine::MemoryKv;

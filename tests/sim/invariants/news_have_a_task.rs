@@ -1,4 +1,4 @@
-//! A run with events that its workflow does not know yet has a workflow task, so no run is stuck.
+//! A run with events that its worker has not seen yet has a workflow task, so no run is stuck.
 
 use proto::temporal::api::enums::v1::EventType as T;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -45,7 +45,8 @@ pub fn check(run: &Subject<'_>) -> Checked {
     let heard = run.events.iter().rposition(|event| event.event_type == T::WorkflowTaskCompleted as i32);
     let news = run.events.iter().skip(heard.map_or(0, |at| at + 1)).find(|event| is_news(event));
     require(news.is_none(), "news_have_a_task", || format!("{}: no task for {news:?}", run.name()))?;
-    // An update that a reset has admitted is news by its event.
+    // An admitted update needs a workflow task. Updates that a reset has admitted are skipped here, because they have
+    // an event, which is checked above.
     let admitted =
         run.rows.updates.iter().find(|update| update.stage() == Stage::Admitted && update.admitted_event_id == 0);
     require(admitted.is_none(), "news_have_a_task", || format!("{}: no task for {admitted:?}", run.name()))

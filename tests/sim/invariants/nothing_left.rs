@@ -1,10 +1,10 @@
-//! After the retention of the last execution, a data shard has only rows about itself.
+//! Once the last execution's retention has passed, a data shard holds only its own metadata.
 
 use statemachine::tables::Table;
 
 use crate::{Checked, Violation, World};
 
-/// Tables about the shard itself.
+/// Tables with a shard's own metadata.
 const OWN: [Table; 5] =
     [Table::ShardTime, Table::Inbox, Table::NamespaceHere, Table::PostingsMade, Table::RefusedEntry];
 /// Tables that keep a row of counters, whose key is only the table.

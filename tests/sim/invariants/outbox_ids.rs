@@ -1,4 +1,4 @@
-//! Every outbox id has been assigned, and the inbox has no ids below its floor.
+//! Every outbox id is within the range assigned so far, and the inbox stores no ids below its floor.
 
 use crate::view::ShardView;
 use crate::{require, Checked};

@@ -1,4 +1,4 @@
-//! The run's row has the right numbers of pending rows.
+//! The pending counts in a run's row match the run's actual pending rows.
 
 use super::Subject;
 use crate::{require, Checked};

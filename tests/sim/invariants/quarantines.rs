@@ -1,5 +1,5 @@
-//! A refused entry changes no execution, and nothing changes a quarantined workflow but an op that ends it. Parked rows belong to a
-//! quarantine, and a release that is under way has a deadline that continues it.
+//! A refused entry changes no execution, and a quarantined workflow changes only by an op that ends it. Every parked
+//! row belongs to a quarantine, and an unfinished release has a deadline that continues it.
 
 use statemachine::op::op::Kind;
 use statemachine::quarantine::{Subject, SubjectKind};
@@ -46,7 +46,7 @@ pub fn check_entry(kv: &MemoryKv, kind: &Kind, outcome: &Outcome, writes: &Write
         if matches!(kind, Kind::Release(release) if release.subject.as_ref() == Some(&subject)) {
             continue;
         }
-        // Standalone activities have the same effect.
+        // Standalone activities emit the same Effect as workflow runs.
         let key = RunKey::new(namespace_id, workflow_id, run_id).map(|key| key.in_table(Table::Run).done());
         require(key.is_none_or(|key| !writes.contains_key(&key)), NAME, || format!("{kind:?} has changed {row:?}"))?;
     }

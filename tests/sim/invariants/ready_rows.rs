@@ -12,7 +12,7 @@ use crate::{require, Checked};
 
 const NAME: &str = "ready_rows";
 
-/// Run, kind, scheduled event, stamp, queue.
+/// A waiting task: run, task type, scheduled event id, stamp and queue name.
 type Waiting = (RunKey, TaskType, i64, u64, String);
 
 /// The run or the standalone execution of an activity.

@@ -1,5 +1,6 @@
-//! The new run of a reset begins with the kept events of its base. Unless the request excludes signals, it has those of the base and of
-//! the runs that the base has continued as. It also has those that the request adds.
+//! A reset's new run begins with the kept events of the base run. Unless the request excludes signals, the new run also
+//! has the signals of the base run and of its continue-as-new successors. It always has the signals that the request
+//! adds.
 
 use prost::Message;
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status};
@@ -27,12 +28,12 @@ pub struct Attempt<'c> {
     /// The open run of another chain, which the reset terminates.
     other: Option<Box<Run>>,
     has_draft: bool,
-    /// Set if the attempt would cause a known fault.
+    /// Set if the reset would trigger a known bug.
     pub is_avoided: bool,
 }
 
 impl<'c> Attempt<'c> {
-    /// Returns `None` unless the call resets a run that exists.
+    /// Returns `None` unless the request resets a run that exists.
     pub fn of(world: &World, call: &'c Call) -> Checked<Option<Self>> {
         let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request) }) = &call.kind
         else {
@@ -73,7 +74,8 @@ impl<'c> Attempt<'c> {
         Ok(())
     }
 
-    /// Remembers the chains whose parents or children `answered` may find waiting.
+    /// Records the chains that a known bug may cut off from their parents or children, so that the `answered` invariant
+    /// tolerates them.
     fn note_known_faults(self, world: &mut World) {
         let (format, ledger) = (world.oldest_format(), &mut world.ledger);
         if KnownFault::DeletedBaseLosesChild.is_in(format) {
@@ -101,7 +103,7 @@ fn splits_activity(events: &[HistoryEvent], finish: i64) -> bool {
     events.iter().filter(|event| event.event_id < finish).map(open).sum::<i64>() > 0
 }
 
-/// Compares the kept events. From now on, `signals_once` looks for the signals.
+/// Compares the new run's kept events with the base run's, and registers its signals for `signals_once` to check.
 fn check_history(world: &mut World, new: &Target, base: &Run, request: &ResetWorkflowExecutionRequest) -> Checked {
     let history = |run_id: &str| {
         let target = Target { run_id: run_id.into(), ..Target::of_run(world, base) };

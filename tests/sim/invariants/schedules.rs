@@ -1,5 +1,5 @@
-//! A schedule has its id and stays within its limits. At most one workflow runs that others must not overlap, and a schedule with work
-//! either has a deadline or waits for a report, so none is stuck.
+//! Every schedule has an id row and stays within its limits. At most one of its non-overlapping workflows runs at a
+//! time. A schedule with work left has a deadline or waits for a workflow's report, so no schedule is stuck.
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@ use crate::{require, Checked};
 
 const NAME: &str = "signals_once";
 
-/// Beginning of the names of signals from workflows.
+/// Name prefix of the signals that workflows send.
 pub const EXTERNAL: &str = "external";
 
 pub fn name(event: &HistoryEvent) -> Option<&str> {
@@ -22,7 +22,7 @@ pub fn name(event: &HistoryEvent) -> Option<&str> {
     }
 }
 
-/// Remembers the signal of a call that is repeated after other calls.
+/// Remembers the signal of a request that is repeated after other requests.
 pub fn note_repeated(ledger: &mut Ledger, kind: &Kind) {
     if let Kind::SignalWorkflow(op) = kind {
         ledger.repeated_signals.extend(op.request.as_ref().map(|request| request.signal_name.clone()));
@@ -37,7 +37,8 @@ pub fn check(run: &Subject<'_>, ledger: &Ledger) -> Checked {
     for name in run.events.iter().chain(held_back).filter_map(name) {
         *found.entry(name).or_default() += 1;
     }
-    // A call or a message that is repeated much later may reach a second run of the chain, and a reset takes over the signals of both.
+    // A signal may appear twice after a reset: a very late retry may reach a second run of the chain, and the reset
+    // reapplies the signals of both runs.
     let is_merged = |name: &str| {
         run.row.kept_event_id != 0 && (name.starts_with(EXTERNAL) || ledger.repeated_signals.contains(name))
     };

@@ -1,4 +1,4 @@
-//! Only the running attempt of a task may be answered: tokens of earlier attempts and of answered ones are refused.
+//! Only a task's running attempt may be completed. Tokens of earlier or already completed attempts are refused.
 
 use statemachine::op::{Answer, TaskRef};
 use statemachine::tables::{self, RunKey};

@@ -1,5 +1,5 @@
-//! A standalone activity has all its rows, and a deleted one only its ids. An id has at most one open run, which is its latest. A closed
-//! run has an outcome, and only its removal remains to be done.
+//! A standalone activity has all its rows, and a deleted activity keeps only its id rows. An activity id has at most
+//! one open run, which is its latest run. A closed run has an outcome, and no pending work except its removal.
 
 use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
 

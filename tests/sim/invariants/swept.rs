@@ -1,4 +1,5 @@
-//! After the last page of a sweep, a shard has no execution of a deleted namespace, or every closed run has the new retention.
+//! After a sweep's last page, a shard has no execution left in a deleted namespace. After a retention change, every
+//! closed run has the new retention.
 
 use statemachine::state::Sweep;
 use statemachine::tables::List;

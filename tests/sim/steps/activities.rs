@@ -21,7 +21,7 @@ fn take(world: &mut World, random: &mut Random) -> Option<Held> {
     world.workers.activity_tasks.remove(at)
 }
 
-/// Makes the op of one kind of answer.
+/// A function that builds one kind of activity response op.
 type Answering = fn(&mut Draw<'_>, Option<TaskRef>) -> Kind;
 
 fn completion(draw: &mut Draw<'_>, task: Option<TaskRef>) -> Kind {

@@ -1,6 +1,7 @@
 //! Clients, which start and stop batch operations, and leaders, which advance them.
 //!
-//! The leaders only make up targets and results. The op for a target is that of a single call, which other steps generate.
+//! The simulated leaders invent targets and results without touching any workflow. A real leader proposes an ordinary
+//! op for each target, and other steps already generate those ops.
 
 use proto::everstep::batch::v1::{self as batch, op::Kind, Advance, Beginning, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::*;
@@ -87,7 +88,7 @@ pub fn advance(world: &mut World, random: &mut Random) -> Checked {
     advance_job(world, random, &target)
 }
 
-/// Proposes the next turn of a job. While the world winds down, it is the last one.
+/// Proposes a batch job's next turn. While the world winds down, that turn finishes the job.
 pub fn advance_job(world: &mut World, random: &mut Random, target: &Target) -> Checked {
     let Some((key, job)) = stored(world, target)? else { return Ok(()) };
     let mut begun = sound(tables::batch_targets(target.rows(world), key))?;
@@ -106,7 +107,7 @@ pub fn advance_job(world: &mut World, random: &mut Random, target: &Target) -> C
         namespace_id: job.namespace_id.clone(),
         job_id: job.job_id.clone(),
         run_id: job.run_id.clone(),
-        // At times a leader has been replaced, and does not know it yet.
+        // Sometimes uses an old turn number, like a deposed leader that does not know it yet.
         turn: job.turn.saturating_sub(u64::from(!ends && draw.percent(10))),
         beginning: (job.turn == 0).then(|| Beginning { total: draw.count(9), until: draw.world.now }),
         results,

@@ -1,4 +1,4 @@
-//! Leaders, which report what became of the requests of completion callbacks.
+//! Leaders, which report the results of completion callback requests.
 
 use statemachine::op::{op::Kind, SettleCallback};
 use statemachine::tables::{self, CallbackKey};

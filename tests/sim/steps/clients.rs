@@ -129,7 +129,8 @@ pub fn signal_with_start(world: &mut World, random: &mut Random) -> Checked {
     Ok(())
 }
 
-/// Returns in most cases nothing, or else the id of the first run of the target's chain, or of no chain.
+/// Returns a value for `first_execution_run_id`: usually empty, otherwise the target chain's first run id or an unknown
+/// id.
 fn first_run_id(world: &World, random: &mut Random, target: &Target) -> Checked<String> {
     Ok(match random.below(12) {
         0 | 1 => target.run(world)?.map(|run| run.row.first_run_id).unwrap_or_default(),

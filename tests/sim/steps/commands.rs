@@ -16,7 +16,7 @@ use crate::invariants::signals_once;
 use crate::values::Draw;
 use crate::{sound, Checked};
 
-/// The commands that do not close a run, each as often as it should be drawn.
+/// The command types that do not close a run. Types listed several times are drawn more often.
 const USUAL: [Type; 14] = [
     Type::ScheduleActivityTask,
     Type::ScheduleActivityTask,
@@ -162,7 +162,7 @@ fn unchecked_id(draw: &mut Draw<'_>) -> String {
     draw.unchecked(id)
 }
 
-/// Returns an id that is not in use in most cases. One that is fails the task.
+/// Returns an id that is usually unused. An id that is in use makes the workflow task fail.
 fn free_id(draw: &mut Draw<'_>) -> String {
     if draw.percent(50) {
         draw.fresh("id")
@@ -218,7 +218,7 @@ fn namespace(draw: &mut Draw<'_>) -> String {
 #[expect(deprecated, reason = "the namespace field is still sent")]
 fn start_child(draw: &mut Draw<'_>) -> StartChildWorkflowExecutionCommandAttributes {
     let workflow_id = draw.workflow_id();
-    // Half of the children have ids of their own, which are seldom in use.
+    // Half of the children get a separate workflow id, which is seldom in use.
     let workflow_id = if draw.percent(50) { workflow_id } else { format!("c{}", draw.random.below(6)) };
     let cron = draw.maybe(8, Draw::cron).unwrap_or_default();
     StartChildWorkflowExecutionCommandAttributes {
@@ -244,7 +244,7 @@ fn start_child(draw: &mut Draw<'_>) -> StartChildWorkflowExecutionCommandAttribu
     }
 }
 
-/// Returns another workflow: a child, or any, which may be the worker's own.
+/// Returns the target of a signal or cancel request: a child, or any workflow, possibly the sender itself.
 fn other(draw: &mut Draw<'_>, pending: &Pending) -> WorkflowExecution {
     let (workflow_id, run_id) = match draw.random.pick(&pending.children).filter(|_| draw.percent(40)) {
         Some(child) => (child.workflow_id.clone(), draw.maybe(50, |_| child.run_id.clone())),

@@ -18,8 +18,8 @@ pub fn deliver(world: &mut World, random: &mut Random) -> Checked {
     deliver_from(world, random, shard).map(drop)
 }
 
-/// Number of the following messages that come along if they have the same target. The leader learns only of the first, as if the
-/// answer to the batch were lost.
+/// Maximum further messages delivered in the same batch if they have the same target. The leader learns only of the
+/// first delivery, as if the batch's answer were lost.
 const BATCH_MAX: usize = 4;
 
 /// Delivers one message of a shard to its target. Returns true if it was applied there, or no longer needs to be.

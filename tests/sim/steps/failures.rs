@@ -1,4 +1,5 @@
-//! Entries that fail on every replica, operators who release what they were about, and shards that lose messages and ask again.
+//! Entries that fail on every replica, operators who release the resulting quarantines, and shards that lose messages
+//! and resync.
 
 use std::cell::RefCell;
 
@@ -36,8 +37,8 @@ pub fn refusal(world: &World, random: &mut Random, call: &Call, proposal: &Propo
     })
 }
 
-/// Returns true if the call must not fail or exceed its budget: it is a sweep, and one has failed before. After a second failure, sweeps
-/// leave their subject out for good, and its rows would stay.
+/// Returns true if the op must neither fail nor exceed its budget, because it is a sweep and a sweep has failed before.
+/// After a second failure, sweeps skip their subject permanently, and its rows would remain at the end.
 pub fn is_spared(world: &World, call: &Call) -> Checked<bool> {
     let is_sweep = matches!(call.kind, Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_));
     let has_failed = |rows: Vec<statemachine::quarantine::Quarantine>| rows.iter().any(|row| row.failed_sweeps > 0);
@@ -73,7 +74,8 @@ pub fn lose_message(world: &mut World, random: &mut Random) -> Checked {
     world.call(random, shard, Kind::AckOutbox(AckOutbox { ids: vec![row.id] })).map(drop)
 }
 
-/// Makes all shards ask again, as `cluster recover` does. One node leads them all then, so all know the cluster's format.
+/// Resyncs all shards, as `cluster recover` does. One node then leads all shards, so all leaders know the cluster's
+/// format.
 pub fn resync(world: &mut World, random: &mut Random) -> Checked {
     for shard in world.data_shards() {
         world.shards[shard].leader_format = world.format();

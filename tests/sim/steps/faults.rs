@@ -13,7 +13,7 @@ use crate::known_faults::KnownFault;
 use crate::world::SYSTEM;
 use crate::{Checked, Random, World};
 
-/// Repeats a recent call, as a client that has not received the answer.
+/// Repeats a recent request, like a client that never received the response.
 pub fn repeat(world: &mut World, random: &mut Random) -> Checked {
     let at = random.index(world.recent.len());
     let Some(call) = world.recent.get(at).cloned() else { return Ok(()) };
@@ -24,7 +24,7 @@ pub fn repeat(world: &mut World, random: &mut Random) -> Checked {
     world.attempt(random, &call).map(drop)
 }
 
-/// Proposes an unfinished call again, as its node does.
+/// Proposes an unfinished request again, as its node does.
 pub fn go_on(world: &mut World, random: &mut Random) -> Checked {
     let Some(call) = world.unfinished.pop_front() else { return Ok(()) };
     signals_once::note_repeated(&mut world.ledger, &call.kind);
@@ -81,7 +81,7 @@ pub fn reopen(world: &mut World, random: &mut Random) -> Checked {
     world.recover(shard)
 }
 
-/// Makes another replica the leader, with a clock of its own and what its node knows of the cluster's format.
+/// Makes another replica the leader. The new leader has its own clock and its own view of the cluster's format.
 pub fn elect(world: &mut World, random: &mut Random) -> Checked {
     let shard = random.index(world.shards.len());
     world.shards[shard].elect(random)?;

@@ -1,5 +1,5 @@
-//! Upgrades: the cluster switches to a newer format, the leaders of data shards learn of it one by one, and they index the rows from
-//! before the index of lists.
+//! Upgrades: the cluster switches to a newer format, data shard leaders learn of it one by one, and they index the
+//! visibility rows that predate the list index.
 
 use statemachine::op::{answer, op::Kind, MakePostings, SwitchFormat};
 use statemachine::{tables, Format, Rule};
@@ -16,7 +16,7 @@ pub fn upgrade(world: &mut World, random: &mut Random) -> Checked {
     switch(world, random, format.copied().unwrap_or(now))
 }
 
-/// Switches the cluster to the format that it has, as a new leader of the system shard may.
+/// Proposes a switch to the current format, as a new system shard leader may do.
 pub fn confirm(world: &mut World, random: &mut Random) -> Checked {
     switch(world, random, world.format())
 }
@@ -35,7 +35,7 @@ pub fn learn(world: &mut World, random: &mut Random) -> Checked {
     Ok(())
 }
 
-/// Returns the format that a new leader knows, which may be older than that of the last one.
+/// Returns the format that a new leader knows, which may be older than the previous leader's.
 pub fn of_new_leader(world: &World, random: &mut Random) -> Format {
     let had = world.settings.first_format..=world.format();
     let had: Vec<_> = Format::ALL.into_iter().filter(|format| had.contains(format)).collect();

@@ -40,7 +40,7 @@ fn node(node_id: u64) -> Node {
     Node { node_id, peer_address: format!("nœud-{node_id}.invalid:7234"), ..Default::default() }
 }
 
-/// Returns the id of a node's data directory, or rarely of another one.
+/// Returns the incarnation id of a node's data directory, or rarely a different id.
 fn incarnation(random: &mut Random) -> Bytes {
     random.one_of(["first", "first", "first", "first", "second", ""]).into()
 }

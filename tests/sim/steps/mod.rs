@@ -32,10 +32,10 @@ pub struct Step {
     pub entropy: u64,
 }
 
-/// Kinds of steps that a world has together, or lacks together.
+/// A group of step kinds that a world enables or disables together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Theme {
-    /// Every world needs these.
+    /// Steps that every world has.
     Vital,
     Clients,
     Endings,
@@ -60,7 +60,7 @@ macro_rules! kinds {
         pub const STEP_KINDS: &[StepKind] = &[$(StepKind::$kind),*];
 
         impl StepKind {
-            /// Returns its relative frequency, which the seed may change.
+            /// Returns this step kind's relative frequency, which the seed may change.
             pub fn weight(self) -> u64 {
                 match self { $(Self::$kind => $weight),* }
             }
@@ -76,7 +76,7 @@ macro_rules! kinds {
             world.step = Some(step.kind);
             match step.kind {
                 $(StepKind::$kind => {
-                    // The API refuses calls that the cluster's format does not have.
+                    // The API refuses requests that the cluster's format does not support.
                     $(if !world.format().has(Rule::$rule) { return Ok(()); })?
                     $run(world, random)
                 })*
@@ -155,7 +155,7 @@ kinds! {
     PreferLeader 1 Members => members::prefer,
     RecoverCluster 1 Members => members::recover,
     RestoreCluster 1 Members => members::restore,
-    // Never drawn: a trial puts it into the middle of its steps.
+    // Never drawn at random: a trial inserts the upgrade in the middle of its steps.
     Upgrade 0 Members => formats::upgrade,
     ConfirmFormat 1 Members => formats::confirm,
     LearnFormat 6 Vital => formats::learn,

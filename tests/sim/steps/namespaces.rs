@@ -20,14 +20,14 @@ use crate::{sound, Checked, Random, World};
 /// Names of namespaces that no client uses.
 const SPARE_NAMES: [&str; 3] = ["spare", "réserve 語", SYSTEM_NAME];
 
-/// Makes a call to the system shard.
+/// Makes a request to the system shard.
 fn call(world: &mut World, random: &mut Random, make: impl FnOnce(&mut Draw<'_>) -> Kind) -> Checked {
     let namespace = world.namespace(random);
     let kind = make(&mut Draw::new(world, random, &namespace, ""));
     world.call(random, SYSTEM, kind).map(drop)
 }
 
-/// Returns the name of a namespace that clients use in `chance` percent of the cases.
+/// Returns a namespace name. In `chance` percent of the cases, it is a namespace that clients use.
 fn name(draw: &mut Draw<'_>, chance: u64) -> String {
     match draw.percent(chance) {
         true => draw.namespace.name.clone(),
@@ -40,7 +40,7 @@ pub fn registration(world: &World, name: &str) -> RegisterNamespaceRequest {
     RegisterNamespaceRequest { namespace: name.into(), workflow_execution_retention_period, ..Default::default() }
 }
 
-/// Makes the API read the namespaces of clients again. One that was deleted is registered anew.
+/// Refreshes the API's cache of the clients' namespaces, and registers any deleted namespace again.
 pub fn refresh(world: &mut World, random: &mut Random) -> Checked {
     for name in world.settings.namespaces.clone() {
         let row = sound(tables::namespace_by_name(&world.shards[SYSTEM].kv, &name))?;
@@ -99,7 +99,7 @@ pub fn update(world: &mut World, random: &mut Random) -> Checked {
         };
         Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request) })
     };
-    // Even a refused call counts: it may be accepted when it is repeated.
+    // Even a refused request counts, because a later retry may be accepted.
     call(world, random, make)?;
     world.ledger.retention_max = world.ledger.retention_max.max(nanos_or_zero(retention.as_ref()));
     Ok(())

@@ -11,7 +11,7 @@ use crate::{sound, Checked, Random, World};
 /// Number of workflows that an operator looks at to find one that fits a command.
 const LOOKS_MAX: usize = 6;
 
-/// Returns a workflow that `fits` if it finds one, or else any.
+/// Returns a workflow for which `fits` is true, or any workflow if none is found.
 fn look_for(world: &World, random: &mut Random, fits: impl Fn(&statemachine::state::Run) -> bool) -> Checked<Target> {
     for _ in 1..LOOKS_MAX {
         let target = workflow(world, random)?;

@@ -47,7 +47,7 @@ fn request(draw: &mut Draw<'_>, target: &Target, events: &[HistoryEvent]) -> Res
         matches!(event.event_type(), EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted)
     };
     let points: Vec<i64> = events.iter().filter(is_in_task).map(|event| event.event_id + 1).collect();
-    // Later points more often: they keep children, timers and activities.
+    // Prefers later reset points, because they keep children, timers and activities.
     let point = draw.random.pick(&points).max(draw.random.pick(&points)).copied().filter(|_| draw.percent(90));
     let (exclusions, operations) = (draw.random.one_of([0, 0, 1, 2]), draw.random.one_of([0, 0, 1, 3]));
     ResetWorkflowExecutionRequest {

@@ -20,7 +20,7 @@ use crate::values::{texts, Draw};
 use crate::world::is_reject;
 use crate::{sound, Checked, Random, World};
 
-/// Length of the time that a schedule adds to the ids of its workflows.
+/// Length of the timestamp suffix that a schedule appends to its workflow ids.
 const TIME_BYTES: usize = "-2026-01-01T00:00:00Z".len();
 
 fn call(world: &mut World, random: &mut Random, target: &Target, kind: Kind) -> Checked<Answer> {
@@ -32,7 +32,7 @@ fn stored(world: &World, target: &Target) -> Checked<Option<schedule::Schedule>>
 }
 
 pub fn create(world: &mut World, random: &mut Random) -> Checked {
-    // Few schedules, or their workflows would be all that happens.
+    // Uses only two schedule ids. Otherwise scheduled workflows would crowd out everything else.
     let id = world.settings.workflow_ids[random.index(2)].clone();
     let target = Target { id, ..Target::by_name(world, random) };
     let draw = &mut target.values(world, random);

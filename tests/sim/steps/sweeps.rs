@@ -10,7 +10,8 @@ use crate::invariants::swept;
 use crate::world::SYSTEM;
 use crate::{sound, Checked, Random, World};
 
-/// The next page of a sweep. It goes on to the end of its shard even if a later sweep has replaced it.
+/// The position of a sweep's next page. The sweep continues to the end of its shard even if a later sweep has replaced
+/// it.
 #[derive(Debug, Clone)]
 pub struct Cursor {
     namespace_id: String,
@@ -49,7 +50,7 @@ pub fn page(world: &mut World, random: &mut Random) -> Checked<bool> {
     Ok(true)
 }
 
-/// Returns the beginning of a shard that a sweep has not finished.
+/// Returns a cursor at the start of a shard that a sweep has not finished.
 fn begin(world: &World, random: &mut Random) -> Checked<Option<Cursor>> {
     let rows = sound(tables::namespaces(&world.shards[SYSTEM].kv, None, usize::MAX))?;
     let pending: Vec<_> = rows.into_iter().filter_map(|row| Some((row.id, row.sweep?))).collect();

@@ -24,18 +24,18 @@ pub fn poll(world: &mut World, random: &mut Random) -> Checked {
     poll_queue(world, random, TaskType::Workflow).map(drop)
 }
 
-/// Hands a ready task that a leader knows to a worker. Returns false if no leader knows one.
+/// Hands a worker one of the ready tasks in a leader's memory. Returns false if no leader has any.
 pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -> Checked<bool> {
     let busy: Vec<_> = world.data_shards().filter(|shard| !world.leaders[*shard].tasks(task_type).is_empty()).collect();
     let Some(&shard) = random.pick(&busy) else { return Ok(false) };
     let tasks = world.leaders[shard].tasks(task_type);
-    // In most cases the first in the queue; at times another one, as if several pollers raced.
+    // Usually takes the first task in the queue, and sometimes another task, as if several pollers raced.
     let at = if random.percent(70) { 0 } else { random.index(tasks.len()) };
     let Some((key, task)) = tasks.iter().nth(at).map(|(key, task)| (key.clone(), task.clone())) else {
         return Ok(false);
     };
     if is_sticky(&task) && !world.winding_down && random.percent(15) {
-        // Its worker has gone.
+        // The sticky queue's worker has gone.
         return world.call(random, shard, Kind::UnqueueTask(UnqueueTask { task: Some(task) })).map(|_| true);
     }
     let namespace = world.namespaces.by_id(&task.namespace_id);
@@ -79,7 +79,7 @@ pub fn complete(world: &mut World, random: &mut Random) -> Checked {
 #[expect(deprecated, reason = "SDKs still send checksums and version stamps")]
 fn completion(draw: &mut Draw<'_>, held: &Held) -> Checked<RespondWorkflowTaskCompletedRequest> {
     let (commands, messages) = commands::of_task(draw, &held.task)?;
-    // Another task while the activities run, which may cancel them.
+    // Sometimes forces another workflow task while the activities run, so that the workflow can cancel them.
     let has_activities = commands.iter().any(|command| command.command_type() == CommandType::ScheduleActivityTask);
     let sticky = draw.random.one_of(["sticky-A", "sticky-B"]);
     let build = draw.random.one_of(["build-1", "build-2"]);
@@ -164,7 +164,7 @@ pub fn lose(world: &mut World, random: &mut Random) -> Checked {
     Ok(())
 }
 
-/// Returns a task whose poller has disconnected before receiving it.
+/// Puts a task back in its queue because its poller disconnected before receiving it.
 pub fn give_back(world: &mut World, random: &mut Random) -> Checked {
     let held = match random.percent(50) {
         true => take(world, random),

@@ -40,7 +40,7 @@ fn bodies(draw: &mut Draw<'_>, update: &Update) -> Vec<(&'static str, Any)> {
         (Stage::Admitted, 3..=5) if is_known => vec![acceptance(draw, update), response(draw, update)],
         (Stage::Admitted, 6..=7) if is_known => vec![acceptance(draw, update)],
         (Stage::Accepted, 0..=5) => vec![response(draw, update)],
-        // A correct worker never does the rest.
+        // The remaining cases are mistakes that a correct worker never makes.
         (Stage::Completed, 0) => vec![response(draw, update)],
         (_, 0..=4) if draw.is_wrong() => vec![acceptance(draw, update)],
         _ if draw.is_wrong() => vec![response(draw, update), rejection(draw)],
@@ -48,7 +48,7 @@ fn bodies(draw: &mut Draw<'_>, update: &Update) -> Vec<(&'static str, Any)> {
     }
 }
 
-/// Returns the body, or a wrong one.
+/// Returns the message body, or occasionally an invalid body.
 fn damaged(draw: &mut Draw<'_>, body: Any) -> Option<Any> {
     if !draw.is_wrong() {
         return Some(body);

@@ -1,5 +1,8 @@
-//! The orderly end of every run. Nothing is lost or fails any more, quarantines end, schedules stop, and workers finish their tasks. Then everything that is still
-//! open is ended and its retention passes, or all namespaces are deleted. After that, nothing may be left of any execution.
+//! The orderly end of every simulation run, which checks that no rows leak.
+//!
+//! First all faults stop, quarantines are released, schedules stop, and workers finish their tasks. Then every open
+//! execution is terminated and its retention passes, or all namespaces are deleted. After that, no row of any execution
+//! may be left.
 
 use proto::everstep::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1::{RespondWorkflowTaskCompletedRequest, UpdateScheduleRequest};
@@ -21,11 +24,12 @@ use crate::{invariants, require, sound, Checked, Random, World};
 
 /// Maximum rounds until nothing changes any more. A chain of child workflows needs several.
 const ROUNDS_MAX: usize = 60;
-/// Maximum ops in a row of one kind of work, such as the pages of sweeps.
+/// Maximum consecutive ops for one kind of work, such as a sweep's pages.
 const OPS_MAX: usize = 20_000;
-/// Time after which nothing is left of what has ended. A schedule is kept for a week after its last action.
+/// Time after which every closed execution must be gone. A schedule is kept for a week after its last action.
 const KEPT_MAX: i64 = 8 * DAY;
-/// Maximum actions that a schedule may still have to start. One with more is deleted instead.
+/// Maximum buffered actions that a schedule may still start during the wind-down. A schedule with more is deleted
+/// instead.
 const WAITING_MAX: usize = 8;
 
 pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
@@ -90,7 +94,7 @@ fn target(world: &World, namespace_id: &str, id: &str, run_id: &str) -> Target {
     Target { namespace: world.namespaces.by_id(namespace_id), id: id.into(), run_id: run_id.into() }
 }
 
-/// Leaves no schedule with further times. Those that are kept still start the actions that wait, and expire later.
+/// Stops or deletes every schedule. A schedule that is kept still starts its buffered actions, and expires later.
 fn stop_schedules(world: &mut World, random: &mut Random) -> Checked {
     let rows = gather(world, |view| view.schedules.values().filter(|row| row.delete_time == 0).cloned().collect())?;
     for Schedule { namespace, schedule_id, schedule, backfills, waiting, next_due, .. } in rows {
@@ -103,7 +107,7 @@ fn stop_schedules(world: &mut World, random: &mut Random) -> Checked {
         let mut schedule = schedule.unwrap_or_default();
         (schedule.spec, schedule.state) = (None, None);
         schedule.policies.get_or_insert_default().pause_on_failure = false;
-        // The API might refuse the old attributes by now.
+        // The API might refuse the schedule's old search attributes by now.
         if let Some(workflow) = crate::api::started_workflow(&mut schedule) {
             workflow.search_attributes = None;
         }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 const SEEDS: u64 = 8;
 
-/// Returns the path of the simulation program, which cargo builds together with the tests, but not for `--test`.
+/// Returns the path of the simulation binary. Cargo builds it together with the tests, but not with `--test`.
 fn program() -> PathBuf {
     let here = std::env::current_exe().expect("this test binary");
     let program = here.ancestors().nth(2).expect("a target directory").join("examples/cluster");

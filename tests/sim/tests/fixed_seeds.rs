@@ -1,4 +1,4 @@
-//! Runs the simulation of the core with a few fixed seeds as a part of `cargo test`. `scripts/sim` runs more.
+//! Runs the simulation of the state machine with a few fixed seeds as a part of `cargo test`. `scripts/sim` runs more.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,8 @@ use sim::coverage::Coverage;
 use sim::{Trial, Verdict};
 
 const SEEDS: std::ops::Range<u64> = 1..37;
-/// End of the seeds that follow while a rare op is still missing. Any change of the core or of a step gives other runs.
+/// Upper bound of the extra seeds that run while a rare op is still uncovered. Any change to the state machine or to a
+/// step changes what a seed reaches.
 const SEED_MAX: u64 = 150;
 const STEPS: usize = 2000;
 

@@ -1,5 +1,5 @@
-//! Folds histories recorded from a real Temporal server (tests/golden/expected) into the core's state, and compares that state with
-//! Temporal's Describe response at the same length of the history.
+//! Folds histories recorded from a real Temporal server (tests/golden/expected) into the state machine's state, and
+//! compares that state with Temporal's Describe response at the same length of the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +15,7 @@ use statemachine::tables::{self, RunKey};
 use statemachine::testing::fold;
 use statemachine::MemoryKv;
 
-/// Families of scenarios that the core supports. Others contain events that it does not know yet.
+/// Families of scenarios that the state machine supports. Others contain events that it does not know yet.
 const FAMILIES: [&str; 7] = ["activity", "chain", "child", "task", "timer", "update", "workflow"];
 const NAMESPACE: &str = "aaaaaaaa-0000-4000-8000-000000000001";
 
@@ -93,7 +93,7 @@ fn restored_message(message: &MessageDescriptor, value: &Value, at: &str) -> Val
         let field = message.get_field_by_name(name).unwrap_or_else(|| panic!("{} has no {name}", message.full_name()));
         let is_any = matches!(field.kind(), Kind::Message(inner) if inner.full_name() == "google.protobuf.Any");
         if is_any {
-            continue; // The recording does not distinguish the fields of its type. The core needs none of them.
+            continue; // The recording omits the fields of this type. The state machine needs none of them.
         }
         let restored = match (field.is_map(), field.is_list(), value) {
             (true, _, Value::Object(items)) => {
@@ -197,7 +197,7 @@ fn compare(describe: &Value, run: &Folded) -> Vec<(&'static str, String, String)
 }
 
 #[test]
-fn recorded_histories_fold_into_what_describe_said() {
+fn folded_histories_match_the_recorded_describe_responses() {
     let pool = DescriptorPool::decode(proto::PUBLIC_DESCRIPTORS).expect("generated descriptors");
     let (mut histories_folded, mut descriptions) = (0, 0);
     let mut wrong = Vec::new();

@@ -97,7 +97,7 @@ impl Draw<'_> {
                 _ => json(self.random.one_of(WRONG)),
             };
         }
-        // Odd more often than other values: few calls have attributes.
+        // Search attributes are odd more often than other values, because few requests have any.
         if !(0..4).any(|_| self.is_odd()) {
             return json(self.random.pick(plain(kind)).copied().unwrap_or_default());
         }

@@ -1,8 +1,8 @@
-//! Values for the fields of requests and commands.
+//! Generates values for the fields of requests and commands.
 //!
-//! Most values are plain, so that workflows get somewhere. A world's settings say how often one is *odd* (empty, not ASCII, at a
-//! limit, an unknown number of an enum) and how often it is *wrong* (beyond a limit, negative, malformed). Wrong values are mostly
-//! refused, by `api` or by the core.
+//! Most values are plain, so that workflows make progress. A world's settings say how often a value is *odd* (empty,
+//! not ASCII, at a limit, an unknown enum number) and how often it is *wrong* (beyond a limit, negative, malformed).
+//! `api` or the state machine refuses most wrong values.
 
 mod attributes;
 mod options;
@@ -18,17 +18,17 @@ use statemachine::Format;
 use crate::known_faults::KnownFault;
 use crate::{Random, World};
 
-/// A source of values for one call. Its methods are in the files of this folder.
+/// A source of values for one request. Its methods are in the files of this folder.
 pub struct Draw<'d> {
     pub world: &'d World,
     pub random: &'d mut Random,
     pub namespace: &'d NamespaceMetadata,
-    /// The oldest format by which the call may be applied.
+    /// The oldest format by which the request may be applied.
     format: Format,
 }
 
 impl<'d> Draw<'d> {
-    /// Draws for a call about the workflow, schedule, batch operation or activity with this id.
+    /// Draws for a request about the workflow, schedule, batch operation or activity with this id.
     pub fn new(world: &'d World, random: &'d mut Random, namespace: &'d NamespaceMetadata, id: &str) -> Self {
         let format = world.shards[world.shard_of(&namespace.id, id)].format();
         Self { world, random, namespace, format }
@@ -48,7 +48,7 @@ impl<'d> Draw<'d> {
         !self.world.winding_down && self.random.below(1000) < self.world.settings.wrong
     }
 
-    /// Returns true if the call must not cause this fault.
+    /// Returns true if the request must not trigger this known bug.
     pub fn avoids(&self, fault: KnownFault) -> bool {
         fault.is_in(self.format)
     }
@@ -58,12 +58,12 @@ impl<'d> Draw<'d> {
         self.percent(chance).then(|| value(self))
     }
 
-    /// Draws a value for a field that only odd calls have.
+    /// Draws a value for a field that is normally absent. The field is set only as an odd value.
     pub fn rarely<T>(&mut self, value: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.is_odd().then(|| value(self))
     }
 
-    /// Draws a value for a field that only wrong calls lack.
+    /// Draws a value for a required field. The field is omitted only as a wrong value.
     pub fn required<T>(&mut self, value: impl FnOnce(&mut Self) -> T) -> Option<T> {
         (!self.is_wrong()).then(|| value(self))
     }

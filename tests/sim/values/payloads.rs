@@ -12,7 +12,7 @@ use statemachine::time::SECOND;
 use super::Draw;
 use crate::known_faults::KnownFault;
 
-/// Size from which payloads at the limit are rarer than other odd values, because they take long.
+/// Size limits from here on are tested less often than other odd values, because large payloads are slow.
 const LARGE_BYTES: usize = 64 << 10;
 
 pub fn json(text: impl Into<Bytes>) -> Payload {

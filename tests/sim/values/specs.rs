@@ -7,7 +7,8 @@ use statemachine::time::{duration, DAY, HOUR, MINUTE, SECOND};
 use super::Draw;
 use crate::known_faults::KnownFault;
 
-/// Zones with summer time, with half an hour of it, with a skipped day, and with an offset that once had seconds.
+/// Time zones, including zones with daylight saving time, a half-hour shift, a skipped day, and a historic offset with
+/// seconds.
 const ZONES: [&str; 6] = ["UTC", "Local", "Europe/Berlin", "Australia/Lord_Howe", "Pacific/Apia", "Africa/Monrovia"];
 
 const CRON_STRINGS: [&str; 6] =
@@ -108,7 +109,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns a calendar to exclude. Every plain specification has times that it leaves.
+    /// Returns a calendar to exclude. It never excludes all times of a plain schedule spec.
     fn exclusion(&mut self) -> StructuredCalendarSpec {
         let always = every_minute(range(0, 59, 1));
         match self.random.below(4) {

@@ -9,13 +9,14 @@ use crate::api::ID_BYTES_MAX;
 use crate::known_faults::KnownFault;
 use crate::Random;
 
-/// Length of a text that does not fit a length of 16 bits.
+/// A string length that overflows a 16-bit length prefix.
 pub const HUGE_BYTES: usize = 70_000;
 
 /// Letters of one to four bytes.
 const LETTERS: [char; 4] = ['x', 'é', '語', '🦀'];
 
-/// Returns a text of exactly `bytes` bytes that begins with `head`. Its letters are so wide that most cuts split one.
+/// Returns a string of exactly `bytes` bytes that begins with `head`. It has multi-byte characters, so that truncating
+/// it usually splits a character.
 pub fn filled(random: &mut Random, head: &str, bytes: usize) -> String {
     let (letter, room) = (random.one_of(LETTERS), bytes.saturating_sub(head.len()));
     let (count, rest) = (room / letter.len_utf8(), room % letter.len_utf8());
@@ -30,7 +31,7 @@ pub fn odd_id(random: &mut Random, plain: &str, bytes_max: usize) -> String {
     }
 }
 
-/// Returns `count` different ids. `odd` of 100 are odd, and some of those begin with another id of the list.
+/// Returns `count` distinct ids, of which `odd` percent are odd. Some odd ids have another id of the list as a prefix.
 pub fn pool(random: &mut Random, head: &str, count: usize, odd: u64) -> Vec<String> {
     let mut ids: Vec<String> = Vec::new();
     for number in 0..count {
@@ -51,7 +52,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns a name that no other call has.
+    /// Returns a name that no other request has.
     pub fn fresh(&mut self, what: &str) -> String {
         let plain = self.world.fresh(what);
         self.name(&plain)
@@ -78,7 +79,7 @@ impl Draw<'_> {
         self.short_text(plain)
     }
 
-    /// Returns an id for a command, which no API has checked: `id`, or a wrong one.
+    /// Returns `id`, or occasionally an invalid id, for use in a command. The API does not validate commands.
     pub fn unchecked(&mut self, id: String) -> String {
         if !self.is_wrong() {
             return id;
@@ -119,7 +120,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns a queue that only the core checks.
+    /// Returns a queue that only the state machine checks.
     pub fn unchecked_queue(&mut self) -> Option<TaskQueue> {
         let mut queue = self.required(Self::queue)?;
         queue.name = match self.is_wrong() {

@@ -26,7 +26,8 @@ const ODD_DURATIONS: [(i64, i32); 9] = [
 const WRONG_DURATIONS: [(i64, i32); 6] =
     [(0, -1), (-1, 0), (1, -1), (-1, i32::MAX), (-SECONDS_MAX, 0), (i64::MIN, i32::MIN)];
 
-/// The epoch, the ends of 64 bits of nanoseconds, of protobuf's years 1 to 9999 and of the wire format, and the last year of calendars.
+/// Extreme timestamps: the epoch, the limits of 64-bit nanoseconds, of protobuf's years 1 to 9999 and of the wire
+/// format, and the last year that calendars support.
 const ODD_TIMES: [(i64, i32); 10] = [
     (0, 0),
     (-1, 999_999_999),

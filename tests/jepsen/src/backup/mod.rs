@@ -1,4 +1,4 @@
-//! A continuous backup in a faulty store, and new clusters that are made from it after the run.
+//! Tests continuous backup: the nodes write to a faulty store, and new clusters are restored from it after the run.
 
 mod revive;
 mod store;

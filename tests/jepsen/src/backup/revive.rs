@@ -1,5 +1,6 @@
-//! After a run: makes new clusters of one node, from random moments of the backup and from the data of a member. Each must have what
-//! the cluster had then, and finish its workflows and new ones.
+//! Creates single-node clusters after a run, by restoring random points in time from the backup and by recovering a
+//! member's data directory. Each new cluster must have what the original had at that time, and must finish both old and
+//! new workflows.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +23,7 @@ use crate::verdict::Checked;
 use crate::worker::{Workers, DONE};
 use crate::workload::{Context, Session, Tasks, Workload};
 
-/// Moments that are tried for one restore: the store may have damaged what they need.
+/// Maximum points in time to try for one restore, since the faulty store may have damaged the objects they need.
 const TRIES_MAX: usize = 10;
 
 /// Restores `count` moments, and then recovers node 1.
@@ -87,7 +88,7 @@ async fn restore(plan: &Plan, store: &Store, folder: &Path, random: &mut StdRng)
     bail!("none of {TRIES_MAX} moments can be restored")
 }
 
-/// Turns the data of the stopped node 1 into a cluster of its own, which has everything.
+/// Recovers the stopped node 1 as a single-node cluster, which must have all the data.
 async fn recover(plan: &Plan, cluster: &Cluster, folder: &Path) -> anyhow::Result<i64> {
     let copied =
         Command::new("cp").arg("-aT").arg(plan.folder.join("node-1/data")).arg(cluster.data(1)).status().await?;
@@ -100,7 +101,7 @@ async fn recover(plan: &Plan, cluster: &Cluster, folder: &Path) -> anyhow::Resul
 async fn finish(cluster: &Arc<Cluster>, folder: &Path, original: &History, seed: u64) -> anyhow::Result<History> {
     cluster.start_all().await?;
     let context = Context::new(cluster.clone(), Recorder::create(folder)?, Shards::of(cluster).await?, seed, 1.0);
-    // The run of a start that was never answered was not read.
+    // If a start request never got a response, its run was not read from the original cluster.
     let starts = original.ops.iter().filter(|op| op.f == "start").map(|op| (op.key.as_str(), op.workload.as_str()));
     let workloads: BTreeMap<&str, &str> =
         starts.chain(original.runs.iter().map(|run| (run.key.as_str(), run.workload.as_str()))).collect();

@@ -1,4 +1,4 @@
-//! The folder of the backup. Now and then it cannot be reached, loses an object, or damages one.
+//! The backup store: a folder that now and then becomes unreachable, loses an object, or damages an object.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,13 +10,13 @@ use rustix::fs::{renameat_with, RenameFlags, CWD};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Returns the section of a node's configuration.
+/// Returns the backup section of a node's configuration.
 pub fn settings(folder: &Path) -> String {
     let storage = Store::path(folder);
     format!("[backup]\nstorage = \"{}\"\nlog_every = \"1s\"\nsnapshot_every = \"10s\"\n", storage.display())
 }
 
-/// What was done to the store.
+/// A record of the faults injected into the backup store.
 #[derive(Debug, Default)]
 pub struct Store {
     pub outages: usize,
@@ -29,7 +29,7 @@ impl Store {
         folder.join("backup")
     }
 
-    /// Makes faults until `stop`.
+    /// Injects faults into the backup store until `stop` is cancelled.
     pub async fn disturb(folder: PathBuf, seed: u64, stop: CancellationToken) -> anyhow::Result<Self> {
         let (mut store, mut random) = (Self::default(), StdRng::seed_from_u64(seed));
         while stop.run_until_cancelled(sleep(Duration::from_secs(random.random_range(4..12)))).await.is_some() {
@@ -53,7 +53,7 @@ impl Store {
     }
 }
 
-/// Puts a file in the place of a folder for a while, so that every call below it fails.
+/// Replaces a folder with a file for a while, so that every access to a path inside it fails.
 async fn outage(folder: &Path, aside: &Path, time: Duration) -> anyhow::Result<()> {
     let exchange = || renameat_with(CWD, folder, CWD, aside, RenameFlags::EXCHANGE);
     fs_err::write(aside, [])?;

@@ -1,5 +1,5 @@
-//! What accounts gave is what accounts got: every transfer that an account has taken goes to the other account
-//! once, in the order in which it came, and nothing comes from nowhere.
+//! Checks transfers between account workflows: every transfer that an account accepted reaches the other account
+//! exactly once and in order, and no account is credited without a transfer.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::verdict::Checked;
 
 pub fn check(history: &History) -> Checked {
     let mut checked = Checked::new("accounts");
-    // Transfer id → times given, times sent, times got.
+    // By transfer id: how often a client requested the transfer, the source sent it, and the target received it.
     let mut transfers: BTreeMap<&str, [u32; 3]> = BTreeMap::new();
     let mut order: BTreeMap<(&str, &str), [Vec<&str>; 2]> = BTreeMap::new();
     let givers = givers(history);
@@ -60,7 +60,7 @@ fn same_ids(a: &[&str], b: &[&str]) -> bool {
     sorted(a) == sorted(b)
 }
 
-/// The account that each transfer was given to.
+/// Returns the source account of each transfer.
 fn givers(history: &History) -> BTreeMap<&str, &str> {
     let gives = |event: &&Event| event.text("name") == "transfer";
     let mut givers = BTreeMap::new();
@@ -72,7 +72,7 @@ fn givers(history: &History) -> BTreeMap<&str, &str> {
     givers
 }
 
-/// A signal to another workflow is answered once: it was delivered, or it could not be.
+/// Checks that each signal to another workflow has exactly one outcome: delivered or failed.
 fn every_signal_is_answered(checked: &mut Checked, run: &Run) {
     let mut answers: BTreeMap<i64, u32> = BTreeMap::new();
     for event in &run.events {
@@ -89,7 +89,7 @@ fn every_signal_is_answered(checked: &mut Checked, run: &Run) {
     }
     for sent in run.events.iter().filter(|event| event.kind == "SignalExternalWorkflowExecutionInitiated") {
         let times = answers.get(&sent.id).copied().unwrap_or_default();
-        // An account may complete before the answer of its last signal.
+        // An account workflow may complete before its last signal has an outcome.
         if times > 1 || (times == 0 && run.status == "Running") {
             checked.violation(&run.key, format!("the signal of event {} was answered {times} times", sent.id));
         }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn transfers_delivered_once_and_in_order_pass() {
         let given = [transfer("1"), sent("1"), transfer("2"), sent("2")];
         assert_eq!(violations(&given, &[credit("1"), credit("2")]), 0);
     }

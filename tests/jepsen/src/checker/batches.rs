@@ -1,4 +1,4 @@
-//! A batch operation signals each of its targets once, and tells their number.
+//! Checks that a batch operation signals each target exactly once, and reports the right number of targets.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use crate::checker::testing::{done, history, run};
 
-    /// Violations of a batch operation with these results, whose targets got so many signals.
+    /// Checks a batch operation with this state and reported count, whose targets received these numbers of signals.
     fn violations(state: &str, done_targets: usize, signals: &[usize]) -> usize {
         let output = json!({ "state": state, "done": done_targets, "failed": 0 });
         let mut result = done("batches", "result", 9, Value::Null, output);

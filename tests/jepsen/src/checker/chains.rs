@@ -1,4 +1,4 @@
-//! A chain of runs has no fork and no end before its end: each run but the last leads to one next run.
+//! Checks that a continue-as-new chain neither forks nor ends early: every run but the last has exactly one successor.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_has_one_end_and_no_fork() {
+    fn a_chain_neither_forks_nor_ends_early() {
         let next = "ContinuedAsNew";
         assert_eq!(violations(&[next, next, next, "Completed"]), 0);
         assert_eq!(violations(&[next, next, next]), 1);

@@ -1,4 +1,5 @@
-//! Every child that was asked for started once or could not be, ended once, and exists exactly if its parent says so.
+//! Checks that every requested child workflow either failed to start or started once and ended once, and that a child
+//! exists exactly if its parent's history says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_starts_once_ends_once_and_is_there() {
+    fn a_child_starts_once_ends_once_and_exists() {
         let (started, completed) = ("ChildWorkflowExecutionStarted", "ChildWorkflowExecutionCompleted");
         assert_eq!(violations(&[started, completed], true), 0);
         assert_eq!(violations(&[started], true), 1);

@@ -1,4 +1,5 @@
-//! A run closes once and with its last event, what workers had to finish is finished, and no workflow task failed.
+//! Checks that a run closes once, with its last event, that every run that had to finish did, and that no workflow task
+//! failed.
 
 use crate::history::{History, Run};
 use crate::verdict::Checked;
@@ -25,7 +26,8 @@ pub fn check(history: &History) -> Checked {
             checked.violation(&run.key, format!("run {} never ends; its last event is {last}", run.run_id));
         }
         for failed in run.events.iter().filter(|event| event.kind == "WorkflowTaskFailed") {
-            // A completion that had not seen a signal is refused like this, and the task comes again.
+            // This failure is normal: a workflow tried to complete without having seen a new signal, so its task is
+            // retried.
             if failed.text("cause") != "WORKFLOW_TASK_FAILED_CAUSE_UNHANDLED_COMMAND" {
                 checked.violation(&run.key, format!("a workflow task failed: {}", failed.text("cause")));
             }
@@ -38,7 +40,7 @@ fn is_close(kind: &str) -> bool {
     kind.strip_prefix("WorkflowExecution").is_some_and(|how| CLOSES.contains(&how))
 }
 
-/// Whether the run ends by itself, or was told to and that was acknowledged.
+/// Returns true if the run must have closed: it ends by itself, or a signal telling it to end was acknowledged.
 fn must_end(run: &Run) -> bool {
     let told = run.events.iter().any(|event| event.kind == "WorkflowExecutionSignaled" && event.text("name") == "done");
     match run.workload.as_str() {
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn one_close_and_nothing_after_it() {
+    fn a_run_closes_once_with_its_last_event() {
         let started = ("WorkflowExecutionStarted", Value::Null);
         let completed = ("WorkflowExecutionCompleted", Value::Null);
         let terminated = ("WorkflowExecutionTerminated", Value::Null);

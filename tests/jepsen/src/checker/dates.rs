@@ -1,21 +1,22 @@
-//! A shard's time is the real one, whatever the clocks of single nodes show: an acknowledged signal is dated between its
-//! sending and its acknowledgement, and no event is dated later than it was read.
+//! Checks that event times follow real time, even when single nodes have wrong clocks. An acknowledged signal's time
+//! must lie between its sending and its acknowledgement, and no event's time may be later than the moment it was read.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Event, History, Nanos, Run, Sleep};
 use crate::verdict::Checked;
 
-/// A clock that jumps by up to a second is followed.
+/// How far an event's time may be ahead of real time, in ns. A shard follows clock jumps of up to a second.
 const AHEAD: i64 = 2_000_000_000;
-/// Under a leader whose clock is behind, a shard's time goes a little slower until the clocks were compared.
+/// How far an event's time may be behind real time, in ns. Under a leader whose clock is behind, a shard's time runs a
+/// little slow until the nodes have compared clocks.
 const BEHIND: i64 = 5_000_000_000;
 
-/// After a sleep of its machines a cluster keeps the time from before it for so long at most: a jump of the clocks is followed
-/// once it has lasted.
+/// How long a cluster may keep its old time after all its machines wake from sleep. Nodes follow a clock jump only once
+/// it has persisted.
 const WAKING: Nanos = 10_000_000_000;
 
-/// From the first try of each number to its acknowledgement.
+/// By workflow id and signal number: the times of the signal's first attempt and of its acknowledgement.
 type Sent<'a> = BTreeMap<(&'a str, i64), (Nanos, Nanos)>;
 
 pub fn check(history: &History) -> Checked {
@@ -50,7 +51,7 @@ fn sleeps(history: &History) -> Vec<Sleep> {
     serde_json::from_value(sleeps).unwrap_or_default()
 }
 
-/// Earliest date that a cluster may give to what it got at `moment`.
+/// Returns the earliest time that the cluster may assign to a request received at `moment`.
 fn before_waking(moment: Nanos, sleeps: &[Sleep]) -> Nanos {
     let waking = sleeps.iter().find(|sleep| (sleep.woke..sleep.woke + WAKING).contains(&moment));
     waking.map_or(moment, |sleep| moment - sleep.nanos)
@@ -84,7 +85,8 @@ mod tests {
 
     const SECOND: i64 = 1_000_000_000;
 
-    /// What is told of a number sent and acknowledged in the first second after 1000, dated at `time`; read at 1060.
+    /// Returns the violations for a signal with event time `time` (in seconds) that was sent and acknowledged within
+    /// second 1000, and read at second 1060.
     fn told(time: i64) -> Vec<String> {
         let op = done("signals", "number", 0, json!({ "n": 1 }), Value::Null);
         let mut run = run(
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn event_times_within_the_tolerance_pass() {
         assert_eq!((told(1000), told(1002), told(995)), (vec![], vec![], vec![]));
     }
 
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_from_before_a_sleep_may_last_for_seconds_after_it() {
+    fn event_times_may_lag_for_seconds_after_a_sleep() {
         let hour = 3_600_000_000_000;
         let sleeps = [Sleep { woke: 2 * hour, nanos: hour }];
         assert_eq!(before_waking(2 * hour + 1, &sleeps), hour + 1);
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_client_sent_is_dated_before_it_was_read() {
+    fn other_events_must_be_dated_before_the_final_read() {
         let mut history = history(Vec::new(), vec![run("timers", "Running", &[("TimerFired", Value::Null)])]);
         history.finals.insert("epoch".into(), json!(0));
         history.finals.insert("read".into(), json!(0));

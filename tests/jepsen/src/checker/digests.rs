@@ -1,5 +1,5 @@
-//! Replicas that have applied the same entries hold the same rows, and with everything whole and at rest all voters
-//! have applied the same entries. Digests and voters are of `observe::digests`.
+//! Checks that replicas at the same applied index have the same rows, and that all voters reach the same index once the
+//! cluster is healthy and idle. `observe::digests` collects the data.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Every run that is there is in every node's list, once and with its status, and no run that nobody asked for; the
-//! count is the list's length.
+//! Checks visibility: every node lists every run exactly once with the right status, lists no run that nobody started,
+//! and returns a count equal to the list's length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub fn check(history: &History) -> Checked {
     checked
 }
 
-/// Listed runs that were not read, though no start is left of which nobody knows what became of it.
+/// Reports listed runs that the harness does not know, unless a start with an unknown outcome can explain them.
 fn from_nowhere(checked: &mut Checked, history: &History, node: &str, listed: &Value) {
     let read: BTreeSet<&str> = history.runs.iter().map(|run| run.run_id.as_str()).collect();
     let of_starts = |ok: bool| {
@@ -52,9 +52,10 @@ fn from_nowhere(checked: &mut Checked, history: &History, node: &str, listed: &V
     let (answered, unanswered) = (of_starts(true), of_starts(false));
     for run in listed["runs"].as_array().into_iter().flatten() {
         let (run, key) = (run[0].as_str().unwrap_or_default(), run[2].as_str().unwrap_or_default());
-        // Children and the runs of a chain are led to by the run that was started.
+        // Child workflows and later runs of a chain are attributed to the workflow that a client started.
         let asked = key.split(".child-").next().unwrap_or_default();
-        // A try that comes once its chain has ended starts the chain again: it is compared with the newest run only.
+        // A start request is deduplicated against the newest run only, so a retry that arrives after its chain has
+        // ended starts the chain again.
         let again = continued.contains(asked) || !answered.contains(asked);
         let unknown = unanswered.contains(asked) && again;
         if !read.contains(run) && !unknown {
@@ -63,7 +64,7 @@ fn from_nowhere(checked: &mut Checked, history: &History, node: &str, listed: &V
     }
 }
 
-/// `WORKFLOW_EXECUTION_STATUS_TIMED_OUT` is `TimedOut`.
+/// Compares two spellings of a status, such as `WORKFLOW_EXECUTION_STATUS_TIMED_OUT` and `TimedOut`.
 fn is(listed: &str, status: &str) -> bool {
     listed.trim_start_matches("WORKFLOW_EXECUTION_STATUS_").replace('_', "").eq_ignore_ascii_case(status)
 }
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_nobody_asked_for_is_found() {
+    fn a_listed_run_that_nobody_started_is_found() {
         let ended = "WORKFLOW_EXECUTION_STATUS_COMPLETED";
         let violations = |starts: &[Outcome], key: &str| {
             let start = |&outcome: &Outcome| Op { f: "start".into(), ..op(1, 2, outcome) };
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_try_may_start_a_chain_again() {
+    fn a_late_retry_may_start_a_chain_again() {
         let listed = |runs: &[&str]| {
             let runs: Vec<Value> = runs.iter().map(|run| json!([run, "CONTINUED_AS_NEW", "k"])).collect();
             json!({ "1": { "count": runs.len(), "runs": runs } })

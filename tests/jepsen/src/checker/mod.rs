@@ -1,7 +1,10 @@
-//! What must hold, one property per file. A checker sees the clients' operations and what was read after the end, and
-//! never talks to anybody: `jep check FOLDER` runs them again on the files of a run.
+//! The checkers, one property per file.
 //!
-//! Every checker counts what it compared: one that compared nothing has shown nothing.
+//! A checker is a pure function of the recorded client operations and of the final reads from the healed cluster. It
+//! does no I/O, so `jep check FOLDER` can run all checkers again on the files of a finished run.
+//!
+//! Every checker counts the things it compared. A checker that compared nothing has proved nothing, and the run is then
+//! a harness failure instead of a pass.
 
 mod accounts;
 mod batches;
@@ -30,7 +33,7 @@ use crate::history::History;
 use crate::verdict::Checked;
 use crate::workload::sdk::Language;
 
-/// From the beginning of each fault until the cluster was whole again, in nanoseconds since the epoch.
+/// The time from each fault's start until the cluster was healthy again, in nanoseconds since the epoch.
 pub type Outages = Vec<(i64, i64)>;
 
 pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {

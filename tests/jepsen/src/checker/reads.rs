@@ -1,12 +1,13 @@
-//! A history is contiguous and only ever grows: what any node showed at any time is a prefix of what is there in
-//! the end, a later read shows no less than an earlier one, and a read shows what was acknowledged before it began.
+//! Checks that workflow histories have no gaps and only grow, and that reads are never stale. Every history that a node
+//! returned is a prefix of the final history, a later read returns no less than an earlier read, and a read includes
+//! everything acknowledged before it began.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Event, History, Nanos, Op, Run};
 use crate::verdict::Checked;
 
-/// Start and first workflow task stand before the first signal of a workflow that nobody works on.
+/// Number of events before the first signal in a workflow without a worker: the start and the first workflow task.
 const BEFORE_SIGNALS: i64 = 2;
 
 pub fn check(history: &History) -> Checked {
@@ -21,12 +22,12 @@ pub fn check(history: &History) -> Checked {
     for run in history.runs_of("signals") {
         if let Some(ops) = keys.get(run.key.as_str()) {
             let (mut seen, mut acknowledged) = (Floor::default(), Floor::default());
-            // Reads in order of invocation, against everything that completed before.
+            // Checks each read, in invocation order, against all operations that completed before the read began.
             let mut ends: Vec<&Op> = ops.clone();
             ends.sort_by_key(|op| op.complete);
             let mut ended = ends.into_iter().peekable();
             for op in ops.iter().filter(|op| op.f == "history" || op.f == "describe") {
-                // The first page of a long history says nothing of its length.
+                // The first page of a long history does not reveal the history's length.
                 if op.f == "history" && op.output["whole"] != true {
                     continue;
                 }
@@ -47,7 +48,7 @@ pub fn check(history: &History) -> Checked {
     checked
 }
 
-/// The least number of events that a read must show, and since when.
+/// The minimum number of events that a read must return, and the time since which that minimum holds.
 #[derive(Default)]
 struct Floor {
     events: i64,
@@ -66,7 +67,8 @@ fn one_read(checked: &mut Checked, run: &Run, op: &Op, seen: &Floor, acknowledge
     checked.compared += 1;
     let events = op.number("events");
     for (floor, what) in [(seen, "an earlier read had shown"), (acknowledged, "acknowledged signals need")] {
-        // A signal that was never acknowledged may be missing, so the floor is what was acknowledged, not its number.
+        // An unacknowledged signal may be missing from the history, so a signal's number implies an event count only if
+        // the history has no such gap.
         if events < floor.events && (what.starts_with("an") || all_acknowledged(run, floor.events)) {
             let since = floor.since as f64 / 1e9;
             checked.violation(
@@ -85,7 +87,8 @@ fn one_read(checked: &mut Checked, run: &Run, op: &Op, seen: &Floor, acknowledge
     }
 }
 
-/// Whether the first so many events are there without a gap in the numbers sent, so that a number tells a place.
+/// Returns true if no signal number is missing from the first `events` events, so that a signal's number gives its
+/// position in the history.
 fn all_acknowledged(run: &Run, events: i64) -> bool {
     let Ok(events) = usize::try_from(events) else { return false };
     let last = events.checked_sub(1).and_then(|last| run.events.get(last));
@@ -114,7 +117,8 @@ fn contiguous(checked: &mut Checked, run: &Run) {
     }
 }
 
-/// What arrives while a workflow task runs keeps the time of its arrival and gets its place after the task.
+/// Returns true if the event may have been buffered during a workflow task. A buffered event keeps its arrival time,
+/// but is placed after the task's events.
 fn may_have_waited(event: &Event) -> bool {
     let kind = event.kind.as_str();
     !kind.starts_with("WorkflowTask") && kind != "WorkflowExecutionStarted" && kind != "TimerStarted"
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn reads_of_a_growing_history_pass() {
         let mut page = read(50, 2, "1");
         page.output["whole"] = false.into();
         let ops = ops(vec![signal(10, 1), read(20, 3, "2"), signal(30, 2), read(40, 4, "3"), page]);
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_missing_runs_and_nodes_that_differ_are_found() {
+    fn gaps_missing_runs_and_diverging_nodes_are_found() {
         let mut hole = silent(2);
         hole.events.remove(1);
         let mut backwards = silent(2);

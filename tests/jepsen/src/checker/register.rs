@@ -1,5 +1,6 @@
-//! Start, describe and terminate of one workflow id are a linearizable register: at most one open run, the same
-//! request gives the same run, a start finds the open run, everybody sees the newest one.
+//! Checks that start, describe and terminate on one workflow id behave as a linearizable register: at most one run is
+//! open, a repeated request returns the same run, a refused start reports the open run, and describe returns the newest
+//! run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::verdict::{Checked, Violation};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Newest {
     run: String,
-    /// The request that started it.
+    /// Id of the request that started the run.
     request: String,
     open: bool,
 }
@@ -48,11 +49,12 @@ impl Model for Register {
 fn start(state: &Newest, op: &Op) -> Option<Newest> {
     let request = op.input["request"].as_str().unwrap_or_default();
     let run = match op.text("run") {
-        // A run that nobody saw has a name of its own.
+        // No client learned this run's id, so make up a unique name for it.
         "" => format!("started by {request}"),
         run => run.to_owned(),
     };
-    // As in Temporal a request is known by the newest run only: after another run the same request starts anew.
+    // As in Temporal, a request id is compared with the newest run only. After another run has started, the same
+    // request starts a new run.
     if state.request == request {
         return (state.run == run).then(|| state.clone());
     }
@@ -84,7 +86,7 @@ pub fn check(history: &History) -> Checked {
     checked
 }
 
-/// In the end at most one run of an id is open.
+/// Checks that each workflow id has at most one open run at the end.
 fn open_runs(history: &History, checked: &mut Checked) {
     let mut open: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for run in history.runs_of("register").filter(|run| run.status == "Running") {
@@ -123,25 +125,26 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn linearizable_histories_pass() {
         let found = with(Outcome::Fail, start(20, "b", "1"));
         let ops = vec![start(10, "a", "1"), found, describe(30, "1", true), terminate(40), describe(50, "1", false)];
         assert_eq!(violations(ops), 0);
-        // Unknown, then seen; and the same request again.
+        // A start with an unknown outcome whose run is seen later, and a retry of the same request.
         let unknown = with(Outcome::Info, Op { output: Value::Null, ..start(10, "a", "") });
         let mut started = run("register", "Running", &[("WorkflowExecutionStarted", json!({ "request": "a" }))]);
         started.run_id = "1".into();
         let ops = vec![unknown.clone(), start(20, "a", "1"), describe(30, "1", true)];
         assert_eq!(check(&history(ops, vec![started])).violations, []);
-        // Unknown, done, replaced by another run, and sent again: it starts anew, as in Temporal.
+        // A start with an unknown outcome takes effect, another run replaces its run, and its retry then starts a new
+        // run, as in Temporal.
         let again = vec![unknown.clone(), terminate(20), start(30, "b", "2"), terminate(40), start(50, "a", "3")];
         let mut first = run("register", "Terminated", &[("WorkflowExecutionStarted", json!({ "request": "a" }))]);
         first.run_id = "1".into();
         assert_eq!(check(&history(again, vec![first])).violations, []);
-        // Unknown, seen by somebody else, and told to the one who asked again.
+        // A start has an unknown outcome, another client sees its run, and its retry returns that run.
         let seen = vec![unknown.clone(), describe(15, "1", true), start(20, "a", "1")];
         assert_eq!(violations(seen), 0);
-        // Unknown, and never done.
+        // A start with an unknown outcome that never took effect.
         assert_eq!(violations(vec![unknown, with(Outcome::Fail, describe(30, "", false))]), 0);
     }
 

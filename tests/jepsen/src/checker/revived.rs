@@ -1,24 +1,24 @@
-//! A cluster that was restored to a moment has every event up to it, and no later call of a client. Its shards fit together, so that
-//! its workflows end as they must.
+//! Checks a cluster restored to a point in time: it has every event up to that time and no later client signal, and its
+//! shards are consistent with each other, so that its workflows finish correctly.
 
 use std::collections::BTreeMap;
 
 use super::{accounts, children, closes, lists};
 use crate::history::{Event, History, Run};
 
-/// Events that are stored later than their time says, together with the next one.
+/// Event types that may be stored later than their timestamp, together with the following event.
 const STORED_LATER: [&str; 3] = ["WorkflowTaskScheduled", "WorkflowTaskStarted", "ActivityTaskStarted"];
 /// Signals that only the clients of the original cluster send.
 const OF_CLIENTS: [&str; 2] = ["number", "transfer"];
 
-/// Returns what is wrong. The other checkers have compared `original` with what was acknowledged.
+/// Returns the violations in the restored cluster. The other checkers have already verified `original`.
 pub fn check(original: &History, revived: &History, moment: i64) -> Vec<String> {
     let runs: BTreeMap<&str, &Run> = revived.runs.iter().map(|run| (run.run_id.as_str(), run)).collect();
     let mut wrong = Vec::new();
     for run in &original.runs {
         let earlier = run.events.iter().take_while(|event| event.time <= moment);
         let Some(last) = earlier.filter(|event| !STORED_LATER.contains(&event.kind.as_str())).last() else { continue };
-        // The fingerprint of an event covers all before it.
+        // An event's fingerprint covers all earlier events, so comparing the last event is enough.
         let is_same = |event: &Event| event.id == last.id && event.text("print") == last.text("print");
         if !runs.get(run.run_id.as_str()).is_some_and(|run| run.events.iter().any(is_same)) {
             wrong.push(format!("{} lacks its events up to {} ({}), from before {moment}", run.key, last.id, last.kind));
@@ -42,7 +42,7 @@ mod tests {
     use crate::checker::testing::{history, run};
 
     #[test]
-    fn everything_up_to_the_moment_is_there_and_nothing_after_it() {
+    fn a_restore_has_all_events_up_to_its_time_and_none_after() {
         let with = |signals: usize| {
             let events = vec![("WorkflowExecutionSignaled", json!({ "name": "number" })); signals];
             history(Vec::new(), vec![run("signals", "Running", &events)])

@@ -11,7 +11,7 @@ use crate::history::{History, Op, Run};
 use crate::verdict::Checked;
 
 const SECOND: i64 = 1_000_000_000;
-/// By how much the shards' times may differ from the real one while a clock is wrong.
+/// Tolerated difference between a shard's time and real time while a node's clock is wrong.
 const CLOCKS: i64 = 5 * SECOND;
 
 pub fn check(history: &History, outages: &Outages) -> Checked {
@@ -34,7 +34,7 @@ pub fn check(history: &History, outages: &Outages) -> Checked {
     checked
 }
 
-/// Takes the runs of a schedule out of `runs`.
+/// Checks one schedule, and removes the runs that it started from `runs`.
 fn one_schedule(
     checked: &mut Checked,
     key: &str,
@@ -95,8 +95,8 @@ mod tests {
     use super::*;
     use crate::checker::testing::{done, history, run};
 
-    /// What is told of a schedule that was created at 0 s, has to act at 10, 20 and 30 s, and started runs at these
-    /// seconds for these times.
+    /// Returns the violations for a schedule created at 0 s that must act at 10, 20 and 30 s. `starts` has the nominal
+    /// and the actual second of each run.
     fn told(window: i64, starts: &[(i64, i64)], outages: &Outages) -> Vec<String> {
         let input = json!({ "every": 10, "end": 30, "window": window, "overlap": "ALLOW_ALL" });
         let describe = done("schedules", "describe", 40, Value::Null, json!({ "actions": starts.len(), "left": 0 }));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn timely_actions_and_delays_during_faults_pass() {
         let nothing: [&str; 0] = [];
         assert_eq!(told(0, &[(10, 10), (20, 21), (30, 30)], &vec![]), nothing);
         let fault = vec![(9 * SECOND, 40 * SECOND)];
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_doubled_early_late_and_strange_actions_are_found() {
+    fn missing_doubled_early_late_and_unexpected_actions_are_found() {
         let fault = vec![(9 * SECOND, 40 * SECOND)];
         assert_eq!(told(0, &[(10, 41), (30, 41)], &fault), ["it was never started"]);
         assert_eq!(told(10, &[(10, 10), (20, 20)], &vec![]), ["it was never started"]);

@@ -1,4 +1,4 @@
-//! Workflows of a real SDK end with the right result, and no worker finds a history that its workflow cannot have made.
+//! Checks that workflows on a real SDK return the right result, and that no worker reports a nondeterministic replay.
 
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_and_missing_results_and_replays_that_differ_are_found() {
+    fn wrong_results_missing_results_and_nondeterminism_are_found() {
         let line = |rest: Value| json!([rest]);
         let right = line(json!({ "id": "a", "expected": 6, "result": 6 }));
         let wrong = line(json!({ "id": "a", "expected": 6, "result": 8 }));
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn one_language_is_not_the_other() {
+    fn each_language_is_checked_separately() {
         let mut history = History::default();
         let wrong = json!([{ "id": "a", "expected": 6, "result": 8 }]);
         history.finals.insert(Language::Go.checker().into(), json!({ "workflows": wrong, "refused": [] }));

@@ -1,6 +1,9 @@
-//! What the histories tell of unknown operations on registers: whether they took effect, and on which run. Every start
-//! leaves its request in its run's first event and every termination in the last one, so that few stay unknown, and the
-//! search for an order stays short.
+//! Resolves register operations with an unknown outcome before the linearizability search.
+//!
+//! An unknown operation may take effect at any later time or never, so each such operation multiplies the orders that
+//! the search must try. But every start leaves its request id in its run's first event, and every termination in the
+//! last event. The final histories therefore show whether most unknown operations took effect, and on which run, which
+//! keeps the search short.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +11,10 @@ use serde_json::{json, Value};
 
 use crate::history::{History, Nanos, Op, Outcome};
 
-/// Requests, and the runs that they started or ended, oldest first.
+/// By request id: the runs that the request started or terminated, with the event's time, oldest first.
 type Effects<'a> = BTreeMap<&'a str, Vec<(i64, &'a str)>>;
 
-/// The register's operations in order of invocation. Left out are those that did nothing and told nothing.
+/// Returns the register operations in invocation order, without those that had no effect and returned no information.
 pub fn operations(history: &History) -> Vec<Op> {
     let complete = every_run_was_read(history);
     let mut started = effects(history, "WorkflowExecutionStarted");
@@ -40,7 +43,8 @@ pub fn operations(history: &History) -> Vec<Op> {
                 });
                 match (other, told.contains_key(request)) {
                     (Some(run), _) => found.push(of_run(op, run)),
-                    // The run that a later try was told: either made it.
+                    // A retry returned the run, and either attempt may have created it. Treat both as one start that
+                    // begins with the first attempt.
                     (None, true) => {
                         first_try.entry(request).or_insert(op.invoke);
                     }
@@ -63,7 +67,7 @@ fn of_run(op: &Op, run: &str) -> Op {
     Op { output: json!({ "run": run }), ..op.clone() }
 }
 
-/// One call takes effect on one run.
+/// Returns the terminate requests that ended more than one run, with the number of runs.
 pub fn doubled(history: &History) -> Vec<(&str, usize)> {
     let ended = effects(history, "WorkflowExecutionTerminated");
     ended.into_iter().filter(|(_, runs)| runs.len() > 1).map(|(request, runs)| (request, runs.len())).collect()
@@ -80,7 +84,8 @@ fn effects<'a>(history: &'a History, kind: &str) -> Effects<'a> {
     effects
 }
 
-/// Only then does a request that is in no history stand for a call that did nothing.
+/// Returns true if every listed run was read. Only then does a request id that is in no history prove that the request
+/// had no effect.
 fn every_run_was_read(history: &History) -> bool {
     let read: BTreeSet<&str> = history.runs.iter().map(|run| run.run_id.as_str()).collect();
     let Some(nodes) = history.finals.get("lists").and_then(Value::as_object) else { return false };
@@ -107,7 +112,7 @@ mod tests {
         Run { run_id: run_id.into(), ..run("register", "Terminated", &events) }
     }
 
-    /// Invocations and runs of what is left.
+    /// Returns the invocation time and run of each operation that `operations` keeps.
     fn left(ops: Vec<Op>, runs: Vec<Run>, listed: &[&str]) -> Vec<(Nanos, String)> {
         let mut history = history(ops, runs);
         let listed: Vec<Value> = listed.iter().map(|run| json!([run, "", ""])).collect();
@@ -118,7 +123,7 @@ mod tests {
     use Outcome::{Info, Ok};
 
     #[test]
-    fn what_did_nothing_is_left_out_if_all_runs_were_read() {
+    fn operations_without_effect_are_dropped_if_all_runs_were_read() {
         let ops =
             vec![op("start", 1, Info, "a", ""), op("terminate", 2, Info, "t", ""), op("describe", 3, Info, "", "")];
         assert_eq!(left(ops.clone(), Vec::new(), &[]), []);
@@ -126,22 +131,22 @@ mod tests {
     }
 
     #[test]
-    fn what_took_effect_gets_its_run() {
+    fn an_unknown_operation_that_took_effect_gets_its_run_id() {
         let ops = vec![op("start", 1, Info, "a", ""), op("terminate", 2, Info, "t", "")];
         assert_eq!(left(ops, vec![made("1", "a", "t")], &["1"]), [(1, "1".into()), (2, "1".into())]);
     }
 
     #[test]
-    fn tries_that_made_one_run_are_one_start() {
+    fn retries_that_created_one_run_count_as_one_start() {
         let tries = vec![op("start", 1, Info, "a", ""), op("start", 5, Ok, "a", "1")];
         assert_eq!(left(tries.clone(), vec![made("1", "a", "")], &["1"]), [(1, "1".into())]);
-        // A request that started a run, another one after that had ended, and was told the second.
+        // One request started a run, started a second run after the first had ended, and returned the second run.
         let two = vec![made("0", "a", "t"), made("1", "a", "")];
         assert_eq!(left(tries, two, &["0", "1"]), [(1, "0".into()), (5, "1".into())]);
     }
 
     #[test]
-    fn a_call_that_ended_two_runs_is_found() {
+    fn a_request_that_terminated_two_runs_is_found() {
         let two = history(Vec::new(), vec![made("1", "a", "t"), made("2", "b", "t"), made("3", "c", "u")]);
         assert_eq!(doubled(&two), [("t", 2)]);
     }

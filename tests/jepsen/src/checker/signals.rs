@@ -1,12 +1,12 @@
-//! An acknowledged signal is in the history once, no signal is there twice or from nowhere, and what one client sent
-//! one after the other stands in that order.
+//! Checks that every acknowledged signal is in the history, that no signal is duplicated or invented, and that each
+//! client's signals are in the order sent.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Event, History, Nanos, Op, Outcome, Run};
 use crate::verdict::Checked;
 
-/// One number as its writer knows it, over all tries.
+/// What the client knows about one numbered signal, over all its attempts.
 #[derive(Default)]
 struct Sent {
     first_invoke: Option<Nanos>,
@@ -35,7 +35,7 @@ pub fn check(history: &History) -> Checked {
     checked
 }
 
-/// These workflows are open while they are signalled.
+/// Reports a refused signal as a violation, because these workflows stay open while clients signal them.
 fn refused(checked: &mut Checked, op: &Op) {
     checked.violation(&op.key, format!("a signal to an open workflow was refused: {}", op.error));
 }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn signals_recorded_once_and_in_order_pass() {
         let unknown = Op {
             workload: "signals".into(),
             f: "number".into(),

@@ -1,5 +1,5 @@
-//! One completion per activity: of all answers to all attempts at most one is accepted, that one is what the
-//! history says, and every scheduled activity ends once. Each attempt ends once, too, and only the last one in a result.
+//! Checks that every scheduled activity ends exactly once. Across all its attempts at most one completion is accepted,
+//! and the history has that completion. Each attempt also ends only once, and only the last attempt has a result.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub fn check(history: &History) -> Checked {
     checked
 }
 
-/// An attempt that was acknowledged as failed was not completed, nor failed a second time.
+/// Checks that an attempt whose failure was acknowledged did not also complete, or fail a second time.
 fn attempts(checked: &mut Checked, history: &History) {
     let mut answered: BTreeMap<(&str, &str, i64), Vec<&Op>> = BTreeMap::new();
     for op in history.of("steps").filter(|op| matches!(op.f.as_str(), "complete" | "fail") && op.ok()) {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn one_accepted_completion_per_activity_passes() {
         let checked = check(&history(vec![complete("a")], vec![ran(&["a"])]));
         assert_eq!((checked.violations.len(), checked.compared), (0, 3));
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_another_attempt_and_after_a_failure_are_found() {
+    fn completions_of_a_wrong_or_failed_attempt_are_found() {
         let attempt = |f: &str, attempt: i64| {
             let input = json!({ "run": "r", "activity": "step-0", "attempt": attempt, "result": "a" });
             done("steps", f, 1, input, Value::Null)

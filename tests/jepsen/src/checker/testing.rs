@@ -26,7 +26,7 @@ pub fn done(workload: &str, f: &str, at: Nanos, input: Value, output: Value) -> 
     Op { workload: workload.into(), f: f.into(), input, output, ..op(at, at + 1, Outcome::Ok) }
 }
 
-/// Events numbered from 1, a second apart.
+/// Returns a run with these events, numbered from 1 and one second apart.
 pub fn run(workload: &str, status: &str, events: &[(&str, Value)]) -> Run {
     let event = |(at, (kind, facts)): (usize, &(&str, Value))| {
         let mut facts = if facts.is_null() { json!({}) } else { facts.clone() };

@@ -1,4 +1,4 @@
-//! Timers fire once, never early by the shard's own time, and not late once nothing is broken any more.
+//! Checks that timers fire exactly once, never early by the shard's time, and late only because of a fault.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use super::Outages;
 use crate::history::{Event, History, Run};
 use crate::verdict::Checked;
 
-/// What a timer may be late while nothing is broken, on a machine that is busy with the test itself.
+/// Tolerated timer delay without any fault, in ns. It allows for a machine that the test itself keeps busy.
 pub const LATE: i64 = 6_000_000_000;
-/// How long after the cluster was whole again a fault still counts as an excuse: leaders move back, and queues drain.
+/// How long a fault still excuses delays after the cluster is healthy again, while leaders move back and queues drain.
 const AFTERMATH: i64 = 3_000_000_000;
 
 pub fn check(history: &History, outages: &Outages) -> Checked {
@@ -52,7 +52,7 @@ fn one_run(checked: &mut Checked, run: &Run, outages: &Outages) {
     }
 }
 
-/// Nanoseconds between two moments in which there was no fault, nor one just before.
+/// Returns the nanoseconds between `from` and `to` that lie outside all outages and their aftermath.
 pub fn calm_between(from: i64, to: i64, outages: &Outages) -> i64 {
     let mut broken: Vec<(i64, i64)> = outages
         .iter()
@@ -77,7 +77,7 @@ mod tests {
 
     const SECOND: i64 = 1_000_000_000;
 
-    /// A timer of a second that fires at these seconds.
+    /// Returns a run with a one-second timer that fires at each of these seconds.
     fn timer(at: &[i64]) -> Run {
         let mut events = vec![("TimerStarted", json!({ "timer": "t", "millis": 1000 }))];
         events.extend(at.iter().map(|_| ("TimerFired", json!({ "started": 1 }))));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn timely_timers_and_delays_during_faults_pass() {
         assert_eq!(violations(timer(&[1]), &vec![]), 0);
         assert_eq!(violations(timer(&[2]), &vec![]), 0);
         assert_eq!(violations(timer(&[60]), &vec![(0, 55 * SECOND)]), 0, "late because of a fault");

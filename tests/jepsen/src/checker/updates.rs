@@ -1,4 +1,4 @@
-//! An update is accepted once and completed once; everybody who asked got the outcome of that update.
+//! Checks that an update is accepted once and completed once, and that every caller got that update's outcome.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn good() {
+    fn updates_completed_once_pass() {
         assert_eq!(check(&history(vec![update("a", "a")], vec![ran(&["a", "b"])])).violations, []);
     }
 

@@ -1,15 +1,18 @@
-//! Linearizability after Wing and Gong, with Lowe's cache: is there one order of the operations, each at a moment between
-//! its invocation and its completion, that a sequential model allows?
+//! A linearizability checker: Wing and Gong's search with Lowe's cache.
 //!
-//! Unknown operations may take effect at any time after their invocation, or never. Keys are checked apart, which is
-//! sound as linearizability is local. The search is exponential in the worst case and is given up after a number of steps.
+//! A history is linearizable if each operation can be given an instant between its invocation and its completion, such
+//! that a sequential model allows the resulting order. An operation with an unknown outcome may take effect at any time
+//! after its invocation, or never.
+//!
+//! Each key is checked separately, which is sound because linearizability is a local property. The search is
+//! exponential in the worst case, so it gives up after a fixed number of steps.
 
 use std::collections::HashSet;
 use std::hash::Hash;
 
 use crate::history::{Nanos, Op, Outcome};
 
-/// What the operations mean, one after the other.
+/// The sequential specification that a history is checked against.
 pub trait Model {
     type State: Clone + Eq + Hash;
 
@@ -23,7 +26,7 @@ pub trait Model {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     Linearizable,
-    /// No order exists. The operations of the shortest prefix in time that has none, the last ones only.
+    /// No valid order exists. The example has the last operations of the shortest prefix that is not linearizable.
     Not {
         example: Vec<String>,
     },
@@ -34,15 +37,15 @@ pub enum Answer {
 const STEPS_MAX: u64 = 3_000_000;
 const EXAMPLE_LINES: usize = 14;
 
-/// Operations of one key, in order of invocation.
+/// Checks the operations of one key, which must be in invocation order.
 pub fn check<M: Model>(model: &M, ops: &[&Op]) -> Answer {
     match search(model, ops, Nanos::MAX) {
         Some(true) => return Answer::Linearizable,
         None => return Answer::GaveUp,
         Some(false) => {}
     }
-    // The first completion whose prefix has no order. A prefix of a linearizable history is linearizable, so the
-    // property is monotone and can be bisected.
+    // Finds the shortest prefix that is not linearizable. Every prefix of a linearizable history is linearizable, so
+    // binary search works.
     let mut ends: Vec<Nanos> = ops.iter().filter(|op| op.outcome != Outcome::Info).map(|op| op.complete).collect();
     ends.sort_unstable();
     let first = ends.partition_point(|&end| search(model, ops, end) != Some(false));
@@ -58,7 +61,7 @@ pub fn check<M: Model>(model: &M, ops: &[&Op]) -> Answer {
     Answer::Not { example }
 }
 
-/// Whether what happened up to `end` has an order; what completed later counts as unknown.
+/// Returns whether the history up to `end` is linearizable. Operations that complete later count as unknown.
 fn search<M: Model>(model: &M, ops: &[&Op], end: Nanos) -> Option<bool> {
     let ops: Vec<(&Op, Nanos)> = ops
         .iter()
@@ -91,16 +94,17 @@ fn search<M: Model>(model: &M, ops: &[&Op], end: Nanos) -> Option<bool> {
     Some(false)
 }
 
-/// A completed operation that is cut off by the end of the prefix is unknown: its outcome must not be relied on.
+/// Applies an operation to the model. If the operation completes after the prefix ends, its outcome is treated as
+/// unknown.
 fn stepped<M: Model>(model: &M, state: &M::State, op: &Op, complete: Nanos) -> Option<M::State> {
     if complete == Nanos::MAX && op.outcome == Outcome::Fail {
-        return None; // It changed nothing, so there is nothing to place.
+        return None; // The operation changed nothing, so it needs no place in the order.
     }
     model.step(state, op)
 }
 
-/// Operations that may come next: invoked before every completion that is still to come. The last invoked first, so
-/// that the stack tries the first invoked first.
+/// Returns the operations that may be linearized next: those invoked before any remaining operation completes. They are
+/// in reverse invocation order, so that the stack pops the earliest first.
 fn candidates(ops: &[(&Op, Nanos)], done: &[u64]) -> Vec<usize> {
     let mut open: Vec<usize> = Vec::new();
     let mut earliest = Nanos::MAX;
@@ -114,7 +118,7 @@ fn candidates(ops: &[(&Op, Nanos)], done: &[u64]) -> Vec<usize> {
         }
     }
     open.retain(|&at| ops[at].0.invoke <= earliest);
-    // Unknown operations are tried last: most of them never took effect or soon after they were sent.
+    // Unknown operations are tried last: most took effect soon after they were sent, or never.
     open.sort_by_key(|&at| std::cmp::Reverse((ops[at].1 == Nanos::MAX, at)));
     open
 }
@@ -164,10 +168,10 @@ mod tests {
     use Outcome::{Info, Ok};
 
     #[test]
-    fn good_histories() {
+    fn linearizable_histories_are_accepted() {
         assert_eq!(answer(&[]), Answer::Linearizable);
         assert_eq!(answer(&[("write", 1, 0, 10, Ok), ("read", 1, 11, 12, Ok)]), Answer::Linearizable);
-        // Concurrent with the write: either value.
+        // A read that is concurrent with a write may return either value.
         assert_eq!(
             answer(&[("write", 1, 0, 10, Ok), ("read", 0, 5, 6, Ok), ("read", 1, 7, 8, Ok)]),
             Answer::Linearizable
@@ -178,7 +182,7 @@ mod tests {
             Answer::Linearizable
         );
         assert_eq!(answer(&[("write", 1, 0, 3, Info), ("read", 0, 5, 6, Ok)]), Answer::Linearizable);
-        // Two concurrent writes, seen in the order against their invocation.
+        // Two concurrent writes may take effect in the opposite order of their invocations.
         assert_eq!(
             answer(&[("write", 1, 0, 10, Ok), ("write", 2, 1, 9, Ok), ("read", 2, 2, 4, Ok), ("read", 1, 11, 12, Ok)]),
             Answer::Linearizable
@@ -186,17 +190,17 @@ mod tests {
     }
 
     #[test]
-    fn bad_histories() {
+    fn non_linearizable_histories_are_rejected() {
         let bad: &[&[Row]] = &[
             // A stale read.
             &[("write", 1, 0, 10, Ok), ("read", 0, 11, 12, Ok)],
-            // A value from nowhere.
+            // A read of a value that nobody wrote.
             &[("write", 1, 0, 10, Ok), ("read", 2, 11, 12, Ok)],
-            // New, then old.
+            // A read of the new value, followed by a read of the old value.
             &[("write", 1, 0, 20, Ok), ("read", 1, 2, 4, Ok), ("read", 0, 5, 6, Ok)],
-            // An unknown write does not come undone.
+            // Once an unknown write has been seen, it cannot be undone.
             &[("write", 1, 0, 3, Info), ("read", 1, 5, 6, Ok), ("read", 0, 7, 8, Ok)],
-            // Nor does it happen before it was asked for.
+            // An unknown write cannot take effect before its invocation.
             &[("read", 1, 0, 1, Ok), ("write", 1, 2, 3, Info)],
         ];
         for rows in bad {
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_ends_with_the_operation_that_has_no_place() {
+    fn the_counterexample_ends_with_the_offending_operation() {
         let mut rows = vec![("write", 1, 0, 1, Ok), ("read", 0, 2, 3, Ok)];
         rows.extend((0..30).map(|n| ("write", n, 10 + 2 * n as Nanos, 11 + 2 * n as Nanos, Ok)));
         let Answer::Not { example } = answer(&rows) else { panic!() };
@@ -235,9 +239,9 @@ mod tests {
         assert!(matches!(answer(&rows[10..]), Answer::Not { .. } | Answer::GaveUp));
     }
 
-    /// All orders of small histories, tried one by one: the search says the same.
+    /// Compares the search with brute force over all orders, on small histories.
     #[test]
-    fn agrees_with_trying_every_order() {
+    fn the_search_agrees_with_brute_force() {
         use rand::{rngs::StdRng, Rng, SeedableRng};
         let (mut good, mut bad) = (0, 0);
         for seed in 0..600 {

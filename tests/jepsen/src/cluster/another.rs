@@ -1,4 +1,4 @@
-//! Processes beside the cluster that a person started by mistake: another cluster of the same name, or a second copy of a node.
+//! Processes that an operator might start by mistake: a second cluster with the same name, or a second copy of a node.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,20 +10,20 @@ use tokio::time::Instant;
 use super::process::Process;
 use super::{layout, logs, Cluster};
 
-/// An id that no member ever has.
+/// A node id that no member ever has.
 pub const STRANGER: u64 = 99;
 
 pub struct Another {
     everstep: PathBuf,
     folder: PathBuf,
-    /// Its configuration with the cluster's nodes as its peers, and without them.
+    /// The process's configuration with the cluster's nodes as peers. `alone` is the same without peers.
     with_peers: String,
     alone: String,
     process: Process,
 }
 
 impl Cluster {
-    /// A new machine whose configuration was copied from a member's.
+    /// Prepares a new machine whose configuration is a copy of the member `model`'s.
     pub async fn stranger(&self, model: u64) -> anyhow::Result<Another> {
         let text =
             self.configuration(model)?.replace(&format!("node_id = {model}\n"), &format!("node_id = {STRANGER}\n"));
@@ -31,7 +31,7 @@ impl Cluster {
         self.another(model, "stranger", |peer| text.replace("peers = [\n", &own(peer))).await
     }
 
-    /// A second machine with a copy of a stopped member's directory and configuration.
+    /// Prepares a second machine with a copy of a stopped member's data directory and configuration.
     pub async fn copy(&self, node: u64) -> anyhow::Result<Another> {
         let text = self.configuration(node)?;
         let copy = self.another(node, "copy", |_| text.clone()).await?;
@@ -39,7 +39,8 @@ impl Cluster {
         Ok(copy)
     }
 
-    /// `text` gives its configuration for the address of its peer port; what is the model's own there becomes its own.
+    /// Prepares an extra process. `text` returns its configuration, given its peer address. The data directory and
+    /// listen addresses of node `model` in that text are replaced with new ones.
     async fn another(
         &self,
         model: u64,
@@ -50,7 +51,7 @@ impl Cluster {
         fs_err::create_dir_all(folder.join("data"))?;
         let (api, peer) = (layout::free_address().await?, layout::free_address().await?);
         let own = &self.nodes[&model].addresses;
-        // A stranger keeps the model among its peers.
+        // Replaces only the listen addresses, so that node `model` stays in the `peers` list.
         let listens = |text: &str, key: &str, from: SocketAddr, to: SocketAddr| {
             text.replace(&format!("{key} = \"{from}\""), &format!("{key} = \"{to}\""))
         };
@@ -84,8 +85,8 @@ impl Another {
         self.process.start(&mut command, &self.folder)
     }
 
-    /// The reason that it gives if it ends by itself in time, or if it ignores its `peers` and says so. It is gone afterwards in
-    /// any case.
+    /// Returns the reason that the process logs if it exits in time or ignores its `peers`. The process is stopped
+    /// afterwards in any case.
     pub async fn refusal(&mut self, patience: Duration) -> anyhow::Result<Option<String>> {
         let began = Instant::now();
         while began.elapsed() < patience {

@@ -20,10 +20,10 @@ use crate::net::proxy::Proxy;
 use crate::net::Net;
 use crate::workload::sdk::NAMESPACE as SDK;
 
-/// Below the range that the system gives to outgoing connections.
+/// Ports for the nodes, below the system's ephemeral port range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// Moves a node's wall clock; compiled at the start of a run. libfaketime cannot be loaded into the server, whose allocator
-/// reads the clock while it is set up.
+/// Source of a preloaded library that shifts a node's wall clock, compiled at the start of a run. libfaketime does not
+/// work here, because the server's allocator reads the clock during its own initialization.
 const SHIM: &str = include_str!("../../clock/shim.c");
 const CLOCK_FILE: &str = "clock";
 
@@ -35,7 +35,7 @@ pub struct Addresses {
     pub peers: BTreeMap<u64, SocketAddr>,
 }
 
-/// Every ordered pair, and the clients to each node, go through a proxy of their own.
+/// Starts a separate proxy for each ordered pair of nodes, and for the clients of each node.
 pub async fn behind_proxies(ids: &[u64], links: &Arc<Links>) -> anyhow::Result<(BTreeMap<u64, Addresses>, Vec<Proxy>)> {
     let mut held = Vec::new();
     let mut ports = BTreeMap::new();
@@ -61,7 +61,7 @@ pub async fn behind_proxies(ids: &[u64], links: &Arc<Links>) -> anyhow::Result<(
     Ok((all, proxies))
 }
 
-/// In namespaces every node has an address of its own and the usual ports.
+/// Returns the addresses in netns mode, where every node has its own IP address and the default ports.
 pub fn in_namespaces(ids: &[u64], namespaces: &Namespaces) -> BTreeMap<u64, Addresses> {
     let at = |id, port| SocketAddr::new(namespaces.address(id), port);
     let peers: BTreeMap<u64, SocketAddr> = ids.iter().map(|&id| (id, at(id, 7234))).collect();
@@ -72,9 +72,10 @@ pub fn in_namespaces(ids: &[u64], namespaces: &Namespaces) -> BTreeMap<u64, Addr
     ids.iter().map(one).collect()
 }
 
-/// A loopback address for each process: a port that waits for a node that joins later is not taken by another run.
+/// Returns a loopback address unique to a harness process, so that concurrent runs cannot take the ports reserved for
+/// nodes that join later.
 fn host(process: u32) -> IpAddr {
-    // Linux has less than 2^22 processes.
+    // Linux process ids are below 2^22, so they fit in three bytes.
     let [_, high, middle, low] = process.to_be_bytes();
     Ipv4Addr::new(127, 0x40 | high, middle, low).into()
 }
@@ -93,8 +94,8 @@ pub async fn free_address() -> anyhow::Result<SocketAddr> {
     Ok(listen().await?.local_addr()?)
 }
 
-/// A node's configuration; with `join` of one that comes to a cluster that is there. Long polls are short, so that a worker
-/// that a fault cut off soon asks elsewhere.
+/// Returns a node's configuration. `join` is set for a node that joins an existing cluster. Long polls time out
+/// quickly, so that a worker cut off by a fault soon polls another node.
 pub fn config(id: u64, plan: &Plan, addresses: &Addresses, join: &[SocketAddr]) -> String {
     let data = plan.folder.join(format!("node-{id}")).join("data");
     let mut text = format!(
@@ -138,13 +139,14 @@ pub fn config(id: u64, plan: &Plan, addresses: &Addresses, join: &[SocketAddr]) 
     text
 }
 
-/// The command that runs a node; its process ends when this one does. `files`: how many it may open, if not as many as this
-/// process.
+/// Returns the command that runs a node. The node's process ends with the harness. `files` sets its open file limit,
+/// which is otherwise inherited.
 pub fn command(id: u64, plan: &Plan, net: &Net, folder: &Path, files: Option<u32>) -> Command {
     let mut command = match net {
         Net::Proxy(_) => Command::new("env"),
         Net::Netns(namespaces) => {
-            // Not `ip netns exec`: it gives the process mounts of its own, which would keep the other nodes' disks mounted.
+            // `ip netns exec` would give the process its own mount namespace, which would keep the other nodes' disks
+            // mounted.
             let mut command = Command::new("nsenter");
             command.arg(format!("--net=/run/netns/{}", namespaces.name(id)));
             command
@@ -161,7 +163,7 @@ pub fn command(id: u64, plan: &Plan, net: &Net, folder: &Path, files: Option<u32
     command
 }
 
-/// The command that runs a node without any of the cluster's circumstances.
+/// Returns the plain server command, without a network namespace, clock shim or file limit.
 pub fn server(everstep: &Path, folder: &Path) -> Command {
     let mut command = Command::new(everstep);
     serve(&mut command, folder);
@@ -173,15 +175,15 @@ fn serve(command: &mut Command, folder: &Path) {
     command.stdin(Stdio::piped()).kill_on_drop(true);
 }
 
-/// Sets by how much the node's wall clock is wrong.
+/// Sets the offset of a node's wall clock.
 pub fn write_clock(folder: &Path, millis: i64) -> anyhow::Result<()> {
-    // Renamed into place: a half-written file would be read as another time.
+    // Renames the file into place, because the node would read a half-written file as a different offset.
     let (new, file) = (folder.join("clock.new"), folder.join(CLOCK_FILE));
     fs_err::write(&new, (millis * 1_000_000).to_string())?;
     fs_err::rename(&new, &file).context("the clock of a node")
 }
 
-/// Compiles what moves clocks.
+/// Compiles the clock shim.
 pub async fn make_clocks(folder: &Path) -> anyhow::Result<()> {
     let (source, library) = (folder.join("clock.c"), folder.join("clock.so"));
     fs_err::write(&source, SHIM)?;
@@ -197,7 +199,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn runs_beside_each_other_have_addresses_of_their_own() {
+    async fn concurrent_runs_get_different_addresses() {
         let hosts = [1, 2, 0x102, 0x3f_ffff].map(host);
         assert_eq!(hosts.map(|host| host.to_string()), ["127.64.0.1", "127.64.0.2", "127.64.1.2", "127.127.255.255"]);
         let port = PORTS.end;

@@ -1,8 +1,8 @@
-//! What a node's log says.
+//! Reads the nodes' log files.
 
 use std::path::Path;
 
-/// Errors and panics in a node's log, the first few.
+/// Returns the first few errors and panics in a node's log.
 pub fn bad_lines(node: u64, log: &Path) -> Vec<String> {
     const SHOWN: usize = 8;
     let text = fs_err::read(log).unwrap_or_default();
@@ -11,7 +11,7 @@ pub fn bad_lines(node: u64, log: &Path) -> Vec<String> {
     bad.take(SHOWN).map(|line| format!("node {node}: {line}")).collect()
 }
 
-/// The lines of a log from a place on.
+/// Returns the lines of a log file from offset `from` on.
 pub fn since(log: &Path, from: u64) -> Vec<String> {
     let text = fs_err::read(log).unwrap_or_default();
     let text = text.get(usize::try_from(from).unwrap_or(usize::MAX)..).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Changes of members and leaders, asked for as an operator asks: by the admin service of any node that is up.
+//! Changes members and leaders as an operator does, through the admin service of any running node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use tonic::{Response, Status};
 
 use super::{layout, Cluster, Stuck};
 
-/// A member that comes or goes needs every shard's log or a snapshot; more than this is a hang.
+/// Timeout for a membership change, which has to transfer every shard's log or snapshot.
 const CHANGED: Duration = Duration::from_secs(90);
-/// A call that meets an election is made again for so long.
+/// How long an admin request is retried, for example during an election.
 const ASKED: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl Cluster {
-    /// Starts a node that was never there and lets it join; its id.
+    /// Starts a new node, lets it join the cluster, and returns its id.
     pub async fn admit(&self) -> anyhow::Result<u64> {
         let id = self.spares.lock().pop_front().context("no spare node is left")?;
         let members: Vec<SocketAddr> = self.ids().into_iter().map(|member| self.admin(member)).collect();
@@ -38,7 +38,7 @@ impl Cluster {
         Ok(id)
     }
 
-    /// One member leaves for good, another takes its votes. The process of the one that left ends by itself if it runs.
+    /// Replaces the member `old` with `new` permanently. If the old node is running, it exits by itself.
     pub async fn replace(&self, old: u64, new: u64) -> anyhow::Result<()> {
         self.ask(
             |mut admin| async move { admin.replace_node(ReplaceNodeRequest { node_id: old, replaced_by: new }).await },
@@ -47,13 +47,13 @@ impl Cluster {
         self.gone(old).await
     }
 
-    /// One member leaves for good and nobody comes for it.
+    /// Removes a member permanently, without a replacement.
     pub async fn remove(&self, old: u64) -> anyhow::Result<()> {
         self.ask(|mut admin| async move { admin.remove_node(RemoveNodeRequest { node_id: old }).await }).await?;
         self.gone(old).await
     }
 
-    /// Waits until a member that leaves is none any more.
+    /// Waits until a leaving node is out of the cluster's member list and votes in no shard.
     async fn gone(&self, old: u64) -> anyhow::Result<()> {
         self.until(&format!("node {old} has left"), |status| {
             let gone = status.nodes.iter().all(|node| node.node_id != old);
@@ -70,7 +70,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every shard has the voters that it is to have.
+    /// Waits until every shard has its intended voters.
     pub async fn settled(&self) -> anyhow::Result<()> {
         self.until("every shard has its voters", |status| status.shards.iter().all(|shard| shard.settled)).await
     }
@@ -79,7 +79,7 @@ impl Cluster {
         self.ask(|mut admin| async move { admin.drain_node(DrainNodeRequest { node_id, undo }).await }).await
     }
 
-    /// A data shard gets another leader, and the balancer is free again afterwards.
+    /// Transfers the leadership of a data shard. The leader balancer may move it again afterwards.
     pub async fn transfer(&self, choice: u64) -> anyhow::Result<String> {
         let status = self.status().await.context("no node answers")?;
         let data: Vec<_> = status.shards.iter().filter(|shard| shard.shard != 0).collect();
@@ -95,7 +95,7 @@ impl Cluster {
         Ok(format!("shard {} from node {} to node {to}", shard.shard, shard.leader))
     }
 
-    /// Asks one member after the other until one does it.
+    /// Sends an admin request to each member in turn until it succeeds.
     async fn ask<F>(&self, call: impl Fn(AdminClient<Channel>) -> F) -> anyhow::Result<()>
     where
         F: std::future::Future<Output = Result<Response<ChangeResponse>, Status>>,

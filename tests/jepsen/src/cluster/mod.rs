@@ -1,5 +1,5 @@
-//! A cluster of real `everstep server` processes that the harness owns: it starts, kills, pauses and restarts them, and
-//! asks them how they are past all its own faults.
+//! A cluster of real `everstep server` processes, which the harness starts, kills, pauses and restarts. The harness
+//! reads their status over direct connections, which its network faults do not affect.
 //!
 //! ```text
 //!   folder/node-1/{everstep.toml, log, data/}   folder/node-2/…   one process each
@@ -36,7 +36,7 @@ use process::Process;
 pub use another::STRANGER;
 pub use layout::Addresses;
 
-/// How a cluster is to be.
+/// Settings of the cluster under test.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub everstep: PathBuf,
@@ -45,18 +45,18 @@ pub struct Plan {
     /// Nodes that may join later.
     pub spares: u64,
     pub netns: bool,
-    /// Clocks can be set: the processes run with `clock/shim.c` preloaded.
+    /// Whether the nodes run with `clock/shim.c` preloaded, so that their clocks can be shifted.
     pub clocks: bool,
-    /// What each node's data lies on.
+    /// The kind of file system that holds each node's data.
     pub disk: crate::disk::Kind,
-    /// Logs are cut and snapshots made after little, so that followers need snapshots.
+    /// Whether nodes take snapshots and purge their logs early, so that lagging followers need snapshots.
     pub small_logs: bool,
     /// The nodes keep a continuous backup in the folder.
     pub backup: bool,
     pub tls: bool,
 }
 
-/// What the cluster did not do although it had to: a violation, and no failure of the harness.
+/// An error that means the cluster failed to do something in time. It counts as a violation, not as a harness failure.
 #[derive(Debug)]
 pub struct Stuck(pub String);
 
@@ -72,15 +72,15 @@ pub struct Cluster {
     plan: Plan,
     pub net: Net,
     pub tls: tls::Tls,
-    /// Proxies listen for as long as they are here.
+    /// Keeps the proxies alive: a proxy stops listening when dropped.
     _proxies: Vec<Proxy>,
-    /// All that are, were or may become members.
+    /// All past, current and future members.
     nodes: BTreeMap<u64, Node>,
     members: Mutex<BTreeSet<u64>>,
     spares: Mutex<VecDeque<u64>>,
-    /// What nodes did wrong while something was done to them: node, what.
+    /// Violations observed while injecting faults, as (node, description).
     complaints: Mutex<Vec<(u64, String)>>,
-    /// What everybody has slept through: this machine's clock does not know of it.
+    /// Total simulated sleep of all machines. The host's real clock does not include it.
     slept_millis: AtomicI64,
 }
 
@@ -92,7 +92,7 @@ struct Node {
 }
 
 impl Cluster {
-    /// Processes that are started, and all of them answer.
+    /// Starts all nodes and waits until they respond.
     pub async fn start(plan: Plan) -> anyhow::Result<Arc<Self>> {
         let cluster = Self::prepare(plan).await?;
         cluster.start_all().await?;
@@ -140,12 +140,12 @@ impl Cluster {
         self.await_leaders(Duration::from_secs(60)).await
     }
 
-    /// The members.
+    /// Returns the ids of the current members.
     pub fn ids(&self) -> Vec<u64> {
         self.members.lock().iter().copied().collect()
     }
 
-    /// All that are, were or may become members.
+    /// Returns the ids of all past, current and future members.
     pub fn everybody(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
@@ -155,7 +155,7 @@ impl Cluster {
         self.nodes[&node].addresses.for_clients
     }
 
-    /// The peer port, past all faults of the network.
+    /// Returns a node's direct peer address, which network faults do not affect.
     pub fn admin(&self, node: u64) -> SocketAddr {
         self.nodes[&node].addresses.peer
     }
@@ -169,19 +169,19 @@ impl Cluster {
         self.start_limited(id, None).await
     }
 
-    /// The same with so many files that it may open at most.
+    /// Starts a stopped node, optionally with a limit on its open files.
     async fn start_limited(&self, id: u64, files: Option<u32>) -> anyhow::Result<()> {
         let node = &self.nodes[&id];
         let mut command = layout::command(id, &self.plan, &self.net, &node.folder, files);
         node.process.lock().await.start(&mut command, &node.folder).with_context(|| format!("node {id}"))
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL to a node and waits for it to exit.
     pub async fn kill(&self, id: u64) -> anyhow::Result<()> {
         self.nodes[&id].process.lock().await.kill().await
     }
 
-    /// SIGTERM, and waits until it is gone.
+    /// Sends SIGTERM to a node and waits for it to exit.
     pub async fn terminate(&self, id: u64) -> anyhow::Result<Duration> {
         let began = Instant::now();
         self.nodes[&id].process.lock().await.terminate().await.with_context(|| format!("node {id}"))?;
@@ -207,7 +207,7 @@ impl Cluster {
         alive
     }
 
-    /// Ends of processes that nobody here asked for, told once.
+    /// Returns the nodes that exited without being asked to. Each exit is reported once.
     pub async fn unexpected_ends(&self) -> Vec<(u64, String)> {
         let mut ends = Vec::new();
         for (&id, node) in &self.nodes {
@@ -216,7 +216,7 @@ impl Cluster {
         ends
     }
 
-    /// Waits until a node's process has ended by itself; after how long, and how.
+    /// Waits for a node to exit by itself. Returns the time that took and the exit status.
     pub async fn await_end(&self, id: u64, patience: Duration) -> Option<(Duration, String)> {
         let began = Instant::now();
         while began.elapsed() < patience {
@@ -228,7 +228,7 @@ impl Cluster {
         None
     }
 
-    /// Notes a violation that no checker of histories would see.
+    /// Records a violation that the history checkers cannot see.
     pub fn complain(&self, node: u64, what: String) {
         self.complaints.lock().push((node, what));
     }
@@ -241,17 +241,17 @@ impl Cluster {
         self.nodes[&id].folder.join("data")
     }
 
-    /// Where a node's log ends now.
+    /// Returns the current length of a node's log file.
     pub fn log_end(&self, id: u64) -> u64 {
         fs_err::metadata(self.nodes[&id].folder.join("log")).map_or(0, |log| log.len())
     }
 
-    /// What a node has logged since.
+    /// Returns the lines that a node has logged since offset `from`.
     pub fn log_since(&self, id: u64, from: u64) -> Vec<String> {
         logs::since(&self.nodes[&id].folder.join("log"), from)
     }
 
-    /// Moves a node's wall clock by so many milliseconds against the real one, which is the run's.
+    /// Sets the offset of a node's wall clock from the run's reference time, in milliseconds.
     pub fn set_clock(&self, id: u64, millis: i64) -> anyhow::Result<()> {
         layout::write_clock(&self.nodes[&id].folder, millis + self.slept_millis.load(Ordering::Relaxed))
     }
@@ -275,13 +275,13 @@ impl Cluster {
         Err(Stuck(format!("not every shard has a leader and every node is up after {patience:?}: {seen}")).into())
     }
 
-    /// Lines of the nodes' logs that should not be there.
+    /// Returns the errors and panics in the nodes' logs.
     pub fn bad_log_lines(&self) -> Vec<String> {
         let lines = |(id, node): (&u64, &Node)| logs::bad_lines(*id, &node.folder.join("log"));
         self.nodes.iter().flat_map(lines).collect()
     }
 
-    /// Ends everything. Data and logs stay.
+    /// Stops all nodes, and keeps their data and logs.
     pub async fn stop(&self) {
         for node in self.nodes.values() {
             let _ended = node.process.lock().await.kill().await;

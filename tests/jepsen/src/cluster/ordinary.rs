@@ -1,4 +1,4 @@
-//! The cluster as its operators treat it on ordinary days: files edited, machines moved, nights slept through.
+//! Everyday operational events: edited configuration files, changed addresses, and suspended machines.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,12 +20,12 @@ impl Cluster {
         Ok(fs_err::read_to_string(self.nodes[&node].folder.join(CONFIGURATION))?)
     }
 
-    /// Takes effect with the node's next start.
+    /// Overwrites a node's configuration file, which takes effect at the node's next start.
     pub fn configure(&self, node: u64, text: &str) -> anyhow::Result<()> {
         Ok(fs_err::write(self.nodes[&node].folder.join(CONFIGURATION), text)?)
     }
 
-    /// Where the node itself listens for clients.
+    /// Returns the API address that the node itself listens on, without a proxy in between.
     pub fn own_api(&self, node: u64) -> SocketAddr {
         self.nodes[&node].addresses.api
     }
@@ -34,22 +34,22 @@ impl Cluster {
         self.start_limited(node, Some(files)).await
     }
 
-    /// Gives a stopped node's peer port another address, which the others are not told.
+    /// Changes a stopped node's peer address without telling the other nodes.
     pub async fn change_address(&self, node: u64) -> anyhow::Result<SocketAddr> {
         let (before, after) = (self.admin(node).to_string(), layout::free_address().await?);
         self.configure(node, &self.configuration(node)?.replace(&before, &after.to_string()))?;
         Ok(after)
     }
 
-    /// Every machine's clock has gone on meanwhile.
+    /// Advances every node's wall clock, as if all machines had been suspended for `time`.
     pub fn sleep_through(&self, time: Duration) -> anyhow::Result<()> {
         let millis = i64::try_from(time.as_millis())?;
         self.slept_millis.fetch_add(millis, std::sync::atomic::Ordering::Relaxed);
         self.everybody().into_iter().try_for_each(|node| self.set_clock(node, 0))
     }
 
-    /// Polls a queue that has no tasks through a proxy that closes what is silent: after how long the poll ended by itself, or
-    /// why it did not.
+    /// Polls an empty task queue through a proxy that closes idle connections. Returns how long the poll took to end
+    /// normally, or why it failed.
     pub async fn poll_through_proxy(
         &self,
         node: u64,

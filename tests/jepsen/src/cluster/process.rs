@@ -1,4 +1,4 @@
-//! One node's process: started, signalled, and told apart from one that ended by itself.
+//! One node's process. Starts it, sends it signals, and distinguishes requested exits from unexpected exits.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 
 use super::Stuck;
 
-/// A drain takes as long as the balancer needs to hand over; more than this is a hang.
+/// Timeout for a graceful shutdown, during which the node hands over its leaderships.
 const TERMINATE: Duration = Duration::from_secs(30);
 
 pub struct Process {
@@ -34,7 +34,7 @@ impl Process {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// How it ended, if it ended without being asked to; told once.
+    /// Returns the exit status if the process exited without being asked to. Each exit is reported once.
     pub fn unexpected_end(&mut self) -> Option<String> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
@@ -59,7 +59,8 @@ impl Process {
         }
         self.signal("TERM").await?;
         let Some(mut child) = self.child.take() else { return Ok(()) };
-        // `wait` would close its standard input, which asks it to stop a second time: at once.
+        // `wait` would close the node's standard input. The node would take that for a second stop request and exit at
+        // once.
         let _open = child.stdin.take();
         match tokio::time::timeout(TERMINATE, child.wait()).await {
             Ok(ended) => {

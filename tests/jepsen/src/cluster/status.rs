@@ -1,4 +1,4 @@
-//! What the nodes say of themselves: leaders, terms, applied indexes.
+//! Reads the cluster status that the nodes report: leaders, terms and applied indexes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::Cluster;
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Cluster {
-    /// The newest view that any living node has: of each shard the one in the highest term.
+    /// Merges the status from all running nodes. For each shard, the report with the highest term wins.
     pub async fn status(&self) -> Option<ClusterStatusResponse> {
         let asked = self.ids().into_iter().map(|id| self.status_by(id));
         let answers: Vec<_> = futures::future::join_all(asked).await.into_iter().flatten().collect();
@@ -39,7 +39,7 @@ impl Cluster {
         answer.ok().map(tonic::Response::into_inner)
     }
 
-    /// Whether another member sees the node at work.
+    /// Returns true if another member reports this node as up.
     pub async fn takes_part(&self, node: u64) -> bool {
         for other in self.ids().into_iter().filter(|&other| other != node) {
             if let Some(status) = self.status_by(other).await {
@@ -49,7 +49,7 @@ impl Cluster {
         false
     }
 
-    /// A connection for calls of operators.
+    /// Returns a connection to a node's admin service.
     pub fn admin_channel(&self, node: u64, patience: Duration) -> Channel {
         let endpoint = self.tls.peer(self.admin(node));
         endpoint.connect_timeout(TIMEOUT).timeout(patience).connect_lazy()

@@ -1,4 +1,4 @@
-//! Certificates of a run with `--tls`: all ports have TLS, and demand a certificate of their clients.
+//! Certificates for a run with `--tls`, in which all ports use mTLS.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ fn folder(plan: &Plan) -> PathBuf {
     plan.folder.join("certificates")
 }
 
-/// Returns the sections of a node's configuration.
+/// Returns the TLS sections of a node's configuration.
 pub fn settings(plan: &Plan, node: u64) -> String {
     let folder = folder(plan).display().to_string();
     let files = format!(

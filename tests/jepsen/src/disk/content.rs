@@ -1,4 +1,5 @@
-//! The bytes of one file: what programs see lies in a backing file, and what a power cut would take back is remembered.
+//! The content of one simulated file. The current bytes are in a backing file, and an undo log records what a power cut
+//! would revert.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 use fs_err::os::unix::fs::FileExt;
 use fs_err::{File, OpenOptions};
 
-/// Bytes as they were at the last sync, before something was written over them or cut off.
+/// A range of synced bytes, saved before it was overwritten or truncated.
 struct Undo {
     offset: u64,
     bytes: Vec<u8>,
@@ -14,15 +15,16 @@ struct Undo {
 
 pub struct Content {
     backing: PathBuf,
-    /// While a program has it open.
+    /// The backing file's handle, while a process has the file open.
     handle: Option<File>,
     opens: u32,
     size: u64,
-    /// Its size at the last sync.
+    /// The file's size at the last sync.
     synced_size: u64,
-    /// Since the last sync, in order.
+    /// Undo records since the last sync, oldest first.
     undo: Vec<Undo>,
-    /// A sync failed: what was unsynced then is lost, and later syncs do not bring it back, as on Linux.
+    /// Set once a sync has failed. As on Linux, the data that was unsynced then is lost, and later syncs do not save
+    /// it.
     doomed: bool,
 }
 
@@ -71,7 +73,7 @@ impl Content {
         }
     }
 
-    /// Fewer bytes than asked for at the end only.
+    /// Reads `length` bytes at `offset`. Returns fewer only at the end of the file.
     pub fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length.min(left)];
@@ -104,8 +106,8 @@ impl Content {
         Ok(())
     }
 
-    /// Keeps what lies in `[from, to)` if it was there at the last sync. What is changed a second time is kept a second
-    /// time: it is put back last to first.
+    /// Saves an undo record for the part of `[from, to)` that existed at the last sync. A range that changes twice is
+    /// saved twice, which is correct because records are restored in reverse order.
     fn remember(&mut self, from: u64, to: u64) -> io::Result<()> {
         let to = to.min(self.synced_size).min(self.size);
         if from < to {
@@ -115,7 +117,7 @@ impl Content {
         Ok(())
     }
 
-    /// What is there now survives a power cut.
+    /// Makes the current content survive a power cut.
     pub fn sync(&mut self) {
         if !self.doomed {
             self.undo.clear();
@@ -123,12 +125,13 @@ impl Content {
         }
     }
 
-    /// A sync that failed.
+    /// Records a failed sync.
     pub fn fail_sync(&mut self) {
         self.doomed = true;
     }
 
-    /// The power cut: back to the last sync. With `torn`, a file that only grew keeps a part of what was added.
+    /// Simulates a power cut by reverting to the last sync. With `torn`, a file that only grew keeps part of the
+    /// appended data.
     pub fn lose(&mut self, torn: Option<u64>) -> io::Result<()> {
         let added = self.size.saturating_sub(self.synced_size);
         let kept = match torn {
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_stays_and_what_was_not_goes() {
+    fn a_power_cut_keeps_only_synced_data() {
         let (_directory, mut content) = content();
         content.write(0, b"synced").expect("written");
         content.sync();
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_over_and_cut_off_comes_back() {
+    fn a_power_cut_reverts_unsynced_overwrites_and_truncations() {
         let (_directory, mut content) = content();
         content.write(0, b"0123456789").expect("written");
         content.sync();
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_file_keeps_a_part_of_what_was_added() {
+    fn a_torn_file_keeps_part_of_the_appended_data() {
         let (_directory, mut content) = content();
         content.write(0, b"synced").expect("written");
         content.sync();
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_sync_a_later_one_saves_nothing() {
+    fn syncs_after_a_failed_sync_save_nothing() {
         let (_directory, mut content) = content();
         content.write(0, b"a").expect("written");
         content.fail_sync();

@@ -1,4 +1,5 @@
-//! What a node's data lies on: a folder, or a file system of ours that can lose power, fail, stall and fill up.
+//! Storage for a node's data: a plain folder, or the harness's FUSE file system, which can lose power, fail, stall and
+//! fill up.
 //!
 //! ```text
 //!   node ─► kernel ─► mount (FUSE) ─► volume (what is to go wrong) ─► tree (names) ─► content (bytes, backing files)
@@ -21,11 +22,11 @@ pub use volume::{Failing, Volume};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Folder,
-    /// Our file system. Needs root and /dev/fuse.
+    /// The harness's FUSE file system. Needs root and /dev/fuse.
     Volume,
 }
 
-/// The bytes of a volume's files lie in this folder beside the data.
+/// Name of the folder, next to the data directory, that holds a volume's backing files.
 const BACKING: &str = "disk";
 
 pub struct Disk {
@@ -33,7 +34,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// The node's data will lie in `folder/data`.
+    /// Prepares the storage for a node's data in `folder/data`.
     pub fn prepare(kind: Kind, folder: &Path) -> anyhow::Result<Self> {
         let data = folder.join("data");
         fs_err::create_dir_all(&data)?;
@@ -50,7 +51,7 @@ impl Disk {
         Ok(mounted.lock().volume.clone())
     }
 
-    /// Takes the file system away; its files stay in the folder. Nobody may use it any more.
+    /// Unmounts the file system and leaves its files in the folder. No process may still be using it.
     pub fn remove(&self) {
         let Some(mounted) = &self.mounted else { return };
         if let Err(error) = mounted.lock().take_down() {

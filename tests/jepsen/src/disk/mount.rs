@@ -1,4 +1,4 @@
-//! A volume as a mounted file system (FUSE). Nothing is cached by the kernel: what it is told is what the volume says.
+//! Mounts a volume with FUSE. Kernel caching is off, so every operation reaches the volume.
 
 use std::ffi::OsStr;
 use std::io;
@@ -18,7 +18,7 @@ const UNCACHED: Duration = Duration::ZERO;
 const BLOCK: u32 = 4096;
 const NAME_MAX: u32 = 255;
 
-/// A volume at a place in the real file system. Dropped, it is unmounted.
+/// A mounted volume. Dropping it unmounts the volume.
 pub struct Mounted {
     pub volume: Arc<Volume>,
     place: PathBuf,
@@ -26,7 +26,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// An empty volume at `place`, an empty folder; the bytes of its files lie in `backing`. Needs root.
+    /// Mounts an empty volume on the empty folder `place`, with its backing files in `backing`. Needs root.
     pub fn new(place: &Path, backing: &Path) -> io::Result<Self> {
         fs_err::create_dir_all(backing)?;
         let volume = Arc::new(Volume::new(backing));
@@ -36,7 +36,7 @@ impl Mounted {
         Ok(Self { volume, place: place.to_owned(), session: Some(session) })
     }
 
-    /// Unmounts it and leaves its files in the folder where it was mounted.
+    /// Unmounts the volume and leaves its files in the mount point's folder.
     pub fn take_down(&mut self) -> io::Result<()> {
         let Some(session) = self.session.take() else { return Ok(()) };
         session.umount_and_join()?;
@@ -122,7 +122,7 @@ impl Filesystem for Kernel {
         _flags: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        // Owners, modes and times are nothing that anybody here depends on.
+        // Only size changes are applied. Nothing under test depends on owners, modes or times.
         let sized = size.map_or(Ok(()), |size| self.0.set_size(number.0, size));
         attribute(sized.and_then(|()| self.0.see(number.0)), reply);
     }
@@ -221,7 +221,7 @@ impl Filesystem for Kernel {
         }
     }
 
-    /// At each close; nothing waits for it.
+    /// The kernel calls this at each close. It does not sync anything.
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
     }

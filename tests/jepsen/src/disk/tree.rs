@@ -1,5 +1,7 @@
-//! Directories and files of a file system that can lose power. A directory's entries survive once the directory was
-//! synced, a file's bytes once the file was: a synced file whose name was not synced is gone, as POSIX allows.
+//! The directory tree of a file system that can lose power.
+//!
+//! A directory's entries survive a power cut once the directory is synced, and a file's content once the file is
+//! synced. So a synced file is still lost if its directory was not synced, as POSIX allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -20,15 +22,15 @@ pub enum Node {
 }
 
 pub struct Tree {
-    /// Where the bytes of files lie, by number.
+    /// The folder of the backing files, which are named by inode number.
     backing: PathBuf,
     nodes: BTreeMap<u64, Node>,
-    /// Numbers are never used again.
+    /// The next inode number. Numbers are never reused.
     next: u64,
 }
 
 impl Tree {
-    /// An empty one, whose files' bytes will lie in `backing`, an empty folder.
+    /// Creates an empty tree that keeps its backing files in the empty folder `backing`.
     pub fn new(backing: &Path) -> Self {
         let root = Node::Directory { now: Names::new(), synced: Names::new() };
         Self { backing: backing.to_owned(), nodes: BTreeMap::from([(ROOT, root)]), next: ROOT + 1 }
@@ -125,7 +127,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Its entries survive a power cut.
+    /// Makes a directory's entries survive a power cut.
     pub fn sync_directory(&mut self, directory: u64) -> Result<(), Errno> {
         match self.nodes.get_mut(&directory) {
             Some(Node::Directory { now, synced }) => synced.clone_from(now),
@@ -135,7 +137,7 @@ impl Tree {
         Ok(self.forget_unreachable()?)
     }
 
-    /// How many names a file has.
+    /// Returns a file's number of hard links.
     pub fn links(&self, number: u64) -> u32 {
         let names = |node: &Node| match node {
             Node::Directory { now, .. } => now.values().filter(|&&named| named == number).count(),
@@ -144,7 +146,7 @@ impl Tree {
         u32::try_from(self.nodes.values().map(names).sum::<usize>()).unwrap_or(u32::MAX)
     }
 
-    /// Bytes of all files that have a name.
+    /// Returns the total size of all linked files.
     pub fn used(&self) -> u64 {
         let mut named = BTreeSet::new();
         for node in self.nodes.values() {
@@ -159,8 +161,8 @@ impl Tree {
         named.iter().map(size).sum()
     }
 
-    /// The power cut: every directory and file is what it was when it was last synced. With `torn`, files that grew keep
-    /// parts of what was added to them.
+    /// Simulates a power cut: reverts every directory and file to its last sync. With `torn`, files that grew keep part
+    /// of the appended data.
     pub fn lose(&mut self, torn: Option<u64>) -> io::Result<()> {
         for (number, node) in &mut self.nodes {
             match node {
@@ -171,7 +173,7 @@ impl Tree {
         self.forget_unreachable()
     }
 
-    /// Drops what no name leads to, now or after a power cut, and nobody has open.
+    /// Deletes the inodes that are not open and that no directory entry refers to, whether current or synced.
     fn forget_unreachable(&mut self) -> io::Result<()> {
         let mut reached = BTreeSet::from([ROOT]);
         let mut open = vec![ROOT];
@@ -193,7 +195,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Gives every file its name in a real folder, so that it can be looked at when the file system is gone.
+    /// Recreates the tree in a real folder, so that the files can be inspected after unmounting.
     pub fn write_out(&self, folder: &Path) -> io::Result<()> {
         self.write_out_directory(ROOT, folder)
     }
@@ -247,7 +249,7 @@ mod tests {
             self.tree.rename(from.0, OsStr::new(from.1), to.0, OsStr::new(to.1)).expect("renamed");
         }
 
-        /// Names and what is in them.
+        /// Lists a directory's names with their contents.
         fn list(&mut self, directory: u64) -> Vec<String> {
             let names: Vec<(OsString, u64)> =
                 self.tree.names(directory).expect("a directory").clone().into_iter().collect();
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_survives_with_its_directory_and_bytes_with_their_file() {
+    fn names_need_a_directory_sync_and_content_a_file_sync() {
         let mut disk = Disk::new();
         let both = disk.create(ROOT, "both", "1");
         disk.sync(both);
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_is_whole_or_not_at_all() {
+    fn a_rename_is_atomic() {
         let mut disk = Disk::new();
         let old = disk.create(ROOT, "CURRENT", "old");
         disk.sync(old);
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_comes_back_until_its_directory_is_synced() {
+    fn a_power_cut_reverts_a_removal_until_the_directory_is_synced() {
         let mut disk = Disk::new();
         let directory = disk.tree.make_directory(ROOT, OsStr::new("d")).expect("made");
         let file = disk.create(directory, "f", "x");
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_keeps_the_bytes_and_open_files_stay() {
+    fn hard_links_and_open_handles_keep_a_file_alive() {
         let mut disk = Disk::new();
         let file = disk.create(ROOT, "a", "x");
         disk.tree.link(file, ROOT, OsStr::new("b")).expect("linked");

@@ -1,4 +1,5 @@
-//! What the kernel asks of the file system, and what the harness makes it do instead of answering well.
+//! A simulated disk. It serves the kernel's file system requests, and the harness can make it fail, stall, fill up or
+//! lose power.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -11,10 +12,10 @@ use parking_lot::{Condvar, Mutex};
 
 use super::tree::{Node, Tree};
 
-/// What a volume claims to have while it is not filled.
+/// The capacity that a volume reports unless the harness has filled it.
 const ROOMY_BYTES: u64 = 64 << 30;
 
-/// What is answered with an I/O error.
+/// The kinds of operations that fail with an I/O error.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Failing {
     pub reads: bool,
@@ -27,11 +28,11 @@ struct State {
     failing: Failing,
     stalled_until: Option<Instant>,
     bytes_max: Option<u64>,
-    /// Counts power cuts: what waited over one is not done.
+    /// Number of power cuts so far. A stalled operation fails if this changes while it waits.
     cuts: u64,
 }
 
-/// What a program sees of a file or directory.
+/// The attributes of a file or directory.
 pub struct Seen {
     pub number: u64,
     pub is_directory: bool,
@@ -41,11 +42,11 @@ pub struct Seen {
 
 pub struct Volume {
     state: Mutex<State>,
-    /// A stall ended early, or the power was cut.
+    /// Notified when a stall ends early or the power is cut.
     changed: Condvar,
 }
 
-/// For the harness.
+/// Fault injection, called by the harness.
 impl Volume {
     pub fn new(backing: &Path) -> Self {
         let tree = Tree::new(backing);
@@ -53,7 +54,7 @@ impl Volume {
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    /// A power cut: what was not synced is gone (`Tree::lose`), and what waits for the disk fails.
+    /// Simulates a power cut: unsynced data is lost (see `Tree::lose`), and stalled operations fail.
     pub fn lose(&self, torn: Option<u64>) -> io::Result<()> {
         let mut state = self.state.lock();
         state.cuts += 1;
@@ -66,12 +67,12 @@ impl Volume {
         self.state.lock().failing = failing;
     }
 
-    /// No sync is answered for so long.
+    /// Blocks all syncs for `duration`.
     pub fn stall(&self, duration: Duration) {
         self.state.lock().stalled_until = Some(Instant::now() + duration);
     }
 
-    /// No more than so many bytes still fit.
+    /// Limits the free space to `room` bytes.
     pub fn fill(&self, room: u64) {
         let mut state = self.state.lock();
         state.bytes_max = Some(state.tree.used() + room);
@@ -86,7 +87,7 @@ impl Volume {
     }
 }
 
-/// For the kernel.
+/// File system operations, called for the kernel's requests.
 impl Volume {
     pub fn see(&self, number: u64) -> Result<Seen, Errno> {
         see(&self.state.lock().tree, number)
@@ -97,7 +98,7 @@ impl Volume {
         see(&state.tree, state.tree.lookup(directory, name)?)
     }
 
-    /// The names of a directory, with their numbers and whether they are directories.
+    /// Returns a directory's entries as (inode number, is a directory, name).
     pub fn list(&self, directory: u64) -> Result<Vec<(u64, bool, OsString)>, Errno> {
         let state = self.state.lock();
         let names = state.tree.names(directory)?;
@@ -108,7 +109,7 @@ impl Volume {
         names.iter().map(one).collect()
     }
 
-    /// Changes names. They are written, so they fail as writes do.
+    /// Changes directory entries. This counts as a write, so it fails when writes fail.
     pub fn change<T>(&self, work: impl FnOnce(&mut Tree) -> Result<T, Errno>) -> Result<T, Errno> {
         let mut state = self.state.lock();
         if state.failing.writes {
@@ -164,13 +165,13 @@ impl Volume {
         Ok(state.tree.file(number)?.set_size(size)?)
     }
 
-    /// Syncs a file or a directory and answers, perhaps later and from another thread.
+    /// Syncs a file or directory and passes the result to `answer`. During a stall, another thread does so later.
     pub fn sync(self: &Arc<Self>, number: u64, answer: impl FnOnce(Result<(), Errno>) + Send + 'static) {
         if self.state.lock().stalled_until.is_none() {
             return answer(self.sync_now(number));
         }
         let volume = self.clone();
-        // As many as threads of the program that wait in a sync.
+        // The number of these threads is bounded by the node's threads that are blocked in a sync.
         std::thread::spawn(move || answer(volume.outwait().and_then(|()| volume.sync_now(number))));
     }
 
@@ -205,7 +206,7 @@ impl Volume {
         Err(Errno::EIO)
     }
 
-    /// Bytes there are, and bytes that are free.
+    /// Returns the total and the free space, in bytes.
     pub fn space(&self) -> (u64, u64) {
         let state = self.state.lock();
         let most = state.bytes_max.unwrap_or(ROOMY_BYTES);

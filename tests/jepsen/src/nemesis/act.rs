@@ -1,4 +1,4 @@
-//! Does a fault and takes it back.
+//! Injects a fault, and later undoes it.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::history::Recorder;
 use crate::net::grudge;
 use crate::net::links::{Pair, Trouble};
 
-/// Between two nodes of a rolling restart: the cluster is to be whole again.
+/// Timeout for the cluster to become healthy between two nodes of a rolling restart.
 const WHOLE: Duration = Duration::from_secs(40);
 
-/// What was done and how it is taken back.
+/// An injected fault: its description, and how to undo it.
 pub struct Done {
     pub what: String,
     pub nodes: Vec<u64>,
@@ -22,21 +22,21 @@ pub struct Done {
 }
 
 enum Back {
-    /// Nothing is left of it.
+    /// There is nothing to undo.
     Nothing,
     Start(Vec<u64>),
     Resume(Vec<u64>),
     Heal(Vec<Pair>),
     Undrain(u64),
     SetClock(u64),
-    /// The disk is whole again; the node takes part, or another one takes its place.
+    /// Repairs the node's disk. The node then rejoins, or is replaced.
     Mend(u64, bool),
-    /// Two members leave, by this choice.
+    /// Removes two members, selected by this random number.
     Shrink(u64),
     Replace(u64),
 }
 
-/// The nodes that a fault is aimed at, known before it begins.
+/// Returns the nodes that a fault will affect, before it is injected.
 pub fn aim(step: &Step, target: u64, nodes: &[u64]) -> Vec<u64> {
     match step.kind {
         Kind::KillAll | Kind::LoseUnsyncedAll | Kind::Rolling | Kind::Slow | Kind::Lossy => nodes.to_vec(),
@@ -143,7 +143,6 @@ async fn act_on_disk(cluster: &Cluster, step: &Step, aimed: &[u64]) -> anyhow::R
     }
 }
 
-/// Takes the fault back.
 pub async fn undo(cluster: &Cluster, done: &Done) -> anyhow::Result<()> {
     match &done.back {
         Back::Nothing => Ok(()),
@@ -185,13 +184,13 @@ async fn roll(cluster: &Cluster, step: &Step, nodes: &[u64]) -> anyhow::Result<S
         tokio::time::sleep(step.hold).await;
         cluster.start_node(node).await?;
         cluster.await_leaders(WHOLE).await?;
-        // The balancer hands leaderships back before the next node goes.
+        // Gives the balancer time to move leaderships back before the next node restarts.
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     Ok(format!("SIGTERM of one after the other, gone after {}", took.join(", ")))
 }
 
-/// The one that is replaced runs, or was killed before.
+/// Replaces the node `old`, either while it runs or after killing it.
 async fn replace(cluster: &Cluster, step: &Step, old: u64) -> anyhow::Result<String> {
     let dead = step.choice.is_multiple_of(2);
     if dead {
@@ -223,7 +222,8 @@ fn arrows(pairs: &[Pair]) -> String {
     pairs.iter().map(|(from, to)| format!("{from}→{to}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Some milliseconds, some seconds, or an hour, forward or back. What is to be noticed as wrong is no milliseconds.
+/// Returns a clock jump in milliseconds, forward or back: under a second, some seconds, or an hour. `ClockWrong` jumps
+/// by at least a second, so that nodes notice the error.
 fn clock_bump(kind: Kind, choice: u64) -> i64 {
     let size = match choice % 3 {
         0 if kind == Kind::Clock => 50 + (choice >> 8) % 450,

@@ -1,4 +1,5 @@
-//! Disks that lose power, fail and fill up, and what a node has to do about it: give up soon, and say so in one line.
+//! Disk faults: power loss, I/O errors and a full disk. A node with a failed or full disk must give up its leaderships
+//! quickly, and log why.
 
 use std::time::Duration;
 
@@ -8,15 +9,15 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::disk::Failing;
 
-/// A node whose disk fails or is full leads nothing after this.
+/// Time within which a node must give up all leaderships after its disk fails or fills up.
 const FENCED: Duration = Duration::from_secs(5);
-/// What a node says when it ends itself over its disk (docs/membership.md).
+/// The message that a node logs when it exits because of a disk failure (docs/membership.md).
 pub const SAID: &str = "storage failed; this node stops without acknowledging";
 /// Bytes left on a disk that is nearly full: less than the nodes' reserve (`cluster/layout.rs`).
 const NEARLY: u64 = 6 << 20;
 const LOOK: Duration = Duration::from_millis(100);
 
-/// kill -9 of all of them, and what they had not synced is gone: all of it, or files that grew keep some.
+/// Kills the nodes and discards their unsynced data. In two of three cases, files that grew keep part of that data.
 pub async fn cut_power(cluster: &Cluster, nodes: &[u64], choice: u64) -> anyhow::Result<&'static str> {
     futures::future::try_join_all(nodes.iter().map(|&node| cluster.kill(node))).await?;
     let torn = (!choice.is_multiple_of(3)).then_some(choice);
@@ -26,7 +27,7 @@ pub async fn cut_power(cluster: &Cluster, nodes: &[u64], choice: u64) -> anyhow:
     Ok(if torn.is_some() { ", files torn" } else { "" })
 }
 
-/// The disk fails, in one way or another; the node has to end itself.
+/// Makes a node's writes, syncs or all disk operations fail, and checks that the node exits.
 pub async fn fail(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<String> {
     let (failing, what) = match choice % 3 {
         0 => (Failing { reads: true, writes: true, syncs: true }, "everything"),
@@ -48,7 +49,7 @@ pub async fn fail(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<S
     Ok(format!("EIO for {what} of {node}, gone after {after:.1?}"))
 }
 
-/// The disk is full, or nearly; the node has to lead nothing, or to end itself.
+/// Fills a node's disk completely or nearly, and checks that the node gives up its leaderships or exits.
 pub async fn fill(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<String> {
     let from = cluster.log_end(node);
     let began = Instant::now();
@@ -65,7 +66,7 @@ pub async fn fill(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<S
         tokio::time::sleep(LOOK).await;
     }
     let after = began.elapsed();
-    // It looks at its disk once a second, which is what it says.
+    // A node checks its free space once a second, so give it time to log that the disk is full.
     tokio::time::sleep(FENCED.saturating_sub(after).min(Duration::from_secs(2))).await;
     let said = |line: &String| line.contains("disk full") || line.contains(SAID);
     if !cluster.log_since(node, from).iter().any(said) {
@@ -76,12 +77,12 @@ pub async fn fill(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<S
     Ok(format!("disk of {node} {full}, leads nothing after {after:.1?}, {end}"))
 }
 
-/// The disk works and is empty enough again. A node that ended itself comes back to what was synced.
+/// Repairs a node's disk and frees its space. If the node has exited, restarts it with only its synced data.
 pub async fn mend(cluster: &Cluster, node: u64) -> anyhow::Result<()> {
     let volume = cluster.disk(node).volume()?;
     volume.fail(Failing::default());
     volume.free();
-    // A node whose log cannot be written ends itself: that is its fence.
+    // A node that cannot write its log fences itself by exiting, so it may be about to exit.
     cluster.await_end(node, Duration::from_millis(100)).await;
     if !cluster.alive().await.contains(&node) {
         volume.lose(None)?;

@@ -1,13 +1,13 @@
-//! Damages the files of a node that is down, and sees that it refuses them or lives with them.
+//! Corrupts a stopped node's files, and checks that the node either refuses to start or tolerates the damage.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cluster::Cluster;
 
-/// A node that reads damaged files is up or gone by then.
+/// Time within which a node with corrupt files must be up or have exited.
 const DECIDED: Duration = Duration::from_secs(30);
-/// One that refuses them is gone by then.
+/// Time within which a node must exit if it refuses its corrupt files.
 const FENCED: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(100);
 const PAGE: usize = 4096;
@@ -15,13 +15,13 @@ const PAGE: usize = 4096;
 /// Kinds of files that a node cannot do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// The log's newest entries, not in tables yet.
+    /// The WAL, which has the newest log entries that are not in SST files yet.
     Journal,
-    /// Rows of the log or of a shard.
+    /// An SST file of the log store or of a state store.
     Table,
-    /// Which tables there are.
+    /// RocksDB's MANIFEST, which lists the SST files.
     Manifest,
-    /// Which manifest, generation or node it is.
+    /// A small file that names the current manifest, the live generation or the node's identity.
     Name,
 }
 
@@ -39,13 +39,13 @@ fn role(path: &Path) -> Option<Role> {
     }
 }
 
-/// kill -9, damage, start. Returns when the node has refused its files or is up.
+/// Kills a node, corrupts one of its files, and restarts it. Returns when the node is up or has refused to start.
 pub async fn damage(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<String> {
     cluster.kill(node).await?;
     let mut files = Vec::new();
     list(&cluster.data(node), &mut files)?;
     let Some((path, how)) = choose(&files, choice) else {
-        // It was killed before it had any.
+        // The node was killed before it had written any files.
         cluster.start_node(node).await?;
         return Ok(format!("{node} had no files yet"));
     };
@@ -59,7 +59,7 @@ pub async fn damage(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result
     Ok(format!("{name} of {node} {how}: {}", decided(cluster, node, from).await))
 }
 
-/// What the node makes of it.
+/// Waits until the restarted node is up or has exited, and describes the outcome.
 async fn decided(cluster: &Cluster, node: u64, from: u64) -> String {
     let up = async {
         while !is_up(cluster, node).await {
@@ -86,7 +86,8 @@ async fn is_up(cluster: &Cluster, node: u64) -> bool {
     status.nodes.iter().any(|seen| seen.node_id == node && seen.up)
 }
 
-/// A node that will not have its files says so in one line, and soon. The error is what it did instead.
+/// Checks that a node that refused its files did so quickly and with one error line. An error describes what the node
+/// did instead.
 fn refused(lines: &[String], after: Duration, how: &str) -> Result<String, String> {
     let said: Vec<_> = lines.iter().filter(|line| line.contains(" ERROR ") || line.starts_with("everstep: ")).collect();
     match said.as_slice() {
@@ -95,12 +96,12 @@ fn refused(lines: &[String], after: Duration, how: &str) -> Result<String, Strin
     }
 }
 
-/// Exit codes of a node that will not go on; anything else is a crash.
+/// Returns true if the exit status is a deliberate refusal. Any other status is a crash.
 fn is_refusal(how: &str) -> bool {
     how == "exit status: 1" || how == "exit status: 70"
 }
 
-/// A node that lived with damaged files may have ended itself over them later, but not have crashed.
+/// Checks that a node that started despite corrupt files has not crashed since. A deliberate exit is allowed.
 pub async fn left_well(cluster: &Cluster, node: u64) {
     if let Some((_, how)) = cluster.await_end(node, LOOK).await {
         if !is_refusal(&how) {
@@ -130,7 +131,7 @@ enum How {
     Cut,
 }
 
-/// A kind of file first, as there are hundreds of tables and one WAL.
+/// Chooses the kind of file first. Otherwise the single WAL would rarely be chosen among hundreds of SST files.
 fn choose(files: &[PathBuf], choice: u64) -> Option<(PathBuf, How)> {
     let wanted = ROLES[choice as usize % ROLES.len()];
     let fitting = |wanted| files.iter().filter(move |path| role(path) == Some(wanted)).collect::<Vec<_>>();
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_one_line_and_soon() {
+    fn a_refusal_must_be_quick_and_log_one_line() {
         let line = |text: &str| text.to_owned();
         let (info, error) = (line("… INFO everstep: starting"), line("… ERROR everstep: storage failed"));
         let refusal = line("everstep: storage: opening the log: Corruption");
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn spoiled_bytes_are_others() {
+    fn corruption_changes_the_bytes() {
         let bytes: Vec<u8> = (1..=100).collect();
         for how in [How::Flip, How::Blank, How::Cut] {
             assert_ne!(spoil(bytes.clone(), how, 140).0, bytes, "{how:?}");

@@ -1,4 +1,5 @@
-//! Who breaks things: `plan` says what and when (from a seed, without doing anything), `act` does it and takes it back.
+//! The nemesis, which injects faults. `plan` derives a fault schedule from a seed without any I/O, `act` injects and
+//! undoes a single fault, and `run` executes the schedule.
 
 mod act;
 mod broken_disk;
@@ -28,39 +29,39 @@ pub enum Kind {
     Pause,
     /// SIGSTOP of a majority, and SIGCONT.
     PauseMajority,
-    /// One node alone.
+    /// Partitions one node from all others.
     Isolate,
-    /// Two sides.
+    /// Partitions the nodes into two groups.
     Halves,
-    /// Two sides that both reach one node.
+    /// Partitions the nodes into two groups that both still reach one node.
     Bridge,
     /// Every node reaches only its neighbours.
     Ring,
-    /// One node is not heard by the others.
+    /// Blocks one node's outgoing traffic to the other nodes.
     Mute,
-    /// One node does not hear the others.
+    /// Blocks one node's incoming traffic from the other nodes.
     Deaf,
     /// Clients do not reach one node.
     NoClients,
-    /// Everything between nodes is late (proxy mode only).
+    /// Delays all traffic between nodes (proxy mode only).
     Slow,
     /// Packets between nodes are lost.
     Lossy,
-    /// SIGTERM of one node, and a start.
+    /// SIGTERM of one node, followed by a restart.
     Restart,
-    /// SIGTERM of one node after the other.
+    /// Rolling restart: SIGTERM and restart of each node in turn.
     Rolling,
-    /// One node leads nothing for a while.
+    /// Drains one node of its leaderships for a while.
     Drain,
     /// A shard's leadership moves.
     Transfer,
-    /// A new node joins and takes the place of one that is up, or was killed (netns mode if the network breaks as well).
+    /// A new node replaces a running or killed node. Needs netns mode if combined with network faults.
     Replace,
     /// Two nodes join, and two leave.
     Resize,
     /// One node's wall clock jumps.
     Clock,
-    /// The same, for longer than a jump has to last until a node may follow it.
+    /// One node's wall clock jumps, and stays wrong for longer than a node waits before it follows a jump.
     ClockWrong,
     /// Power cut of one node: kill -9, and what it had not synced is gone.
     LoseUnsynced,
@@ -70,25 +71,26 @@ pub enum Kind {
     LoseUnsyncedAll,
     /// One node's disk is full.
     DiskFull,
-    /// One node's disk answers with I/O errors. The node has to end itself, and is started again or replaced.
+    /// One node's disk returns I/O errors. The node must exit, and is then restarted or replaced.
     Eio,
-    /// One node's disk does not answer a sync for seconds.
+    /// One node's fsyncs block for seconds.
     FsyncStall,
     /// A stopped node's files are damaged. It refuses to start or recovers, and is replaced.
     Corrupt,
-    /// What happens on ordinary days: a wrong line in a file, a copied directory, another address, few files, disks that fill
-    /// slowly, a proxy that cuts idle calls, a night's sleep (needs proxy mode, root and `cc`).
+    /// Operator mistakes and everyday events: a wrong `peers` list, a copied data directory, a changed address, a low
+    /// open file limit, slowly filling disks, a proxy that closes idle connections, or suspended machines. Needs proxy
+    /// mode, root and `cc`.
     People,
 }
 
 impl Kind {
-    /// Whether it is done to links between nodes.
+    /// Returns true if the fault affects the links between nodes.
     pub fn is_of_network(self) -> bool {
         let cuts = matches!(self, Self::Isolate | Self::Halves | Self::Bridge | Self::Ring | Self::Mute | Self::Deaf);
         cuts || matches!(self, Self::Slow | Self::Lossy)
     }
 
-    /// Whether it needs disks that can be broken.
+    /// Returns true if the fault needs the harness's FUSE file system.
     pub fn is_of_disk(self) -> bool {
         let cuts = matches!(self, Self::LoseUnsynced | Self::LoseUnsyncedMajority | Self::LoseUnsyncedAll);
         cuts || matches!(self, Self::DiskFull | Self::Eio | Self::FsyncStall | Self::People)
@@ -98,31 +100,32 @@ impl Kind {
         matches!(self, Self::Clock | Self::ClockWrong | Self::People)
     }
 
-    /// Whether it takes its effect while it is made, and not when it has been made.
+    /// Returns true if injecting the fault takes a while and already disturbs the cluster. Such a fault counts from the
+    /// start of its injection, and any other fault from the end.
     pub fn is_gradual(self) -> bool {
         let members = matches!(self, Self::Replace | Self::Resize | Self::Transfer | Self::Drain);
         let said = matches!(self, Self::DiskFull | Self::Eio | Self::Corrupt | Self::People);
         members || said || matches!(self, Self::Rolling | Self::Restart)
     }
 
-    /// Whether it may be made while the other one holds: it is still known what has to happen then, and each can be taken
-    /// back by itself.
+    /// Returns true if this fault may be injected while `other` is active. The required behaviour must still be known,
+    /// and each fault must be undoable independently.
     pub fn joins(self, other: Self) -> bool {
         match (self, other) {
             (Self::People, _) | (_, Self::People) => false,
             (Self::Clock | Self::ClockWrong, Self::Clock | Self::ClockWrong) => false,
             (Self::Clock | Self::ClockWrong | Self::NoClients, other) => self != other,
-            // What such a disk has to lead to is judged by what the other nodes can do about it.
+            // The required reaction to a full or corrupt disk depends on the other nodes being able to take over.
             (_, Self::DiskFull | Self::Corrupt) => false,
             (network, other) if network.is_of_network() => !other.is_of_network(),
-            // Those leave no node that could be struck, or choose the nodes that leave in the end.
+            // These faults leave no node for a second fault, or choose only at their end which nodes leave.
             (_, Self::KillAll | Self::LoseUnsyncedAll | Self::Rolling | Self::Resize) => false,
             (Self::Kill | Self::Pause | Self::Restart | Self::LoseUnsynced | Self::FsyncStall, _) => true,
             _ => false,
         }
     }
 
-    /// Whether it is done to a node's process or to its disk: one such fault at a time for each node.
+    /// Returns true if the fault affects a node's process or disk. A node has at most one such fault at a time.
     pub fn is_of_process(self) -> bool {
         let elsewhere = matches!(self, Self::Clock | Self::ClockWrong | Self::NoClients | Self::Drain | Self::Transfer);
         !self.is_of_network() && !elsewhere
@@ -133,21 +136,21 @@ impl Kind {
     }
 }
 
-/// A fault as it was.
+/// The record of an injected fault.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: Kind,
-    /// What exactly: nodes, pairs, amounts.
+    /// The fault's details: nodes, links and amounts.
     pub what: String,
-    /// The nodes that it was aimed at.
+    /// The nodes that the fault targeted.
     pub nodes: Vec<u64>,
-    /// Data shards that these nodes led when it began.
+    /// Data shards that the targeted nodes led when the fault began.
     pub led: Vec<u32>,
     pub begin: Nanos,
-    /// When it was taken back.
+    /// When the fault was undone.
     pub end: Nanos,
-    /// When every node was up again and every shard led; 0 if that was not seen.
+    /// When all nodes were up and all shards had a leader again; 0 if that was never observed.
     pub whole: Nanos,
-    /// Another one held at the same time.
+    /// Whether another fault was active at the same time.
     pub combined: bool,
 }

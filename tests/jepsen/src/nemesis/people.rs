@@ -1,5 +1,5 @@
-//! Mistakes and circumstances of ordinary use: a configuration that was copied, a machine that moved or slept. None of them
-//! may lose anything, and what cannot work has to be refused with its reason.
+//! Operator mistakes and everyday events, such as a copied configuration or a machine that moved or was suspended. None
+//! may lose data, and a node must refuse a setup that cannot work and log the reason.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use super::plan::Step;
 use crate::cluster::{Cluster, STRANGER};
 use crate::history::Recorder;
 
-/// A node that starts over a mistake takes part or has said its reason after this.
+/// Time within which a misconfigured node must join the cluster or log why it does not.
 const TOLD: Duration = Duration::from_secs(15);
-/// Until the others have found a node at its new address.
+/// Time within which the other nodes must find a node at its new address.
 const FOUND: Duration = Duration::from_secs(30);
 /// The usual limit of open files, and more idle clients than that.
 const FILES: u32 = 1024;
 const IDLE_CLIENTS: usize = 1_100;
-/// Proxies close a connection on which nothing has come for so long.
+/// Idle timeout of the simulated proxy.
 const PROXY_SILENCE: Duration = Duration::from_secs(60);
 const NIGHT: Duration = Duration::from_secs(2 * 60 * 60);
-/// Room on each disk at first, and what is taken from it at a time.
+/// Initial free space on each disk, which then shrinks by `SHRINKS_BY` per step.
 const ROOM: u64 = 48 << 20;
 const SHRINKS_BY: u64 = 4 << 20;
 
@@ -48,7 +48,7 @@ const MISTAKES: [Mistake; 8] = [
     Mistake::Sleep,
 ];
 
-/// Makes one of them and takes it back; what was seen.
+/// Injects one mistake or event, undoes it, and describes what was observed.
 pub async fn err(cluster: &Cluster, recorder: &Recorder, step: &Step, one: u64) -> anyhow::Result<String> {
     let mistake = MISTAKES[(step.choice % MISTAKES.len() as u64) as usize];
     let choice = step.choice >> 8;
@@ -65,7 +65,7 @@ pub async fn err(cluster: &Cluster, recorder: &Recorder, step: &Step, one: u64) 
     .with_context(|| format!("{mistake:?}"))
 }
 
-/// A node is started with a mistake in its `peers`, and then with what it had.
+/// Restarts a node with a wrong `peers` list, and then with its original list.
 async fn wrong_peers(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<String> {
     let right = cluster.configuration(node)?;
     let entries: Vec<&str> = right.lines().filter(|line| line.trim_start().starts_with("{ id = ")).collect();
@@ -88,7 +88,7 @@ async fn wrong_peers(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Resul
     Ok(format!("node {node} started with {what}: {seen}"))
 }
 
-/// Whether a node takes part or refuses to start, and that it says why.
+/// Waits until a node joins or refuses to start, and checks that a refusal has a logged reason.
 async fn outcome(cluster: &Cluster, node: u64, from: u64) -> String {
     let began = Instant::now();
     while began.elapsed() < TOLD {
@@ -117,7 +117,7 @@ async fn stranger(cluster: &Cluster, model: u64) -> anyhow::Result<String> {
     if cluster.status().await.is_some_and(|status| status.nodes.iter().any(|node| node.node_id == STRANGER)) {
         cluster.complain(model, "another cluster of the same name joined this one".into());
     }
-    // The peers in the model's file may all have been replaced since.
+    // All the peers in the copied configuration may have been replaced by now.
     let said = said.unwrap_or_else(|| "it found none of them and continues alone".into());
     Ok(format!("another cluster with these nodes as its peers: {said}"))
 }
@@ -144,7 +144,7 @@ async fn copied_directory(cluster: &Cluster, node: u64) -> anyhow::Result<String
     }
 }
 
-/// A node comes back at another address, and later at the one it had.
+/// Restarts a node at a different address, and later at its original address.
 async fn changed_address(cluster: &Cluster, node: u64, hold: Duration) -> anyhow::Result<String> {
     let before = cluster.configuration(node)?;
     cluster.terminate(node).await?;
@@ -187,7 +187,7 @@ async fn few_files(cluster: &Cluster, node: u64, hold: Duration) -> anyhow::Resu
     Ok(format!("node {node} with {FILES} files and {connected} idle clients"))
 }
 
-/// All disks fill at the same pace, until nothing may be written any more. Nobody may end over it.
+/// Fills all disks at the same pace until the cluster accepts no more writes. No node may exit because of it.
 async fn disks_fill(cluster: &Cluster, hold: Duration) -> anyhow::Result<String> {
     let nodes = cluster.ids();
     let mut room = ROOM;
@@ -210,10 +210,10 @@ async fn disks_fill(cluster: &Cluster, hold: Duration) -> anyhow::Result<String>
     Ok(format!("the disks of {nodes:?} filled slowly"))
 }
 
-/// An idle worker polls through a proxy that gives up what is silent for a minute.
+/// Polls an empty queue through a proxy that closes connections after one idle minute.
 async fn proxy_of_a_minute(cluster: &Cluster, node: u64) -> anyhow::Result<String> {
     let before = cluster.configuration(node)?;
-    // The polls of an ordinary node, not the short ones of this harness.
+    // Uses the default poll timeout instead of the harness's short timeout.
     let ordinary = before.lines().filter(|line| !line.contains("poll_timeout"));
     cluster.terminate(node).await?;
     cluster.configure(node, &ordinary.map(|line| format!("{line}\n")).collect::<String>())?;
@@ -232,7 +232,7 @@ async fn proxy_of_a_minute(cluster: &Cluster, node: u64) -> anyhow::Result<Strin
     }
 }
 
-/// All machines sleep through two hours, the clients' too.
+/// Simulates a two-hour suspension of all machines, including the clients'.
 async fn sleep(cluster: &Cluster, recorder: &Recorder, hold: Duration) -> anyhow::Result<String> {
     let nodes = cluster.ids();
     for &node in &nodes {

@@ -10,44 +10,44 @@ use serde::{Deserialize, Serialize};
 
 use super::Kind;
 
-/// Which node; leaders are only known when it happens.
+/// The node that a fault targets. A leader can only be identified when the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
     Node(u64),
-    /// The one that leads most data shards.
+    /// The node that leads the most data shards.
     Busiest,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Before it, with everything whole; of a fault that joins another one: after that one began.
+    /// The fault-free time before this fault. For a combined fault, the delay after the first fault began.
     pub calm: Duration,
     pub kind: Kind,
     pub target: Target,
-    /// Until it is taken back.
+    /// How long the fault lasts before it is undone.
     pub hold: Duration,
-    /// A number for what the kind still has to choose.
+    /// A random number that decides the fault's remaining details.
     pub choice: u64,
-    /// Another fault that is made while this one is made or holds.
+    /// A second fault, injected while this fault is active.
     pub joined: Option<Box<Step>>,
 }
 
-/// Whether a fault begins while another one holds.
+/// Whether faults may overlap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     OneByOne,
-    /// Every other one, where the kinds allow it (`Kind::joins`).
+    /// Every other fault is combined with a second fault, where their kinds allow it (`Kind::joins`).
     Combined,
 }
 
-/// Long enough for everything that was late to have happened.
+/// A long pause between faults, in which all work that faults have delayed must catch up.
 const LONG_CALM: Duration = Duration::from_secs(15);
-/// One calm in so many is long.
+/// One in this many pauses between faults is long.
 const LONG_CALMS: u64 = 10;
 
 impl Step {
-    /// Whether a node whose disk broke is replaced; else its disk is mended and it is started again.
+    /// Returns true if a node whose disk broke is replaced. Otherwise its disk is repaired and the node is restarted.
     pub fn replaces(&self) -> bool {
         match self.kind {
             Kind::Eio | Kind::DiskFull => self.choice.is_multiple_of(2),
@@ -55,7 +55,7 @@ impl Step {
         }
     }
 
-    /// How many nodes it needs that were not there before.
+    /// Returns the number of new nodes that this step needs.
     pub fn newcomers(&self) -> u64 {
         match self.kind {
             Kind::Resize => 2,
@@ -63,14 +63,14 @@ impl Step {
         }
     }
 
-    /// From its beginning until all of it is taken back.
+    /// Returns the step's duration, until all its faults are undone.
     fn length(&self) -> Duration {
         let joined = self.joined.as_ref().map(|joined| joined.calm + joined.hold);
         self.hold.max(joined.unwrap_or_default())
     }
 }
 
-/// Steps that together take no longer than `length`, but at least one.
+/// Returns as many steps as fit in `length`, but at least one.
 pub fn plan(seed: u64, length: Duration, kinds: &[Kind], nodes: u64, order: Order) -> Vec<Step> {
     let mut taken = Duration::ZERO;
     let mut first = true;
@@ -81,7 +81,7 @@ pub fn plan(seed: u64, length: Duration, kinds: &[Kind], nodes: u64, order: Orde
     steps(seed, kinds, nodes, order).take_while(fits).collect()
 }
 
-/// Steps without an end.
+/// Returns an endless sequence of steps.
 pub fn steps(seed: u64, kinds: &[Kind], nodes: u64, order: Order) -> impl Iterator<Item = Step> + use<'_> {
     let mut random = StdRng::seed_from_u64(seed);
     std::iter::from_fn(move || {
@@ -108,7 +108,8 @@ fn one(random: &mut StdRng, kinds: &[Kind], nodes: u64, calm_millis: Range<u64>)
     Some(Step { calm, kind, target, hold, choice: random.random(), joined: None })
 }
 
-/// Short enough that many fit into a run, long enough for elections and for what times out after seconds.
+/// Returns the range of a fault's duration: short enough to fit many faults in a run, and long enough for elections and
+/// for timeouts of a few seconds.
 fn hold_millis(kind: Kind) -> Range<u64> {
     match kind {
         Kind::Kill | Kind::KillMajority | Kind::LoseUnsynced | Kind::LoseUnsyncedMajority => 300..5_000,
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_plan_and_another_one_another() {
+    fn the_seed_determines_the_plan() {
         let minute = Duration::from_secs(60);
         let of = |seed| plan(seed, minute, Kind::value_variants(), 3, Order::Combined);
         assert_eq!(of(7), of(7));
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn about_every_other_fault_is_joined_by_one_that_fits() {
+    fn about_half_the_faults_are_combined_with_a_compatible_fault() {
         let steps = plan(4, Duration::from_secs(3600), Kind::value_variants(), 5, Order::Combined);
         let pairs: Vec<(Kind, Kind)> =
             steps.iter().filter_map(|step| Some((step.kind, step.joined.as_ref()?.kind))).collect();

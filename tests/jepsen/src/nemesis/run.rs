@@ -1,4 +1,4 @@
-//! Goes through a plan while clients work.
+//! Executes a fault schedule while the clients run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use super::{Fault, Kind};
 use crate::cluster::{Cluster, Stuck};
 use crate::history::Recorder;
 
-/// After a fault was taken back every shard has a leader within this, or the cluster does not recover.
+/// Time after a fault is undone within which every shard must have a leader.
 const RECOVER: Duration = Duration::from_secs(60);
 
-/// Why the plan could not be gone through.
+/// Why the fault schedule was aborted.
 pub enum Broken {
-    /// The cluster does not become whole again, or does not do what it was asked: a violation.
+    /// A violation: the cluster did not become healthy again, or did not carry out an admin request.
     Everstep(String),
-    /// A fault could not be made or taken back.
+    /// A harness failure: a fault could not be injected or undone.
     Harness(String),
 }
 
 impl Broken {
-    /// What the cluster did not do is told apart from what the harness could not do.
+    /// Classifies an error as the cluster's failure or the harness's.
     pub fn by(what: &str, error: &anyhow::Error) -> Self {
         let told = format!("{what}: {error:#}");
         match error.downcast_ref::<Stuck>() {
@@ -32,7 +32,7 @@ impl Broken {
     }
 }
 
-/// The faults that were made, and why there are no more of them.
+/// Executes the steps. Returns the injected faults, and the reason if the schedule was aborted.
 pub async fn run(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, steps: &[Step]) -> (Vec<Fault>, Option<Broken>) {
     let mut faults = Vec::new();
     for step in steps {
@@ -60,7 +60,7 @@ pub async fn run(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, steps: &[Step
     (faults, None)
 }
 
-/// How long the fault held, and how long it took after it until every node was up and every shard led.
+/// Describes a fault: how long it lasted, and how long the cluster then took to become healthy.
 fn line(fault: &Fault) -> String {
     let seconds = |from, to: u64| to.saturating_sub(from) as f64 / 1e9;
     let whole = match fault.whole {
@@ -72,7 +72,7 @@ fn line(fault: &Fault) -> String {
     format!("{:8.1} s  {joined}{} (for {held:.1} s; {whole} after)", fault.begin as f64 / 1e9, fault.what)
 }
 
-/// A cluster that is stuck, with the nodes that are gone by themselves.
+/// Adds the nodes that exited unexpectedly to the description of a stuck cluster.
 async fn with_ends(cluster: &Cluster, broken: Broken) -> Broken {
     let Broken::Everstep(why) = broken else { return broken };
     let ends = cluster.unexpected_ends().await;
@@ -80,7 +80,7 @@ async fn with_ends(cluster: &Cluster, broken: Broken) -> Broken {
     Broken::Everstep(why + &ends)
 }
 
-/// A fault, and the one that joins it.
+/// Injects a step's fault, and its second fault if it has one.
 async fn together(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, step: &Step) -> anyhow::Result<Vec<Fault>> {
     let leaders = cluster.leaders().await;
     let nodes = cluster.ids();
@@ -108,7 +108,7 @@ async fn together(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, step: &Step)
 fn target(step: &Step, nodes: &[u64], leaders: &BTreeMap<u32, u64>) -> u64 {
     let led = |node: &u64| leaders.iter().filter(|(shard, leader)| **shard > 0 && *leader == node).count();
     match step.target {
-        // The plan counts from the first members; others may have taken their places.
+        // The plan numbers the initial members, which may have been replaced since, so index into the current members.
         Target::Node(node) => nodes[(node as usize - 1) % nodes.len()],
         Target::Busiest => nodes.iter().copied().max_by_key(led).unwrap_or(1),
     }

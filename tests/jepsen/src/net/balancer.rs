@@ -1,4 +1,4 @@
-//! What stands before many clusters: one address, and each connection goes to a node that takes it.
+//! A TCP load balancer, as many deployments have: it passes each connection to the first node that accepts it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// A node that does not take a connection within this is passed over.
+/// Connect timeout, after which the balancer tries the next node.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Whom to try for the next connection, the best first.
+/// Returns the addresses to try for a new connection, in order of preference.
 pub type Targets = Arc<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
 
 pub struct Balancer {
@@ -49,7 +49,7 @@ async fn accept(listener: TcpListener, targets: Targets) {
     }
 }
 
-/// A client whom nobody takes sees its connection end.
+/// Forwards a client's connection, or closes it if no node accepts it.
 async fn connection(mut from: TcpStream, targets: Vec<SocketAddr>) {
     for target in targets {
         if let Ok(Ok(mut to)) = timeout(TIMEOUT, TcpStream::connect(target)).await {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_goes_to_the_first_that_takes_it() {
+    async fn a_connection_goes_to_the_first_target_that_accepts_it() {
         let gone = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let there = listener.local_addr().expect("an address");

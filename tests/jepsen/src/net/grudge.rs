@@ -1,25 +1,25 @@
-//! Shapes of partitions as sets of directed pairs.
+//! Partition shapes, each as the directed links to cut. Jepsen calls such a set a grudge.
 
 use super::links::Pair;
 
-/// Both directions between the two sides.
+/// Cuts all links between two groups, in both directions.
 pub fn apart(left: &[u64], right: &[u64]) -> Vec<Pair> {
     left.iter().flat_map(|&a| right.iter().flat_map(move |&b| [(a, b), (b, a)])).collect()
 }
 
-/// One node alone.
+/// Cuts one node off from all others.
 pub fn isolate(node: u64, nodes: &[u64]) -> Vec<Pair> {
     let others: Vec<u64> = nodes.iter().copied().filter(|&other| other != node).collect();
     apart(&[node], &others)
 }
 
-/// Two sides; the larger one keeps a majority.
+/// Splits the nodes into two groups, of which the larger has a majority.
 pub fn halves(nodes: &[u64]) -> Vec<Pair> {
     let (left, right) = nodes.split_at(nodes.len() / 2);
     apart(left, right)
 }
 
-/// Two sides that both reach one node in the middle.
+/// Splits the nodes into two groups that both still reach the middle node.
 pub fn bridge(nodes: &[u64]) -> Vec<Pair> {
     let middle = nodes.len() / 2;
     apart(&nodes[..middle], &nodes[middle + 1..])
@@ -39,17 +39,17 @@ pub fn ring(nodes: &[u64]) -> Vec<Pair> {
     all.filter(|&(a, b)| a != b && far(a, b)).map(|(a, b)| (nodes[a], nodes[b])).collect()
 }
 
-/// The node is heard by nobody, but hears the others.
+/// Cuts a node's outgoing links only.
 pub fn mute(node: u64, nodes: &[u64]) -> Vec<Pair> {
     nodes.iter().filter(|&&other| other != node).map(|&other| (node, other)).collect()
 }
 
-/// The node hears nobody, but is heard.
+/// Cuts a node's incoming links only.
 pub fn deaf(node: u64, nodes: &[u64]) -> Vec<Pair> {
     nodes.iter().filter(|&&other| other != node).map(|&other| (other, node)).collect()
 }
 
-/// Every pair, both ways.
+/// Returns all links, in both directions.
 pub fn all_pairs(nodes: &[u64]) -> Vec<Pair> {
     nodes.iter().flat_map(|&a| nodes.iter().filter(move |&&b| a != b).map(move |&b| (a, b))).collect()
 }
@@ -61,7 +61,7 @@ mod tests {
     const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
 
     #[test]
-    fn shapes() {
+    fn each_partition_shape_cuts_the_expected_links() {
         assert_eq!(isolate(2, &[1, 2, 3]), [(2, 1), (1, 2), (2, 3), (3, 2)]);
         assert_eq!(mute(2, &[1, 2, 3]), [(2, 1), (2, 3)]);
         assert_eq!(deaf(2, &[1, 2, 3]), [(1, 2), (3, 2)]);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_is_symmetric_but_the_one_way_ones() {
+    fn two_way_partitions_are_symmetric() {
         for cut in [isolate(1, &FIVE), halves(&FIVE), bridge(&FIVE), ring(&FIVE)] {
             assert!(cut.iter().all(|&(a, b)| cut.contains(&(b, a))));
         }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-/// From, to. Node 0 is the clients.
+/// A directed link as (from, to). Node 0 stands for the clients.
 pub type Pair = (u64, u64);
 
-/// What is wrong with a directed pair.
+/// A fault on a directed link.
 #[derive(Debug, Clone, Copy, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
@@ -19,7 +19,7 @@ pub enum Trouble {
     Lossy { percent: u8 },
 }
 
-/// Everything that is wrong at a moment.
+/// The current fault of each faulty link.
 pub type Troubles = BTreeMap<Pair, Trouble>;
 
 pub struct Links {

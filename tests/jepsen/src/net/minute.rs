@@ -1,4 +1,4 @@
-//! A proxy as many companies have one: it closes a connection on which nothing has come for a while.
+//! A proxy with an idle timeout, like many corporate proxies: it closes a connection that has been silent for a while.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl ImpatientProxy {
     }
 }
 
-/// Both directions, until one ends or the server is silent for too long.
+/// Forwards both directions until either side closes, or the server is silent for `silence_max`.
 async fn pass(mut client: TcpStream, mut server: TcpStream, silence_max: Duration) {
     let (mut asked, mut answered) = ([0; 16 << 10], [0; 16 << 10]);
     loop {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_speaks_in_time_goes_on_and_silence_is_cut() {
+    async fn active_connections_stay_open_and_idle_connections_are_closed() {
         let server = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let target = server.local_addr().expect("its address");
         let proxy = ImpatientProxy::start(target, Duration::from_millis(300)).await.expect("it listens");

@@ -25,7 +25,7 @@ pub enum Net {
 }
 
 impl Net {
-    /// Makes these pairs as given; a pair may already be in other trouble, which this replaces.
+    /// Applies a fault to each of these links, replacing any fault that the link already has.
     pub async fn trouble(&self, pairs: &[(Pair, Trouble)]) -> anyhow::Result<()> {
         match self {
             Self::Proxy(links) => {
@@ -36,7 +36,7 @@ impl Net {
         }
     }
 
-    /// Takes all trouble away from these pairs.
+    /// Removes all faults from these links.
     pub async fn heal(&self, pairs: &[Pair]) -> anyhow::Result<()> {
         match self {
             Self::Proxy(links) => {

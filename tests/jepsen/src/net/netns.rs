@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::links::{Pair, Trouble, Troubles};
 
-/// Names of this run's interfaces begin with a number of its own, so that two runs can go on at once.
+/// The network namespaces of one run. Interface names begin with a per-run number, so that runs can be concurrent.
 pub struct Namespaces {
     run: u8,
     nodes: Vec<u64>,
@@ -88,7 +88,8 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Rules of a node's namespace: what must not arrive there, and towards clients, who have no namespace, not leave.
+    /// Returns the nftables rules for a node's namespace. Packets are dropped at the receiver, except packets to
+    /// clients, which have no namespace and so are dropped at the sender.
     fn drops(&self, node: u64, troubles: &Troubles) -> String {
         let mut rules = BTreeMap::from([("input", String::new()), ("output", String::new())]);
         for (&(from, to), trouble) in troubles {
@@ -117,7 +118,7 @@ impl Namespaces {
         command("ip", &["netns", "exec", &self.name(node), "nft", &text]).await
     }
 
-    /// Takes everything away again, as far as it is there.
+    /// Removes whichever of the namespaces and interfaces exist.
     pub async fn remove(&self) {
         for &node in &self.nodes {
             let _gone = ip(&["netns", "del", &self.name(node)]).await;
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_stands_at_the_receiver_and_towards_clients_at_the_sender() {
+    fn packets_are_dropped_at_the_receiver_unless_it_is_a_client() {
         let namespaces = Namespaces { run: 3, nodes: vec![1, 2], troubles: Mutex::default() };
         let troubles = Troubles::from([((1, 2), Trouble::Cut), ((2, 0), Trouble::Lossy { percent: 30 })]);
         let one = namespaces.drops(1, &troubles);

@@ -1,7 +1,8 @@
-//! A TCP proxy for one ordered pair of nodes: whoever connects is `from`, and is passed on to `to`.
+//! A TCP proxy for one ordered pair of nodes. It treats every incoming connection as coming from the first node, and
+//! forwards it to the second.
 //!
-//! Bytes that must not pass are held, as TCP would hold and retransmit them: never dropped out of a stream. A new
-//! connection needs both directions, as a handshake does.
+//! While a link is cut, the proxy holds its bytes, as TCP would hold and retransmit them. It never drops bytes from a
+//! stream. A new connection needs both directions to work, as a handshake does.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use tokio::time::Instant;
 
 use super::links::{Links, Pair, Trouble, Troubles};
 
-/// Chunks under way in one direction of one connection; a sender waits when there are more.
+/// Maximum chunks in flight per connection and direction. Beyond that, the sender gets backpressure.
 const CHUNKS_MAX: usize = 256;
 const CHUNK_BYTES: usize = 16 << 10;
-/// What a lost packet costs: Linux retransmits after 200 ms at the least.
+/// The delay that a lost packet causes: Linux's minimum retransmission timeout.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
 pub struct Proxy {
@@ -70,7 +71,7 @@ async fn connection(from: TcpStream, pair: Pair, target: SocketAddr, mut trouble
     if troubles.wait_for(open).await.is_err() {
         return;
     }
-    // A dead target closes the connection, which is all that the caller would see of a refused one.
+    // If the target is down, closes the connection, which is the closest a proxy can get to refusing it.
     let Ok(to) = TcpStream::connect(target).await else { return };
     let _best_effort = (from.set_nodelay(true), to.set_nodelay(true));
     let (from_read, from_write) = from.into_split();
@@ -85,7 +86,7 @@ fn is_cut(troubles: &Troubles, pair: Pair) -> bool {
     troubles.get(&pair) == Some(&Trouble::Cut)
 }
 
-/// One direction of a connection, until either side ends it.
+/// Forwards one direction of a connection until either side closes it.
 async fn pump(mut read: OwnedReadHalf, write: OwnedWriteHalf, pair: Pair, troubles: watch::Receiver<Troubles>) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let watched = troubles.clone();
@@ -101,7 +102,7 @@ async fn pump(mut read: OwnedReadHalf, write: OwnedWriteHalf, pair: Pair, troubl
         }
     };
     let writing = deliver(write, receiver, pair, troubles);
-    // What was read before the end is still delivered.
+    // Bytes that were read before the connection closed are still delivered.
     tokio::join!(reading, writing);
 }
 
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn either_direction_can_be_cut_and_what_was_held_comes_after_the_heal() {
+    async fn a_cut_in_either_direction_holds_bytes_until_it_is_healed() {
         let (proxy, links) = echo().await;
         for pair in [(1, 2), (2, 1)] {
             let mut stream = TcpStream::connect(proxy.address).await.unwrap();
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_pair_is_not_touched_and_slow_is_slow() {
+    async fn other_links_are_unaffected_and_a_slow_link_delays_bytes() {
         let (proxy, links) = echo().await;
         let mut stream = TcpStream::connect(proxy.address).await.unwrap();
         links.set(&[((1, 3), Trouble::Cut), ((1, 2), Trouble::Slow { millis: 60, jitter: 10 })]);
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_connection_needs_both_ways() {
+    async fn a_new_connection_needs_both_directions() {
         let (proxy, links) = echo().await;
         links.set(&[((2, 1), Trouble::Cut)]);
         let mut stream = TcpStream::connect(proxy.address).await.unwrap();

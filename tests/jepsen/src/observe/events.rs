@@ -1,4 +1,4 @@
-//! Events reduced to what checkers ask for, and fingerprints of histories.
+//! Reduces history events to the fields that the checkers need, and computes fingerprints of histories.
 
 use prost::Message;
 use proto::temporal::api::enums::v1::EventType;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_prefixes() {
+    fn names_are_camel_case_and_fingerprints_identify_prefixes() {
         assert_eq!(camel("WORKFLOW_TASK_STARTED"), "WorkflowTaskStarted");
         let event = |event_id| HistoryEvent { event_id, ..HistoryEvent::default() };
         let (short, long) = (fingerprint(&[event(1), event(2)]), fingerprint(&[event(1), event(2), event(3)]));

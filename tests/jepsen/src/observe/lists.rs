@@ -1,4 +1,4 @@
-//! Lists and counts of workflows by every node, and the digest of every replica.
+//! Reads every node's workflow list and count, and every replica's digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,8 +70,8 @@ pub fn unknown(lists: &Value, read: &[Run]) -> Vec<Known> {
 /// Node, applied index, digest.
 type Replica = (u64, u64, String);
 
-/// Asks until all voters of each shard have applied the same entries, at most for `TIMEOUT`: the digests
-/// `{shard: [[node, index, digest], …]}`, and the voters `{shard: [node, …]}`.
+/// Polls until all voters of each shard have the same applied index, for at most `TIMEOUT`. Returns the digests as
+/// `{shard: [[node, index, digest], …]}` and the voters as `{shard: [node, …]}`.
 pub async fn digests(context: &Arc<Context>) -> (Value, Value) {
     let end = Instant::now() + TIMEOUT;
     loop {

@@ -1,5 +1,5 @@
-//! After the end, when everything has healed: reads every run from every node, lists, counts and digests. What is read
-//! here is what checkers compare the clients' operations with.
+//! The final reads from the healed cluster: every workflow run from every node, plus lists, counts and digests. The
+//! checkers compare the clients' operations with these reads.
 
 mod events;
 mod lists;
@@ -21,19 +21,19 @@ use crate::workload::{Context, Known};
 pub use events::fingerprint;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// A healed cluster answers; if it does not for so long, that is a finding of its own.
+/// Timeout of the final reads. If a healed cluster does not respond for this long, that is a violation.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// From the heal to the end of everything that workers have to do.
+/// Time that workers get to finish all workflows after the cluster is healed.
 const FINISH: Duration = Duration::from_secs(60);
 const READS_AT_ONCE: usize = 12;
 
-/// Fills `runs` and `finals`.
+/// Makes all final reads, and stores them in the history's `runs` and `finals`.
 pub async fn everything(context: &Arc<Context>, history: &mut History) -> anyhow::Result<()> {
     let clients = Arc::new(context.members(DEADLINE));
     let end = Instant::now() + FINISH;
-    // What one run still sends changes another: all of them come to rest before the first is read.
+    // A running workflow can still signal another, so wait until all runs are idle before reading any.
     let mut known = context.known();
-    // No client started the runs of schedules.
+    // Schedules start runs that no client knows about, so find those runs in the list.
     known.extend(lists::unknown(&lists::from_every_node(&clients[..1]).await?, &[]));
     let runs = all_at_rest(&clients, known, end).await?;
     let mut reads = stream::iter(runs).map(|known| one(clients.clone(), known, end)).buffered(READS_AT_ONCE);
@@ -41,7 +41,7 @@ pub async fn everything(context: &Arc<Context>, history: &mut History) -> anyhow
         history.runs.push(run?);
     }
     let lists = lists::from_every_node(&clients).await?;
-    // Runs of starts that were never answered.
+    // Also reads the runs whose start requests never got a response.
     for known in lists::unknown(&lists, &history.runs) {
         history.runs.push(one(clients.clone(), known, end).await?);
     }
@@ -61,7 +61,7 @@ pub async fn listed(context: &Context) -> anyhow::Result<Vec<(String, String, bo
     Ok(runs.filter_map(|run| Some((run[2].as_str()?.into(), run[0].as_str()?.into(), is_open(run)))).collect())
 }
 
-/// Waits until these runs and those that they lead to are at rest, or the time is over; all of them.
+/// Waits until these runs, their successors and their children are idle, or until the timeout. Returns all those runs.
 async fn all_at_rest(
     clients: &Arc<Vec<(u64, Client)>>,
     mut waiting: Vec<Known>,
@@ -84,7 +84,7 @@ async fn all_at_rest(
     Ok(runs)
 }
 
-/// Status and events of a run that is at rest, or when the time is over.
+/// Returns a run's status and events once the run is idle or the timeout has passed.
 async fn settled(client: &Client, known: &Known, end: Instant) -> anyhow::Result<(String, Vec<HistoryEvent>)> {
     let (mut status, mut events) = read(client, known).await?;
     while status == "Running" && !at_rest(known, &events) && Instant::now() < end {
@@ -94,7 +94,7 @@ async fn settled(client: &Client, known: &Known, end: Instant) -> anyhow::Result
     Ok((status, events))
 }
 
-/// A run, and where the nodes differ about it.
+/// Reads a run from every node, and records any differences between the nodes.
 async fn one(clients: Arc<Vec<(u64, Client)>>, known: Known, end: Instant) -> anyhow::Result<Run> {
     let (status, events) = settled(&clients[0].1, &known, end).await?;
     let prints = fingerprint(&events);
@@ -103,7 +103,7 @@ async fn one(clients: Arc<Vec<(u64, Client)>>, known: Known, end: Instant) -> an
         let (other_status, other) = read(client, &known).await?;
         let others = fingerprint(&other);
         let same = others.iter().zip(&prints).take_while(|(a, b)| a == b).count();
-        // A run that goes on may have grown meanwhile; a shorter or different one is wrong.
+        // An open run's history may have grown between two reads. A shorter or different history is a violation.
         let grown = status == "Running" && same == prints.len() && others.len() >= prints.len();
         if !grown && (same != prints.len() || others.len() != prints.len() || other_status != status) {
             differences.push(format!(
@@ -118,7 +118,7 @@ async fn one(clients: Arc<Vec<(u64, Client)>>, known: Known, end: Instant) -> an
     Ok(Run { workload: workload.into(), key, run_id, status, events, differences })
 }
 
-/// Whether nothing more is to happen to an open run: registers, silent writers and accounts stay open.
+/// Returns true if an open run has nothing left to do. Registers, accounts and workflows without a worker stay open.
 fn at_rest(known: &Known, events: &[HistoryEvent]) -> bool {
     match known.workload {
         "register" | "batches" => true,
@@ -130,7 +130,7 @@ fn at_rest(known: &Known, events: &[HistoryEvent]) -> bool {
                 |of| matches!(of, Of::WorkflowExecutionSignaledEventAttributes(s) if s.signal_name == "transfer"),
             );
             let answered = count(|of| matches!(of, Of::ExternalWorkflowExecutionSignaledEventAttributes(_)));
-            // While a worker has a task, signals are held back.
+            // While a workflow task runs, signals are buffered and not in the history yet.
             let task = events.last().is_some_and(|event| {
                 matches!(event.event_type(), EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted)
             });
@@ -140,7 +140,7 @@ fn at_rest(known: &Known, events: &[HistoryEvent]) -> bool {
     }
 }
 
-/// The next run of a chain, and children that were started.
+/// Returns the runs that this run has started: its continue-as-new successor and its children.
 fn led_to(known: &Known, events: &[HistoryEvent]) -> Vec<Known> {
     let workload = known.workload;
     let next = |event: &HistoryEvent| match event.attributes.as_ref()? {
@@ -156,7 +156,7 @@ fn led_to(known: &Known, events: &[HistoryEvent]) -> Vec<Known> {
     events.iter().filter_map(next).collect()
 }
 
-/// Status and all events, by one node.
+/// Reads a run's status and complete history from one node.
 async fn read(client: &Client, known: &Known) -> anyhow::Result<(String, Vec<HistoryEvent>)> {
     let execution = client::run_of(&known.key, &known.run_id);
     let describe = DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution: execution.clone() };

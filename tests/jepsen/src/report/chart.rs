@@ -58,7 +58,7 @@ pub fn timeline(summary: &Summary, ops: &[Op], leaders: &[Leaders]) -> String {
     svg
 }
 
-/// Operations by the moment of their end, stacked: acknowledged, refused, unknown.
+/// Draws stacked bars of acknowledged, refused and unknown operations, by completion time.
 fn bars(svg: &mut String, seconds: f64, ops: &[Op]) {
     let mut bins = vec![[0_u32; 3]; BINS];
     for op in ops {

@@ -1,4 +1,4 @@
-//! The page of a run: one file that needs no other.
+//! The HTML report of a run, as one self-contained file.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! What a run amounts to: counts, pauses, failovers (`stats`), and one self-contained page (`html`).
+//! The report of a run: counts, pauses and failover times (`stats`), and a self-contained page (`html`).
 
 mod chart;
 mod html;
@@ -27,7 +27,7 @@ pub struct Leaders {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Summary {
     pub verdict: Verdict,
-    /// How to run it again.
+    /// The command that repeats the run.
     pub command: String,
     pub net: String,
     pub seed: u64,
@@ -41,16 +41,16 @@ pub struct Summary {
     #[serde(default)]
     pub sdk: serde_json::Value,
     pub checked: Vec<Checked>,
-    /// Error lines of the nodes' logs: worth a look, no verdict.
+    /// Error lines from the nodes' logs. They are informational and do not affect the verdict.
     pub log_lines: Vec<String>,
 }
 
-/// A fault and what clients had of it.
+/// A fault and its effect on clients.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Struck {
     pub fault: Fault,
     pub operations: Counts,
-    /// For a fault that took leaders away: each of their shards until its next acknowledged write, in milliseconds.
+    /// For each shard that lost its leader to the fault: the milliseconds until its next acknowledged write.
     pub next_write_ms: BTreeMap<u32, f64>,
 }
 

@@ -1,4 +1,5 @@
-//! What a failover costs shards that keep their leader: how long their writes take meanwhile, against quiet times.
+//! Measures how a failover affects the shards that keep their leader, by comparing their write latency during the
+//! failover with fault-free periods.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +10,13 @@ use super::Struck;
 use crate::history::{Nanos, Op, Outcome};
 use crate::shards::Shards;
 
-/// From a fault: elections are over by then.
+/// Length of the failover window after a fault begins. Elections are over by then.
 const DURING: Nanos = 2_000_000_000;
-/// After a fault's end: leaders have moved back.
+/// Time after a fault ends until a period counts as fault-free. Leaders have moved back by then.
 const AFTER: Nanos = 4_000_000_000;
 
-/// Writes through nodes that were not hit, on shards that were not led by those that were; and writes in quiet times.
-/// Unknown outcomes count with the time they took.
+/// Latencies of writes during a failover whose node and shard leader were both unaffected, and of writes in fault-free
+/// periods. Writes with an unknown outcome count with the time they took.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Others {
     pub writes: u64,
@@ -67,7 +68,7 @@ mod tests {
     use crate::nemesis::{Fault, Kind};
     use crate::report::stats::Counts;
 
-    /// A signal to the shard `key`, through a node, from and to these milliseconds.
+    /// Returns a signal to the shard `key` through `node`, with invocation and completion times in milliseconds.
     fn write(key: &str, node: u64, invoke: u64, complete: u64) -> Op {
         let op = done("signals", "number", 1, json!({}), Value::Null);
         Op { key: key.into(), node, invoke: invoke * 1_000_000, complete: complete * 1_000_000, ..op }

@@ -1,4 +1,4 @@
-//! Numbers from operations and faults.
+//! Statistics about a run's operations and faults.
 
 use std::collections::BTreeMap;
 
@@ -75,8 +75,8 @@ impl Writes {
         self.0.iter().map(longest).collect()
     }
 
-    /// Until the next acknowledgement of a write that was sent after the moment: one sent before may have been the old
-    /// leader's last.
+    /// Returns the time until the shard acknowledges a write that was sent after `moment`. Earlier writes do not count,
+    /// because the old leader may have acknowledged them.
     fn next_after(&self, shard: u32, moment: Nanos) -> Option<Nanos> {
         let list = self.0.get(&shard)?;
         let from = list.partition_point(|(_, complete)| *complete <= moment);
@@ -88,7 +88,8 @@ pub fn is_write(op: &Op) -> bool {
     matches!(op.f.as_str(), "number" | "start" | "transfer" | "update")
 }
 
-/// Whether a fault takes leaderships away from the nodes it is aimed at, while the others can elect and are left alone.
+/// Returns true if the fault forces a plain failover: its targets lose their leaderships, while the other nodes are
+/// unaffected and can elect new leaders.
 pub fn takes_leaders(fault: &Fault) -> bool {
     let kind = fault.kind;
     let processes = matches!(kind, Kind::Kill | Kind::Pause | Kind::Restart | Kind::LoseUnsynced | Kind::Eio);
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_write_is_not_the_old_leaders_last_answer() {
+    fn failover_time_ignores_writes_sent_before_the_fault() {
         let writes = writes(&[(900, 905), (990, 1003), (1005, 1650), (1700, 1710)]);
         assert_eq!(writes.next_after(1, 1_000_000_000), Some(650_000_000));
         assert_eq!(writes.next_after(1, 2_000_000_000), None);

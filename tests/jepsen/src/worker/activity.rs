@@ -1,5 +1,5 @@
-//! Runs activities, as badly as real workers do: some attempts are answered twice at once with different results through
-//! two nodes, some fail, some are never answered. Every answer is recorded (workload `steps`).
+//! An unreliable activity worker for the `steps` workload. It completes some attempts twice at once, through two nodes
+//! and with different results, fails some attempts, and abandons others. Every report to the server is recorded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub async fn run(context: Arc<Context>, node: u64) {
         };
         match polling.poll_activity_task_queue(poll).await {
             Ok(task) if !task.get_ref().task_token.is_empty() => {
-                // After many replacements most nodes of a run are gone for good.
+                // Uses the current members, because after many replacements most of a run's nodes have left.
                 let members = context.cluster.ids();
                 let clients: Vec<_> = everybody.iter().filter(|(node, _)| members.contains(node)).collect();
                 answer(&context, &clients, &task.into_inner()).await;
@@ -43,7 +43,7 @@ async fn answer(context: &Arc<Context>, clients: &[&(u64, Client)], task: &PollA
     let chance = rand::rng().random_range(0..100);
     let first = rand::rng().random_range(0..clients.len());
     match chance {
-        0..4 => {} // A worker that died.
+        0..4 => {} // Sends no response, like a worker that died.
         4..12 => fail(context, clients[first], task).await,
         12..40 => {
             let second = clients[(first + 1) % clients.len()];
@@ -57,7 +57,7 @@ async fn answer(context: &Arc<Context>, clients: &[&(u64, Client)], task: &PollA
     }
 }
 
-/// The attempt, and a result that no other answer has.
+/// Returns the recorded input of an activity completion: the attempt, and a result unique to this completion.
 fn input(task: &PollActivityTaskQueueResponse, result: &str) -> Value {
     let run = task.workflow_execution.clone().unwrap_or_default().run_id;
     json!({ "run": run, "activity": task.activity_id, "attempt": task.attempt, "result": result })

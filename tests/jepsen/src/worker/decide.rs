@@ -42,7 +42,7 @@ pub fn decide(kind: &str, events: &[HistoryEvent], messages: &[Message]) -> Deci
     Decided { commands: finished(&seen, commands), messages: Vec::new() }
 }
 
-/// What a history holds, in its order.
+/// The parts of a workflow's history that its decisions depend on, in history order.
 #[derive(Default)]
 struct Seen {
     workflow_id: String,
@@ -95,7 +95,7 @@ impl Seen {
     }
 }
 
-/// A workflow that was told to end does so once nothing more is to be done.
+/// Adds the completion command if the workflow was told to end and has no work left.
 fn finished(seen: &Seen, mut commands: Vec<Command>) -> Vec<Command> {
     if seen.done && commands.is_empty() {
         commands.push(complete(json!({ "signals": seen.signals.len() })));
@@ -103,7 +103,7 @@ fn finished(seen: &Seen, mut commands: Vec<Command>) -> Vec<Command> {
     commands
 }
 
-/// One activity after the other.
+/// Runs activities one after the other.
 fn steps(seen: &Seen) -> Vec<Command> {
     match (seen.activities_ended, seen.scheduled) {
         (ended, _) if ended >= seen.wanted("steps") => vec![complete(json!(ended))],
@@ -112,7 +112,7 @@ fn steps(seen: &Seen) -> Vec<Command> {
     }
 }
 
-/// One timer after the other; the input says how long each takes.
+/// Runs timers one after the other, with the durations from the workflow's input.
 fn timers(seen: &Seen) -> Vec<Command> {
     let wanted = seen.input.get("millis").and_then(Value::as_array).cloned().unwrap_or_default();
     match (seen.timers_fired, seen.timers_started) {
@@ -125,13 +125,13 @@ fn timers(seen: &Seen) -> Vec<Command> {
     }
 }
 
-/// Passes each transfer on to the other account, in the order in which they came.
+/// Forwards each transfer to the other account, in arrival order.
 fn account(seen: &Seen) -> Vec<Command> {
     let transfers = seen.signals.iter().filter(|(name, _)| name == "transfer").map(|(_, value)| value);
     transfers.skip(seen.signals_sent).map(credit).collect()
 }
 
-/// One child after the other, each with an id of its own.
+/// Runs child workflows one after the other, each with its own id.
 fn parent(seen: &Seen) -> Vec<Command> {
     match (seen.children_ended, seen.children_initiated) {
         (ended, _) if ended >= seen.wanted("children") => vec![complete(json!(ended))],
@@ -140,7 +140,7 @@ fn parent(seen: &Seen) -> Vec<Command> {
     }
 }
 
-/// Continues as new until the number is used up.
+/// Continues as new until the counter in the workflow's input runs out.
 fn chain(seen: &Seen) -> Vec<Command> {
     match seen.wanted("left") {
         0 => vec![complete(json!("end"))],

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::client::{self, Client, NAMESPACE};
 use crate::workload::Context;
 
-/// Longer than the server's long polls.
+/// Deadline of a poll request, longer than the server's long poll timeout.
 const POLL: Duration = Duration::from_secs(15);
 const ANSWER: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -69,7 +69,7 @@ async fn run_workflow_tasks(context: Arc<Context>, node: u64) {
     }
 }
 
-/// Waits after a poll that failed, and until the node is a member: many only join later.
+/// Waits after a failed poll, and until the node is a member, since spare nodes join later.
 async fn pause(context: &Context, node: u64) {
     tokio::time::sleep(PAUSE).await;
     while !context.cluster.ids().contains(&node) {
@@ -89,7 +89,8 @@ async fn answer(clients: &[(u64, Client)], node: u64, task: PollWorkflowTaskQueu
         identity: format!("jep-{node}"),
         ..RespondWorkflowTaskCompletedRequest::default()
     };
-    // A refusal is fine: the task may have timed out, or an unseen signal forbids to complete. It comes again.
+    // A refusal is fine: the task may have timed out, or a new signal prevents completing the workflow. The server then
+    // schedules the task again.
     let _answer = client::persist(TIMEOUT, |tried| {
         let (mut client, request) = (another(clients, node, tried), request.clone());
         async move { client.respond_workflow_task_completed(request).await }
@@ -97,7 +98,7 @@ async fn answer(clients: &[(u64, Client)], node: u64, task: PollWorkflowTaskQueu
     .await;
 }
 
-/// The node's own client first, the next node's after a failure.
+/// Returns the client for `node` on the first attempt, and for the next node after each failure.
 fn another(clients: &[(u64, Client)], node: u64, tried: usize) -> Client {
     let own = clients.iter().position(|(id, _)| *id == node).unwrap_or(0);
     clients[(own + tried) % clients.len()].1.clone()

@@ -1,5 +1,6 @@
-//! Workload `accounts`: a few workflows are accounts. A transfer is a signal to one, which signals the other; after the
-//! end what all of them gave must be what all of them got. Accounts are never closed: a transfer may arrive late.
+//! Workload `accounts`: a few workflows act as bank accounts. A client signals a transfer to one account, which signals
+//! the other account. In the end, the amounts sent and received must be equal. Accounts are never closed, because a
+//! transfer may arrive late.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::{Context, Session};
 
 const BETWEEN: Duration = Duration::from_millis(500);
 const ACCOUNTS: u32 = 6;
-/// Transfers of one process before it goes on to new accounts, so that histories stay short.
+/// Number of transfers after which a client moves to new accounts, to keep histories short.
 const TRANSFERS: u32 = 60;
 
 pub fn start(context: &Arc<Context>, clients: &mut JoinSet<()>) {

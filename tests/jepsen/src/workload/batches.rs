@@ -64,7 +64,7 @@ async fn signal_all(session: &Session, key: &str) {
         let request = request.clone();
         async move { client.start_batch_operation(request).await }
     };
-    // A second try may find the job that the first one has started.
+    // A retry may find the batch job that the first attempt started.
     let _recorded = session.until_known("batch", key, Value::Null, |_| Value::Null, call).await;
     let request = DescribeBatchOperationRequest { namespace: NAMESPACE.into(), job_id };
     let output = |answer: &DescribeBatchOperationResponse| {

@@ -1,7 +1,7 @@
-//! What clients do during a run. Each workload is a file here and has its checker in `checker`.
+//! The client workloads. Each has a file here and a checker in `checker`.
 //!
-//! A session is one process of the history: it makes one call after the other, through its own node first and through
-//! the next after an unknown outcome, the same request again, as an SDK does.
+//! A session is one logical client, which Jepsen calls a process. It sends one request at a time, to its own node
+//! first. After an unknown outcome it retries the same request on the next node, as an SDK does.
 
 mod accounts;
 mod batches;
@@ -93,7 +93,7 @@ impl Workload {
     }
 }
 
-/// A run that is to be read after the end.
+/// A workflow run to include in the final reads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Known {
     pub workload: &'static str,
@@ -105,7 +105,7 @@ pub struct Known {
 pub struct Context {
     pub cluster: Arc<Cluster>,
     pub recorder: Arc<Recorder>,
-    /// The first members: every session has one of them as its own.
+    /// The initial members. Each session has one of these nodes as its own.
     pub nodes: Vec<u64>,
     pub shards: Shards,
     pub stop: CancellationToken,
@@ -131,7 +131,7 @@ impl Context {
         })
     }
 
-    /// A client of each node, there or not.
+    /// Returns a client for every node, including past and future members.
     pub fn clients(&self, deadline: Duration) -> Vec<(u64, Client)> {
         self.cluster
             .everybody()
@@ -147,7 +147,7 @@ impl Context {
         clients.into_iter().filter(|(node, _)| members.contains(node)).collect()
     }
 
-    /// Processes below 100 are workers.
+    /// Returns the process number of a node's worker. Numbers below 100 are reserved for workers.
     pub fn worker_process(&self, node: u64) -> u32 {
         u32::try_from(node).unwrap_or_default()
     }
@@ -156,7 +156,7 @@ impl Context {
         self.next_process.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Remembers a run to be read after the end.
+    /// Adds a run to the final reads.
     pub fn remember(&self, workload: &'static str, key: &str, run_id: &str) {
         let known = Known { workload, key: key.into(), run_id: run_id.into() };
         self.known.lock().push(known);
@@ -169,7 +169,7 @@ impl Context {
         known
     }
 
-    /// Waits so long at the run's pace; false if the run ends meanwhile.
+    /// Sleeps for `pause`, scaled by `--pace`. Returns false if the run ends meanwhile.
     pub async fn pause(&self, pause: Duration) -> bool {
         tokio::select! {
             () = tokio::time::sleep(pause.mul_f64(self.pace)) => true,

@@ -20,10 +20,10 @@ use crate::history::Outcome;
 
 const PROCESSES_EACH_NODE: usize = 2;
 const KEYS: u64 = 4;
-/// A key is used for so long: unknown operations make the search for an order long.
+/// How long one workflow id is used. Unknown operations accumulate per id and slow the linearizability search.
 const EPOCH: Duration = Duration::from_secs(15);
 const BETWEEN: Duration = Duration::from_millis(90);
-/// One of so many starts has an argument that the log stores in a payload file.
+/// One in this many starts has an argument so large that the log stores it in a payload file.
 const LARGE_EVERY: u32 = 20;
 const LARGE_BYTES: usize = 140_000;
 
@@ -50,7 +50,8 @@ async fn run(mut session: Session) {
     }
 }
 
-/// An unknown start is sent once more, the same request, by the same process: it must give the same run.
+/// Starts a workflow. If the outcome is unknown, the same client retries the request once, which must return the same
+/// run.
 async fn start_one(session: &Session, key: &str, argument: &Value) {
     let request = start_request("Register", key, Tasks::ToNobody, argument, &Uuid::new_v4().to_string());
     for tried in 0..2 {
@@ -90,7 +91,7 @@ async fn terminate(session: &Session, key: &str) {
     let request = TerminateWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_execution: client::execution(key),
-        // In the last event, from where checkers know which call ended the run.
+        // The identity is stored in the run's last event, which tells the checker which request terminated the run.
         identity: Uuid::new_v4().to_string(),
         ..TerminateWorkflowExecutionRequest::default()
     };

@@ -1,5 +1,5 @@
-//! Workload `schedules`: schedules that act every one to three seconds until an end that they are created with, so that
-//! every time at which they have to act is known.
+//! Workload `schedules`: schedules that act every one to three seconds. Each is created with an end time, so the
+//! checker knows every time at which it must act.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,9 +23,9 @@ use super::{Context, Session};
 use crate::client::{self, NAMESPACE};
 
 const AT_ONCE_EACH_NODE: usize = 6;
-/// From the end of a schedule until it must have done everything, however long it was held up.
+/// Time after a schedule's end within which it must have taken all its actions, however long faults delayed it.
 const FINISH: Duration = Duration::from_secs(35);
-/// The shortest one that there is.
+/// The shortest catch-up window that a schedule can have, in seconds.
 const SHORT_WINDOW: u64 = 10;
 
 pub fn start(context: &Arc<Context>, clients: &mut JoinSet<()>) {
@@ -51,7 +51,7 @@ async fn run(mut session: Session) {
     }
 }
 
-/// Whether it was created for sure.
+/// Creates a schedule. Returns true if it is known to exist.
 async fn create(session: &mut Session, key: &str, life: Duration) -> bool {
     let every = session.random.random_range(1..=3);
     let window = if session.random.random_bool(0.3) { SHORT_WINDOW } else { 0 };
@@ -97,7 +97,7 @@ async fn create(session: &mut Session, key: &str, life: Duration) -> bool {
     session.until_known("create", key, input, |_| Value::Null, call).await.is_ok()
 }
 
-/// Asks until nothing is left to do; the last answer is in the history.
+/// Describes a schedule repeatedly until it has no actions left. The last response is recorded in the history.
 async fn describe_when_done(session: &Session, key: &str) {
     let request = DescribeScheduleRequest { namespace: NAMESPACE.into(), schedule_id: key.into() };
     let output = |answer: &DescribeScheduleResponse| {
@@ -125,11 +125,11 @@ async fn delete(session: &Session, key: &str) {
         let request = request.clone();
         async move { client.delete_schedule(request).await }
     };
-    // A second try may find it deleted by the first.
+    // A retry may find that the first attempt has deleted the schedule.
     let _recorded = session.until_known("delete", key, Value::Null, |_| Value::Null, call).await;
 }
 
-/// Time since the epoch by the cluster's clocks, which go on while all machines sleep.
+/// Returns the time since the epoch on the cluster's clocks, including simulated sleeps.
 fn now(context: &Context) -> Duration {
     let slept = context.recorder.sleeps().iter().map(|sleep| sleep.nanos).sum();
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + Duration::from_nanos(slept)

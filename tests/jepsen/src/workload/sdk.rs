@@ -1,5 +1,5 @@
-//! (p) Real SDK workers, for each language one process through each node or through a balancer each, as `sdk/worker.py`
-//! and `sdk/go` have it. What they were answered goes into the history's `finals`; checkers `sdk` and `sdk-go`.
+//! Real SDK workers (`sdk/worker.py` and `sdk/go`), with one process per language and node. Each connects to its node
+//! directly or through a balancer. Their results go into the history's `finals`, for the checkers `sdk` and `sdk-go`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,13 +14,13 @@ use tokio::process::{Child, Command};
 use super::Context;
 use crate::net::balancer::Balancer;
 
-/// Not the other workloads': their checkers know every run of theirs.
+/// SDK workers use a separate namespace, because the other workloads' checkers expect to know every run in theirs.
 pub const NAMESPACE: &str = "sdk";
 
 const PYTHON: &str = include_str!("../../sdk/worker.py");
-/// Longer than a worker waits for its last results.
+/// Timeout for an SDK worker to exit. It is longer than the worker's own wait for its last results.
 const FINISH: Duration = Duration::from_secs(90);
-/// What an SDK says about a history that does not fit its workflow, whatever else it says.
+/// Substrings that identify a nondeterminism error in an SDK's log.
 const REFUSED: [&str; 3] = ["TMPRL1100", "ondeterminism", "ondeterministic"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Language {
 impl Language {
     const ALL: [Self; 2] = [Self::Python, Self::Go];
 
-    /// The checker of its workers, which also begins the names of their files and workflows.
+    /// Returns the name of this language's checker, which is also the prefix of its files and workflow ids.
     pub fn checker(self) -> &'static str {
         match self {
             Self::Python => "sdk",
@@ -40,7 +40,7 @@ impl Language {
         }
     }
 
-    /// What runs its worker: a Python that has the SDK, or the program itself.
+    /// Returns the command that runs this language's worker. `program` is a Python interpreter or the Go binary.
     fn command(self, program: &Path, folder: &Path) -> std::io::Result<Command> {
         let mut command = Command::new(program);
         if self == Self::Python {
@@ -59,7 +59,7 @@ pub struct Sdk {
 }
 
 impl Sdk {
-    /// A worker for each member; through that member, or through a balancer that prefers it.
+    /// Starts a worker for each member, connected directly or through a balancer that prefers that member.
     pub async fn start(
         context: &Context,
         language: Language,
@@ -103,7 +103,7 @@ impl Sdk {
         self.workers.iter_mut().for_each(|(_, worker)| drop(worker.stdin.take()));
     }
 
-    /// Waits for the last results after the end of the load, and tells them all.
+    /// Waits for the workers' last results after the load has ended, and returns all results.
     pub async fn finish(self, folder: &Path) -> anyhow::Result<Value> {
         let mut told = Vec::new();
         let mut refused = Vec::new();
@@ -126,7 +126,7 @@ fn refusals(log: &str) -> impl Iterator<Item = &str> {
     log.lines().filter(|line| REFUSED.iter().any(|word| line.contains(word)))
 }
 
-/// Prefers this node to the others that are members when a connection comes.
+/// Starts a balancer that tries this node first, and then the other current members.
 async fn balancer(context: &Context, node: u64) -> std::io::Result<Balancer> {
     let cluster = context.cluster.clone();
     let targets = move || {
@@ -137,7 +137,7 @@ async fn balancer(context: &Context, node: u64) -> std::io::Result<Balancer> {
     Balancer::start(Arc::new(targets)).await
 }
 
-/// For the report, by checker; null without SDK workers.
+/// Returns a summary of each SDK for the report, by checker name; null without SDK workers.
 pub fn summaries(finals: &BTreeMap<String, Value>) -> Value {
     let told = |language: Language| finals.get_key_value(language.checker());
     let sums: serde_json::Map<_, _> =
@@ -148,8 +148,8 @@ pub fn summaries(finals: &BTreeMap<String, Value>) -> Value {
     sums.into()
 }
 
-/// Workflows, calls that the SDK's own retries did not save, the longest start or signal and the longest
-/// workflow.
+/// Summarizes one SDK: its workflows, the requests that failed despite the SDK's retries, the slowest start or signal,
+/// and the slowest workflow.
 fn summary(told: &Value) -> Value {
     let workflows = told["workflows"].as_array().map(Vec::as_slice).unwrap_or_default();
     let failed = workflows.iter().filter_map(|workflow| workflow["failed_calls"].as_array());
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_adds_up() {
+    fn a_summary_aggregates_the_worker_results() {
         let one = |failed: &[&str], seconds: f64| json!({ "failed_calls": failed, "slowest_call": seconds / 5.0, "seconds": seconds });
         let told = json!({ "workflows": [one(&["UNAVAILABLE"], 1.5), one(&[], 0.5)] });
         let sums = json!({ "workflows": 2, "failed_calls": 1, "slowest_call": 0.3, "longest_seconds": 1.5 });
@@ -177,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn what_each_sdk_says_of_a_replay_that_differs_is_found() {
+    fn nondeterminism_errors_of_each_sdk_are_recognised() {
         let python = "temporalio.workflow.NondeterminismError: Workflow activation completion failed: [TMPRL1100] …";
-        // As sdk/go/workflow_test.go sees it.
+        // The Go SDK's message, as sdk/go/workflow_test.go observes it.
         let go = "level=ERROR msg=\"Workflow panic\" Error=\"[TMPRL1100] During replay, a matching Timer command was expected\"";
         for line in [python, go] {
             assert_eq!(refusals(&format!("level=WARN msg=retrying\n{line}\n")).collect::<Vec<_>>(), [line]);

@@ -1,4 +1,4 @@
-//! One process of a history.
+//! A session: one logical client, which sends one request at a time and records each attempt.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,7 +20,7 @@ use super::Context;
 use crate::client::{self, Ask, Client, NAMESPACE, QUEUE};
 use crate::history::Outcome;
 
-/// Longer than a failover, shorter than most faults.
+/// Deadline of one attempt: longer than a failover, and shorter than most faults.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Time for which one request is repeated before its outcome stays unknown.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -54,7 +54,8 @@ impl Session {
         Self { context: context.clone(), workload, process, random, clients, own: node }
     }
 
-    /// The session's own node, or another one if it is a member no more; the next member after `tried` failures.
+    /// Returns the client for the session's own node, or for another node if its own has left. Each failed attempt
+    /// (`tried`) moves on to the next member.
     fn client(&self, tried: usize) -> (u64, Client) {
         let members = self.context.cluster.ids();
         let first = members.iter().position(|&node| node == self.own).unwrap_or(self.process as usize);
@@ -80,7 +81,7 @@ impl Session {
         client::call(&self.context.recorder, ask, call(client), read).await
     }
 
-    /// The same call through one node after the other until its outcome is known, at most for `TIMEOUT`.
+    /// Retries a request on one node after another until its outcome is known, for at most `TIMEOUT`.
     pub async fn until_known<T, F>(
         &self,
         f: &str,
@@ -105,7 +106,7 @@ impl Session {
         }
     }
 
-    /// Starts a workflow of this type; its run, if that is known.
+    /// Starts a workflow of this type. Returns its run id, if known.
     pub async fn start(&self, kind: &str, key: &str, tasks: Tasks, input: &Value) -> Option<String> {
         let request = start_request(kind, key, tasks, input, &Uuid::new_v4().to_string());
         let told = json!({ "kind": kind, "request": request.request_id });
@@ -126,7 +127,7 @@ impl Session {
         Some(run_id)
     }
 
-    /// Signals with a request id of its own, the same in every try.
+    /// Sends a signal with a new request id, which all retries share.
     pub async fn signal(&self, key: &str, name: &str, value: &Value) -> Result<(), Status> {
         let request = SignalWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
@@ -149,7 +150,7 @@ impl Session {
         signaled.await.map(|_| ())
     }
 
-    /// Ends a workflow that nobody is to complete.
+    /// Terminates a workflow that no worker will complete.
     pub async fn terminate(&self, key: &str, run_id: &str) {
         let request = TerminateWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
@@ -167,7 +168,7 @@ impl Session {
                 async move { client.terminate_workflow_execution(request).await }
             },
         );
-        // A second try may find it closed by the first.
+        // A retry may find that the first attempt has closed the workflow.
         let _ended = ended.await;
     }
 }
@@ -188,7 +189,8 @@ pub fn start_request(
         input: client::payloads(input),
         workflow_task_timeout: client::duration(Duration::from_secs(3)),
         request_id: request_id.into(),
-        // Found again in the history, so that a start whose outcome is unknown can be told from others.
+        // The identity is stored in the history, which links a run to its start request even if the outcome was
+        // unknown.
         identity: request_id.into(),
         ..StartWorkflowExecutionRequest::default()
     }

@@ -1,8 +1,8 @@
-//! Workload `signals`: on each shard, through each node, a writer signals a workflow of its own with rising numbers and
-//! now and then reads it back through another node.
+//! Workload `signals`: for each shard and node, a writer signals its own workflow with increasing numbers, and now and
+//! then reads the workflow through another node.
 //!
-//! Most of these workflows have no worker, so that an acknowledged signal is an event at once; the signals of those that
-//! have one, one on each shard, may be held back while a workflow task runs.
+//! Most of these workflows have no worker, so an acknowledged signal is in the history at once. One workflow per shard
+//! has a worker, and its signals may be buffered while a workflow task runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::observe::fingerprint;
 use crate::worker::DONE;
 
 const BETWEEN: Duration = Duration::from_millis(100);
-/// Signals to one workflow before the next begins.
+/// Number of signals after which a writer moves to a new workflow.
 const SIGNALS: i64 = 300;
 const DESCRIBE_EVERY: i64 = 5;
 const READ_EVERY: i64 = 20;
@@ -66,7 +66,7 @@ async fn write(mut session: Session, shard: u32, tasks: Tasks) {
     }
 }
 
-/// How long the history is, asked of any node.
+/// Reads the history's length with Describe, from any node.
 async fn describe(session: &mut Session, key: &str, run_id: &str) {
     let anywhere = session.random.random_range(0..16);
     let request =
@@ -79,7 +79,7 @@ async fn describe(session: &mut Session, key: &str, run_id: &str) {
     let _recorded = session.once(anywhere, "describe", key, json!({ "run": run_id }), output, call).await;
 }
 
-/// The whole history, asked of any node, as its length, a fingerprint and the highest number in it.
+/// Reads the history from any node, and records its length, its fingerprint and its highest signal number.
 async fn read(session: &mut Session, key: &str, run_id: &str) {
     let anywhere = session.random.random_range(0..16);
     let request = GetWorkflowExecutionHistoryRequest {

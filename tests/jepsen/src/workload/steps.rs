@@ -1,4 +1,5 @@
-//! Workload `steps`: workflows of activities one after the other. The workers (`worker::activity`) do the mischief.
+//! Workload `steps`: workflows that run activities one after the other. The misbehaviour comes from the workers
+//! (`worker::activity`).
 
 use std::sync::Arc;
 use std::time::Duration;

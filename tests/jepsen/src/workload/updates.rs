@@ -60,7 +60,8 @@ async fn update(session: &Session, key: &str, run_id: &str, number: u32) {
     let _recorded = session.until_known("update", key, value.clone(), output, call).await;
 }
 
-/// An answer without an outcome says no more than that the update is under way: unknown, to be asked again.
+/// Sends an update. A response without an outcome only says that the update is in progress, so it counts as unknown and
+/// is retried.
 async fn completed(
     mut client: Client,
     request: UpdateWorkflowExecutionRequest,

@@ -1,4 +1,4 @@
-//! An acknowledged signal is exactly once in the history of its workflow, and one without an answer at most once.
+//! An acknowledged signal is in its workflow's history exactly once, and an unacknowledged signal at most once.
 
 use std::collections::BTreeSet;
 

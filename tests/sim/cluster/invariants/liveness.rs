@@ -1,4 +1,4 @@
-//! Once all faults are repaired, all calls end and all replicas catch up within `LIMIT`.
+//! Once all faults are repaired, all requests end and all replicas catch up within `LIMIT`.
 
 use std::time::Duration;
 

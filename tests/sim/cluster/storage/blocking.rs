@@ -1,4 +1,4 @@
-//! Runs blocking work as tasks that take a simulated while, instead of threads.
+//! Replaces the server's blocking threads with tasks that take some simulated time.
 
 use std::io;
 use std::time::Duration;

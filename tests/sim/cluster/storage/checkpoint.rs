@@ -9,7 +9,7 @@ use statemachine::MemoryKv;
 use super::rows::Row;
 use super::{LogId, StoreError};
 
-/// Small, so that a snapshot needs many messages.
+/// Size of a snapshot chunk. It is small, so that a transfer needs many messages.
 const CHUNK_BYTES_MAX: usize = 4096;
 
 pub struct Checkpoint {

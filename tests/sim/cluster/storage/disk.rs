@@ -22,7 +22,7 @@ pub enum Write {
     Committed(Option<LogId>),
     /// Removes the entries from this index on.
     Truncate(u64),
-    /// Removes the entries up to this one.
+    /// Removes the entries up to and including this log id.
     Purge(LogId),
 }
 
@@ -77,7 +77,7 @@ struct Inner {
     /// Writes of all shards that are not synced yet, in order.
     unsynced: Vec<(u32, Write)>,
     states: BTreeMap<u32, Arc<Mutex<StateFiles>>>,
-    /// Notes of the synced and applied end of each log.
+    /// Each shard's log watermark: how far its log is synced and applied.
     notes: BTreeMap<u32, Option<u64>>,
     /// The open logs.
     open: BTreeMap<u32, Arc<ShardLog>>,

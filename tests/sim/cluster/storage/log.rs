@@ -23,7 +23,7 @@ pub struct LogStore {
 impl LogStore {
     pub fn open(directory: &Path, _resources: &Resources) -> Result<Arc<Self>, StoreError> {
         let (disk, queue) = (disk::of(directory), Arc::new(Queue::default()));
-        // The task ends with the node.
+        // The syncer task ends when its node stops.
         tokio::spawn(syncer::run(disk.clone(), queue.clone()));
         Ok(Arc::new(Self { disk, queue, shards: Mutex::default() }))
     }

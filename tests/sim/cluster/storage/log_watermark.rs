@@ -1,4 +1,4 @@
-//! Simulated notes of how far a shard's log has come. They survive every crash.
+//! Simulated log watermarks, which record how far each shard's log has come. They survive every crash.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ pub use rows::ReadView;
 pub use state::{StateStore, UnfinishedCheckpoint};
 pub use syncer::Done;
 
-/// All simulated nodes always run the same program.
+/// Does nothing, because all simulated nodes always run the same version.
 pub fn inherited(_directory: &std::path::Path, _log: &ShardLog, _program: &str) -> Result<Option<LogId>, StoreError> {
     Ok(None)
 }

@@ -19,7 +19,7 @@ pub type Row = (Vec<u8>, Vec<u8>);
 /// All values of a key, each with the version that wrote it.
 type Values = Vec<(u64, Option<Vec<u8>>)>;
 
-/// Description of a version.
+/// Metadata of one version of the rows.
 #[derive(Debug, Clone)]
 pub struct Mark {
     pub applied: LogId,
@@ -115,7 +115,7 @@ impl Rows {
     }
 }
 
-/// The rows as they were when it was taken.
+/// A read view: the rows as they were when the view was created.
 #[derive(Clone)]
 pub struct ReadView {
     rows: Arc<Mutex<Rows>>,

@@ -11,7 +11,7 @@ use super::disk::{Disk, Write};
 /// Callback that runs once its write is durable.
 pub type Done = Box<dyn FnOnce() + Send>;
 
-/// Longest time that a committed index waits to be written together with something else.
+/// Longest time that a commit index update waits to be batched with another write.
 const COMMITTED_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Job {
