@@ -1,0 +1,161 @@
+"""Follows the pages for newcomers with the binary in argv[1]: the README, getting started, and the overviews."""
+
+import dataclasses
+import pathlib
+import re
+import sys
+import time
+
+from desk import ROOT, Desk
+
+LANGUAGES = ("Python", "TypeScript", "Go", "Java")
+OVERVIEWS = ("concepts", "coming-from-temporal", "sizing", "production-checklist", "faq")
+# These would build the binary that is being tested, and run this test.
+NOT_RUN = ("scripts/install", "scripts/test")
+DOWNLOAD_PATIENCE = 600
+
+
+@dataclasses.dataclass
+class Block:
+    heading: str
+    language: str
+    text: str
+    # The prose between the previous block and this one.
+    introduction: str
+
+    def commands(self):
+        lines = (re.sub(r"(^|\s+)#.*", "", line).strip() for line in self.text.replace("\\\n", "").splitlines())
+        return [line for line in lines if line and line not in NOT_RUN]
+
+
+class Page:
+    """The code blocks of a page, and which of their commands have been taken to be run."""
+
+    def __init__(self, path):
+        self.path = path
+        self.blocks = []
+        self.taken = set()
+        heading = ""
+        for prose, language, text in re.findall(r"(.*?)```(\w*)\n(.*?)```", (ROOT / path).read_text(), re.DOTALL):
+            heading = [heading, *re.findall(r"^#+ (.*)", prose, re.MULTILINE)][-1]
+            self.blocks.append(Block(heading, language, text, prose))
+
+    def find(self, heading, language):
+        found = [block for block in self.blocks if heading in (None, block.heading) and block.language == language]
+        if heading and not found:
+            raise SystemExit(f"FAIL: {self.path} has no `{language}` block under `{heading}`")
+        return found
+
+    def commands(self, heading=None):
+        return [command for block in self.find(heading, "sh") for command in block.commands()]
+
+    def take(self, heading=None):
+        commands = self.commands(heading)
+        self.taken.update(commands)
+        return commands
+
+    def expect(self, heading, output):
+        """Compares an output with the first one that the section shows. Some SDKs mix their warnings into it."""
+        output = re.sub(r".* WARN\b.*\n", "", output)
+        shown = self.find(heading, "text")[0].text
+        if output != shown:
+            raise SystemExit(f"FAIL: {self.path} shows under `{heading}`:\n{shown}but the output was:\n{output}")
+
+    def code(self):
+        """Yields each block of code with the path and the text of the sample that the prose before it names."""
+        for block in self.blocks:
+            if block.language in map(str.lower, LANGUAGES):
+                paths = re.findall(r"`(samples/\S+)`", block.introduction)
+                if not paths:
+                    raise SystemExit(f"FAIL: {self.path} does not name the file of the code under `{block.heading}`")
+                yield block.text, paths[-1], (ROOT / paths[-1]).read_text()
+
+
+class Program:
+    """A sample's commands: the last one runs it, and those before it change the folder, download and build."""
+
+    def __init__(self, desk, commands):
+        *preparation, last = commands
+        self.command = "\n".join([*(line for line in preparation if line.startswith("cd ")), last])
+        self.preparation = desk.start("\n".join(preparation), online=True)
+
+    def await_build(self):
+        self.preparation.finish(patience=DOWNLOAD_PATIENCE)
+
+
+def compare_code(readme, guide):
+    for shown, path, source in readme.code():
+        if shown not in source:
+            raise SystemExit(f"FAIL: the code in {readme.path} is no excerpt of {path}")
+    for shown, path, source in guide.code():
+        if shown != source:
+            raise SystemExit(f"FAIL: the code in {guide.path} differs from {path}")
+
+
+def follow_readme(desk, readme):
+    (start,) = readme.take("Install, run, test")
+    program = Program(desk, readme.take("A workflow"))
+    program.await_build()
+    server = desk.start_server(start)
+    readme.expect("A workflow", desk.run(program.command))
+    server.press_ctrl_c()
+
+
+def follow_guide(desk, guide, programs):
+    """Each language begins with the cluster that step 5 of the previous language has brought back."""
+    (start,) = guide.take("2. Start a cluster")
+    kill, status = guide.take("4. Kill a node")
+    (await_health,) = guide.take("5. Bring the node back")
+    for program in programs:
+        program.await_build()
+    server = desk.start_server(start)
+    for program in programs:
+        # Step 4 repeats the command of step 3 and has the same output, so one run stands for both.
+        order = desk.start(program.command)
+        order.await_output("Charged")
+        time.sleep(1)  # The reader changes terminals.
+        desk.run(kill)
+        if "Shipped" in order.output():
+            order.fail("shipped before the node was killed")
+        output = order.finish()
+        guide.expect("3. Run a workflow", output)
+        guide.expect("4. Kill a node", output)
+        desk.run(status, code=2)
+        server.press_ctrl_c()
+        server = desk.start_server(start)
+        desk.run(await_health)
+    assert f"Total: {len(programs)}\n" in desk.run("temporal workflow count --query 'ExecutionStatus = \"Completed\"'")
+    server.press_ctrl_c()
+
+
+def follow_overviews(desk, pages):
+    """Their commands need a healthy cluster on the default ports."""
+    server = desk.start_server("everstep dev --nodes 3")
+    for page in pages:
+        desk.run("until everstep cluster status; do sleep 1; done")
+        for command in page.take():
+            desk.run(command)
+    server.press_ctrl_c()
+
+
+def main():
+    binary = pathlib.Path(sys.argv[1]).resolve()
+    readme, guide = Page("README.md"), Page("docs/getting-started.md")
+    overviews = [Page(f"docs/{name}.md") for name in OVERVIEWS]
+    compare_code(readme, guide)
+    with Desk(binary) as desk, Desk(binary) as other_desk:
+        # They download and compile in the background, while the README is followed.
+        programs = [Program(desk, guide.take(language)) for language in LANGUAGES]
+        follow_readme(other_desk, readme)
+        follow_guide(desk, guide, programs)
+        follow_overviews(desk, overviews)
+    pages = [readme, guide, *overviews]
+    not_run = [(page.path, command) for page in pages for command in page.commands() if command not in page.taken]
+    for path, command in not_run:
+        print(f"FAIL: nothing runs `{command}` of {path}")
+    print(f"{sum(len(page.taken) for page in pages)} passed, {len(not_run)} failed")
+    return bool(not_run)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
