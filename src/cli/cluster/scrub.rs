@@ -50,6 +50,9 @@ impl Scrub {
         );
         for shard in &status.shards {
             let started = Instant::now();
+            // Reading the previous shard may have taken hours, so this shard's leader and commit index are read again.
+            let latest = self.nodes.status().await?;
+            let shard = latest.shards.iter().find(|latest| latest.shard == shard.shard).unwrap_or(shard);
             let found = compare(shard, &clients).await?;
             let (is_equal, text) = verdict(&found);
             output.step(&format!("shard {}: {text} ({:.1} s)", shard.shard, started.elapsed().as_secs_f64()))?;
