@@ -101,6 +101,7 @@ async fn work(directory: &Path) {
 
 /// Not a real test: the child process that runs the node to be killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs only as the child process of another test"]
 async fn child() {
     if let Some(directory) = std::env::var_os(CHILD) {
         work(Path::new(&directory)).await;
@@ -111,7 +112,7 @@ async fn child() {
 
 fn run_child(directory: &Path, test: &str, points: &str) -> Output {
     Command::new(std::env::current_exe().expect("this test binary"))
-        .args(["--exact", &format!("raft::crash_test::{test}"), "--nocapture"])
+        .args(["--exact", &format!("raft::crash_test::{test}"), "--ignored", "--nocapture"])
         .env(CHILD, directory)
         .env("EVERSTEP_FAILPOINTS", points)
         .env("RUST_BACKTRACE", "0")
@@ -209,6 +210,7 @@ fn write(store: &StateStore, name: &str, index: u64) {
 
 /// Not a real test: a child process that flushes while another thread is about to write a batch, and then aborts.
 #[test]
+#[ignore = "runs only as the child process of another test"]
 fn half_a_batch_child() {
     let Some(directory) = std::env::var_os(CHILD) else { return };
     let store = store(&Path::new(&directory).join("a"));
@@ -236,6 +238,7 @@ fn rows_and_what_is_applied_are_written_as_one() {
 
 /// Not a real test: a child process that is killed while it installs a snapshot.
 #[test]
+#[ignore = "runs only as the child process of another test"]
 fn install_child() {
     let Some(directory) = std::env::var_os(CHILD) else { return };
     let (source, target) = (store(&Path::new(&directory).join("a")), store(&Path::new(&directory).join("b")));

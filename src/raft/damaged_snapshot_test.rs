@@ -28,6 +28,7 @@ fn table(snapshot: &Path) -> PathBuf {
 /// Not a real test: a child process in which node 1 leads alone with a damaged snapshot, and node 2 joins and needs
 /// that snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs only as the child process of another test"]
 async fn child() {
     if std::env::var_os(CHILD).is_none() {
         return;
@@ -68,7 +69,7 @@ impl PeerDirectory for Nobody {
 async fn a_leader_with_a_damaged_snapshot_ends_itself_for_good() {
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(std::env::current_exe().expect("this test binary"))
-        .args(["--exact", "raft::damaged_snapshot_test::child", "--nocapture"])
+        .args(["--exact", "raft::damaged_snapshot_test::child", "--ignored", "--nocapture"])
         .env(CHILD, directory.path())
         .env("TMPDIR", directory.path())
         .stdin(Stdio::null())

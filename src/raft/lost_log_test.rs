@@ -71,6 +71,7 @@ impl PeerDirectory for Others {
 
 /// Not a real test: a child process that prints its listen address and runs the third node until it is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs only as the child process of another test"]
 async fn child() {
     let (Some(data), Ok(others)) = (std::env::var_os(CHILD), std::env::var(OTHERS)) else { return };
     let logged = tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::ERROR);
@@ -103,7 +104,7 @@ impl Third {
         let errors = cluster.data.path().join("third.log");
         let others = [1, 2].map(|id| format!("{id}={}", cluster.proxies.address(THIRD, id)));
         let mut process = Command::new(std::env::current_exe().expect("this test binary"))
-            .args(["--exact", "raft::lost_log_test::child", "--nocapture"])
+            .args(["--exact", "raft::lost_log_test::child", "--ignored", "--nocapture"])
             .env(CHILD, cluster.data.path())
             .env(OTHERS, others.join(","))
             .stdin(Stdio::null())

@@ -17,6 +17,7 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
 };
 use statemachine::op::{op::Kind, Op, SetNamespaceLimits};
+use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use crate::support::{node, queue, start, start_request, terminate, Client};
@@ -28,6 +29,14 @@ fn cause(status: &Status) -> (i32, i32, Option<String>) {
     let detail = ResourceExhaustedFailure::decode(detail.value.as_slice()).expect("the detail");
     let header = status.metadata().get("x-resource-exhausted-cause").map(|value| value.to_str().expect("text").into());
     (detail.cause, detail.scope, header)
+}
+
+type LongPoll = JoinHandle<Result<(), Status>>;
+
+/// Returns the error of the poll that reaches the server last, and the polls that are still waiting.
+async fn one_refused(polls: impl IntoIterator<Item = LongPoll>) -> (Status, Vec<LongPoll>) {
+    let (ended, _, waiting) = futures::future::select_all(polls).await;
+    (ended.expect("no panic").expect_err("one poll too many"), waiting)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,15 +75,7 @@ async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
         let request = PollWorkflowTaskQueueRequest { namespace, task_queue: queue("orders"), ..Default::default() };
         tokio::spawn(async move { client.poll_workflow_task_queue(request).await.map(|_| ()) })
     };
-    let waiting = [poll("other"), poll("other")];
-    let refused = loop {
-        // The first two polls may not have reached the server yet, so retry until a third poll is refused.
-        let third = poll("other");
-        match tokio::time::timeout(Duration::from_millis(300), third).await {
-            Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
-            Err(_) => continue,
-        }
-    };
+    let (refused, waiting) = one_refused([poll("other"), poll("other"), poll("other")]).await;
     let expected = (Cause::ConcurrentLimit as i32, Scope::Namespace as i32, Some("ConcurrentLimit".to_owned()));
     assert_eq!(cause(&refused), expected);
     assert_eq!(refused.message(), "namespace concurrent poller limit exceeded");
@@ -86,7 +87,7 @@ async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
     lists.count_workflow_executions(count.clone()).await.expect("the first");
     let refused = lists.count_workflow_executions(count).await.expect_err("the second in this second");
     assert_eq!(cause(&refused).0, Cause::RpsLimit as i32);
-    waiting.iter().for_each(tokio::task::JoinHandle::abort);
+    waiting.iter().for_each(JoinHandle::abort);
     node.shutdown().await;
 }
 
@@ -109,14 +110,7 @@ async fn waiting_for_an_update_counts_against_the_long_poll_limit() {
         tokio::spawn(async move { client.update_workflow_execution(request).await.map(|_| ()) })
     };
     let soon = Duration::from_millis(300);
-    let waiting = update();
-    let refused = loop {
-        // The first update may not have reached the server yet, so retry until a second request is refused.
-        match tokio::time::timeout(soon, update()).await {
-            Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
-            Err(_) => continue,
-        }
-    };
+    let (refused, waiting) = one_refused([update(), update()]).await;
     let expected = (Cause::ConcurrentLimit as i32, Scope::Namespace as i32, Some("ConcurrentLimit".to_owned()));
     assert_eq!(cause(&refused), expected);
     let execution = Some(WorkflowExecution { workflow_id: "w".into(), run_id: String::new() });
@@ -133,7 +127,7 @@ async fn waiting_for_an_update_counts_against_the_long_poll_limit() {
         }
     };
     assert!(other_kind.is_err(), "polls for updates are counted apart: it waits, and not {other_kind:?}");
-    waiting.abort();
+    waiting.iter().for_each(JoinHandle::abort);
     node.shutdown().await;
 }
 
@@ -153,14 +147,7 @@ async fn pollers_and_queues_of_a_namespace_have_limits_that_can_be_set() {
         tokio::spawn(async move { client.poll_workflow_task_queue(request).await.map(|_| ()) })
     };
     let soon = Duration::from_millis(300);
-    let waiting = [poll("other", "a"), poll("other", "a")];
-    let refused = loop {
-        // The first two polls may not have reached the server yet, so retry until a third poll is refused.
-        match tokio::time::timeout(soon, poll("other", "a")).await {
-            Ok(ended) => break ended.expect("no panic").expect_err("one too many"),
-            Err(_) => continue,
-        }
-    };
+    let (refused, waiting) = one_refused([poll("other", "a"), poll("other", "a"), poll("other", "a")]).await;
     assert_eq!(cause(&refused).0, Cause::ConcurrentLimit as i32);
     let elsewhere = poll("default", "a");
     assert!(tokio::time::timeout(soon, elsewhere).await.is_err(), "another namespace has room: it waits");

@@ -1,4 +1,4 @@
-//! The file system as programs see it, through the kernel. Without root or /dev/fuse there is nothing to test.
+//! Tests the simulated disk as a process sees it, through the kernel. Without root or /dev/fuse the tests are ignored (build.rs).
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,17 +13,12 @@ struct Place {
     _folder: tempfile::TempDir,
 }
 
-fn place() -> Option<Place> {
+fn place() -> Place {
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path().join("data");
     fs_err::create_dir(&data).expect("a directory");
-    match Mounted::new(&data, &folder.path().join("disk")) {
-        Ok(mounted) => Some(Place { mounted, data, _folder: folder }),
-        Err(error) => {
-            println!("SKIPPED: no FUSE here: {error}");
-            None
-        }
-    }
+    let mounted = Mounted::new(&data, &folder.path().join("disk")).expect("the build script has found FUSE");
+    Place { mounted, data, _folder: folder }
 }
 
 impl Place {
@@ -45,8 +40,9 @@ impl Place {
 }
 
 #[test]
-fn a_program_finds_what_it_synced_after_a_power_cut() {
-    let Some(place) = place() else { return };
+#[cfg_attr(not(fuse), ignore = "needs root and /dev/fuse")]
+fn only_synced_data_survives_a_power_cut() {
+    let place = place();
     let mut file = fs_err::File::create(place.path("a")).expect("created");
     file.write_all(b"synced").and_then(|()| file.sync_data()).expect("written");
     fs_err::write(place.path("never"), "x").expect("written");
@@ -61,8 +57,9 @@ fn a_program_finds_what_it_synced_after_a_power_cut() {
 }
 
 #[test]
-fn what_is_to_fail_fails_and_a_full_disk_takes_nothing() {
-    let Some(place) = place() else { return };
+#[cfg_attr(not(fuse), ignore = "needs root and /dev/fuse")]
+fn injected_failures_and_a_full_disk_return_errors() {
+    let place = place();
     let volume = &place.mounted.volume;
     // The plain file: it tells the number of its error.
     let (mut file, _path) = fs_err::File::create(place.path("a")).expect("created").into_parts();
@@ -82,8 +79,9 @@ fn what_is_to_fail_fails_and_a_full_disk_takes_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(fuse), ignore = "needs root and /dev/fuse")]
 fn a_stalled_sync_ends_with_the_stall_and_fails_with_the_power() {
-    let Some(place) = place() else { return };
+    let place = place();
     let file = fs_err::File::create(place.path("a")).expect("created");
     let began = Instant::now();
     place.mounted.volume.stall(Duration::from_millis(300));
@@ -97,8 +95,9 @@ fn a_stalled_sync_ends_with_the_stall_and_fails_with_the_power() {
 }
 
 #[test]
+#[cfg_attr(not(fuse), ignore = "needs root and /dev/fuse")]
 fn rocksdb_lives_on_it_and_keeps_what_it_synced() {
-    let Some(mut place) = place() else { return };
+    let mut place = place();
     let path = place.path("db");
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
