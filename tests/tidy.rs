@@ -1,13 +1,11 @@
-//! Holds what the compiler cannot: the arrows between folders (ARCHITECTURE.md), the sizes of files, a head for every
-//! folder, owners of TODOs, and of COMPAT.md a row for every RPC and a test for every claim. Each test prints everything
-//! that is wrong at once.
+//! Checks the rules of CONTRIBUTING.md that neither the compiler nor clippy can check. Each test prints all violations at once.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-/// A folder (or file) of `src/` and what it may use besides `proto`, `statemachine`, `config` and `telemetry`.
+/// Each module of `src/`, with the modules that it may use besides `proto`, `statemachine`, `config` and `telemetry`.
 const ARROWS: &[(&str, &[&str])] = &[
     ("config", &["storage", "raft"]),
     ("audit", &[]),
@@ -55,7 +53,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cli", &["storage", "raft", "cluster", "auth", "backup", "node", "bench", "chaos"]),
 ];
 
-/// What every folder of the root package may use.
+/// Modules that all modules of the root package may use.
 const SHARED: &[&str] = &[
     "audit",
     "client",
@@ -71,10 +69,10 @@ const SHARED: &[&str] = &[
     "version",
 ];
 
-/// Folders that may use none of these: `config` contains the sections that they define.
+/// Modules that may use none of the shared modules, because `config` contains the sections that they define.
 const BELOW_CONFIG: &[&str] = &["storage", "raft"];
 
-/// Words that may stand in code of one place only.
+/// Paths that code may name only in the given files or folders.
 const FENCES: &[(&str, &[&str])] = &[
     ("openraft::", &["src/raft/"]),
     ("rocksdb::", &["src/storage/"]),
@@ -82,11 +80,11 @@ const FENCES: &[(&str, &[&str])] = &[
     ("statemachine::apply(", &["src/raft/machine", "src/raft/binary.rs", "src/raft/scripts_test.rs"]),
 ];
 
-/// What the pure core may name of other crates: nothing but generated types, bytes and their encoding.
+/// Crates and modules that the state machine must not use, because they bring I/O, clocks or randomness.
 const CORE_BANS: &[&str] =
     &["tokio", "tonic", "openraft", "rocksdb", "rand", "futures", "uuid", "std::time", "std::fs"];
 
-/// What a planted bug may name all the same: it is in no build but those that are to fail.
+/// The one exception to those bans: a planted bug, which only builds that are meant to fail contain.
 const PLANTED_IN_CORE: (&str, &str) = ("src/statemachine/apply.rs", "std::time::SystemTime::now()");
 
 const LINES_MAX: usize = 600;
@@ -100,8 +98,8 @@ struct Source {
 }
 
 impl Source {
-    /// The code without comments, so that prose may name anything. Good enough for our own style: no block comments,
-    /// and no `//` within a string but in addresses, which no check looks for.
+    /// Returns the numbered lines without their comments. Cutting at `//` is enough, because the sources have no block
+    /// comments and no check looks for URLs.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text.lines().enumerate().map(|(at, line)| (at + 1, line.split("//").next().unwrap_or(line)))
     }
@@ -192,7 +190,7 @@ fn first_word(text: &str) -> String {
 }
 
 #[test]
-fn arrows_point_one_way() {
+fn modules_depend_only_on_allowed_modules() {
     let mut wrong = Vec::new();
     for source in sources(&["src"]).iter().filter(|source| !source.in_core()) {
         let module = source.module().expect("under src/");
@@ -218,7 +216,7 @@ fn arrows_point_one_way() {
 }
 
 #[test]
-fn engines_stay_behind_their_folders() {
+fn libraries_are_used_only_by_their_own_module() {
     let mut wrong = Vec::new();
     for source in sources(&["src"]).iter().filter(|source| !source.in_core()) {
         for (word, places) in FENCES {
@@ -233,7 +231,7 @@ fn engines_stay_behind_their_folders() {
 }
 
 #[test]
-fn the_core_uses_generated_types_only() {
+fn the_state_machine_uses_no_io_clock_or_randomness() {
     let manifest = fs_err::read_to_string(root().join("src/statemachine/Cargo.toml")).expect("the core has a manifest");
     let mut wrong = Vec::new();
     for ban in CORE_BANS {
@@ -264,6 +262,32 @@ fn code_asks_for_rules_by_name() {
     for source in sources(&["src"]) {
         let lines = source.code().filter(|(_, line)| compares(line));
         wrong.extend(lines.map(|(number, _)| format!("{}:{number}: name a `Rule` in format.rs instead", source.path)));
+    }
+    assert_none(&wrong);
+}
+
+#[test]
+fn modules_that_serve_requests_use_typed_errors() {
+    let folders = ["statemachine", "storage", "raft", "matching", "effects", "reads", "batches", "api", "web"];
+    let mut wrong = Vec::new();
+    for source in sources(&["src"]).iter().filter(|source| source.module().is_some_and(|name| folders.contains(&name)))
+    {
+        // Errors at startup and in tests are only printed.
+        if source.path == "src/api/server.rs" || source.path.ends_with("_test.rs") {
+            continue;
+        }
+        let lines = source.code().filter(|(_, line)| line.contains("anyhow"));
+        wrong.extend(lines.map(|(number, _)| format!("{}:{number}: define an error type instead", source.path)));
+    }
+    assert_none(&wrong);
+}
+
+#[test]
+fn ignored_tests_give_a_reason() {
+    let mut wrong = Vec::new();
+    for source in sources(&["crates", "src", "tests"]) {
+        let lines = source.code().filter(|(_, line)| line.trim() == "#[ignore]" || line.ends_with(", ignore)]"));
+        wrong.extend(lines.map(|(number, _)| format!("{}:{number}", source.path)));
     }
     assert_none(&wrong);
 }
@@ -357,7 +381,7 @@ fn every_rpc_has_a_row_in_compat() {
     assert_none(&wrong);
 }
 
-/// What a name in backticks may be that shows a claim of COMPAT.md, and what is wrong with it if it is none.
+/// Returns an error unless `name`, cited in COMPAT.md, is a script step, a state machine script, a golden scenario or a test.
 fn not_evidence(name: &str, tests: &[Source], differing: &[&str]) -> Option<String> {
     if name.starts_with("scripts/") {
         let (script, step) = name.split_once(' ').unwrap_or((name, ""));
@@ -381,7 +405,7 @@ fn not_evidence(name: &str, tests: &[Source], differing: &[&str]) -> Option<Stri
 }
 
 #[test]
-fn every_claim_of_compat_names_what_shows_it() {
+fn every_claim_in_compat_names_its_test() {
     let tests: Vec<Source> = sources(&["src", "tests"])
         .into_iter()
         .filter(|source| source.text.contains("#[test]") || source.text.contains("#[tokio::test"))
@@ -392,7 +416,7 @@ fn every_claim_of_compat_names_what_shows_it() {
     let mut claims = 0;
     for row in compat_rows().iter().filter(|row| row.len() == 3) {
         let (rpc, state, shown_by) = (&row[0], &row[1], &row[2]);
-        // A difference that the row names is no claim.
+        // A row that says "partly" may cite a scenario in which Everstep differs.
         let differing = if state.starts_with("works") { differing.as_slice() } else { &[] };
         match (state.starts_with("works") || state.starts_with("partly"), shown_by.split('`').skip(1).step_by(2)) {
             (true, names) => {
@@ -412,7 +436,7 @@ fn every_claim_of_compat_names_what_shows_it() {
 }
 
 #[test]
-fn uses_are_taken_apart() {
+fn use_statements_are_parsed() {
     assert_eq!(modules_named("use crate::raft::Group;"), ["raft"]);
     assert_eq!(modules_named("use crate::{node, raft::{a, b}, telemetry};"), ["node", "raft", "telemetry"]);
     assert_eq!(modules_named("let x = my_crate::raft();"), Vec::<String>::new());
@@ -428,7 +452,7 @@ fn features(manifest: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn planted_bugs_are_in_no_default_and_in_one_place_each() {
+fn planted_bugs_are_off_by_default_and_in_one_place_each() {
     let mut wrong = Vec::new();
     for manifest in ["Cargo.toml", "src/statemachine/Cargo.toml", "tests/sim/Cargo.toml"] {
         let default = features(manifest).into_iter().find(|(name, _)| name == "default");
