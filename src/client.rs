@@ -10,7 +10,7 @@ use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::tls::{authorities, ClientTls, Connector, Files};
+use crate::tls::{trusted_cas, ClientTls, Connector, Files};
 
 /// Flags for connections with TLS.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -40,8 +40,8 @@ impl TlsFlags {
         let name =
             name.map(|name| ServerName::try_from(name.to_owned()).map_err(|_| anyhow!("--tls-name: not a name")));
         let own = self.tls_cert.clone().zip(self.tls_key.clone());
-        let own = own.map(|(certificate, key)| Files { section: "--tls", certificate, key, authorities: None }.read());
-        let tls = ClientTls::of_operator(authorities(ca)?, own.transpose()?.as_ref(), name.transpose()?)?;
+        let own = own.map(|(certificate, key)| Files { section: "--tls", certificate, key, trusted_cas: None }.read());
+        let tls = ClientTls::of_operator(trusted_cas(ca)?, own.transpose()?.as_ref(), name.transpose()?)?;
         Ok(Connector::new(Some(tls)))
     }
 }

@@ -34,7 +34,7 @@ pub enum TokenKind {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QueryRef {
     #[prost(uint64, tag = "1")]
-    pub origin_node: u64,
+    pub asking_node: u64,
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }

@@ -12,7 +12,7 @@ use statemachine::text::pascal_case;
 use statemachine::{state, Kv};
 
 use crate::output::Output;
-use crate::storage::{noted_cluster, StoppedNode};
+use crate::storage::{recorded_cluster, StoppedNode};
 
 /// The table groups whose sizes `inspect` reports. Tables not listed here count as `other`.
 const GROUPS: [(&str, &[Table]); 4] = [
@@ -44,7 +44,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let node = StoppedNode::open(&args.directory)
         .with_context(|| format!("cannot read {}: is the node stopped?", args.directory.display()))?;
     let groups = || GROUPS.iter().map(|(name, _)| *name).chain(["other"]);
-    let cluster = noted_cluster(&args.directory)?.unwrap_or_else(|| "unknown".into());
+    let cluster = recorded_cluster(&args.directory)?.unwrap_or_else(|| "unknown".into());
     let mut text = format!("cluster {cluster}\n\n{:<6} {:>22} {:>10} {:>10}", "SHARD", "LOG", "LOG BYTES", "APPLIED");
     text.extend(groups().map(|name| format!(" {:>18}", name.to_uppercase())));
     let (mut shards, mut unapplied) = (Vec::new(), 0);

@@ -114,12 +114,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
         Command::Rotate { finish: true, .. } => folder.finish_rotation().map(|()| FINISHED.into())?,
         Command::List { .. } => String::new(),
     };
-    let (cas, mut issued) = (folder.cas()?, folder.issued()?);
+    let (trusted_cas, mut issued) = (folder.trusted_cas()?, folder.issued()?);
     issued.retain(|issued| added.as_ref().is_none_or(|name| issued.name == *name));
     let text = match (common.output.is_json(), advice.is_empty()) {
-        (true, _) => format!("{:#}\n", to_json(&folder, &cas, &issued)),
-        (false, true) => to_table(&cas, &issued),
-        (false, false) => format!("{}\n{advice}", to_table(&cas, &issued)),
+        (true, _) => format!("{:#}\n", to_json(&folder, &trusted_cas, &issued)),
+        (false, true) => to_table(&trusted_cas, &issued),
+        (false, false) => format!("{}\n{advice}", to_table(&trusted_cas, &issued)),
     };
     super::print(&text)
 }
@@ -136,14 +136,14 @@ fn instructions(folder: &Path, files: &CreatedFiles) -> String {
     text + &format!("Keep {} in a safe place: whoever has it can join the cluster.\n", ca_key.display())
 }
 
-fn to_table(cas: &[(String, i64)], issued: &[Issued]) -> String {
+fn to_table(trusted_cas: &[(String, i64)], issued: &[Issued]) -> String {
     let mut rows = vec![["NAME", "EXPIRES", "HOSTS"].map(String::from).to_vec()];
-    rows.extend(cas.iter().map(|(name, expires)| vec![name.clone(), date(*expires), String::new()]));
+    rows.extend(trusted_cas.iter().map(|(name, expires)| vec![name.clone(), date(*expires), String::new()]));
     rows.extend(issued.iter().map(|issued| vec![issued.name.clone(), date(issued.expires), issued.hosts.join(" ")]));
     table(&rows)
 }
 
-fn to_json(folder: &Folder, cas: &[(String, i64)], issued: &[Issued]) -> Value {
+fn to_json(folder: &Folder, trusted_cas: &[(String, i64)], issued: &[Issued]) -> Value {
     let ca = |(name, expires): &(String, i64)| json!({ "name": name, "expires": date(*expires) });
     let certificate = |issued: &Issued| {
         json!({
@@ -156,7 +156,7 @@ fn to_json(folder: &Folder, cas: &[(String, i64)], issued: &[Issued]) -> Value {
     };
     json!({
         "ca": folder.ca_file().to_string_lossy(),
-        "authorities": cas.iter().map(ca).collect::<Value>(),
+        "authorities": trusted_cas.iter().map(ca).collect::<Value>(),
         "certificates": issued.iter().map(certificate).collect::<Value>(),
     })
 }

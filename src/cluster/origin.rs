@@ -12,7 +12,7 @@ use super::bootstrap::{Bootstrap, BootstrapError};
 use super::members::list;
 use super::{Router, SYSTEM_SHARD};
 use crate::raft::Origin;
-use crate::storage::{blocking, note_cluster, noted_cluster, StoreError};
+use crate::storage::{blocking, record_cluster, recorded_cluster, StoreError};
 
 /// Returns the cluster's UUID. If the cluster record has none, as in clusters created by version 0.1.0, the UUID is
 /// derived from the token key, which is random and known only to members.
@@ -35,7 +35,7 @@ pub(super) async fn load(router: &Router, plan: &Bootstrap) -> Result<Option<Str
         identity.set_origin(Origin { uuid: None, founders });
         return Ok(None);
     };
-    let mut origin = noted_cluster(&plan.data_dir)?.map(|text| Origin::parse(&text)).unwrap_or_default();
+    let mut origin = recorded_cluster(&plan.data_dir)?.map(|text| Origin::parse(&text)).unwrap_or_default();
     let uuid = tables::cluster(&rows)?.as_ref().map(uuid_of);
     if origin.uuid.is_none() {
         origin.uuid.clone_from(&uuid);
@@ -87,7 +87,7 @@ pub(super) async fn has_joined(router: &Router) -> Result<bool, BootstrapError> 
 /// Stores the origin in the data directory, and attaches it to all later peer RPCs.
 pub(super) async fn store(router: &Router, plan: &Bootstrap, origin: Origin) -> Result<(), BootstrapError> {
     let (directory, text) = (plan.data_dir.clone(), origin.to_string());
-    let noted = blocking::spawn(move || note_cluster(&directory, &text)).await;
+    let noted = blocking::spawn(move || record_cluster(&directory, &text)).await;
     noted.map_err(|error| StoreError::io("data directory", error))??;
     router.directory.peers.identity().set_origin(origin);
     Ok(())

@@ -14,7 +14,7 @@ use statemachine::{op, tables, Format};
 use super::bootstrap::BootstrapError;
 use super::SYSTEM_SHARD;
 use crate::raft::{Command, Origin, Replica, StoppedNode};
-use crate::storage::{identity, note_cluster, StorageConfig};
+use crate::storage::{identity, record_cluster, StorageConfig};
 
 /// The error for a data directory without a cluster record. After a crash, recently written rows exist only in the Raft
 /// logs until the node has started again.
@@ -73,7 +73,7 @@ impl Recovery {
     pub fn run(self) -> Result<(), BootstrapError> {
         let origin = Origin { uuid: Some(uuid::Uuid::new_v4().to_string()), ..Origin::default() };
         // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
-        note_cluster(&self.data_dir, &origin.to_string())?;
+        record_cluster(&self.data_dir, &origin.to_string())?;
         for replica in &self.replicas[1..] {
             replica.make_only_voter(Some(command(op::op::Kind::Resync(op::Resync {}))))?;
         }

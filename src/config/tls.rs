@@ -62,7 +62,7 @@ fn files(section: &'static str, paths: [&Option<PathBuf>; 3]) -> anyhow::Result<
             section,
             certificate: certificate.clone(),
             key: key.clone(),
-            cas: ca.map(|path| ("ca", path.clone())),
+            trusted_cas: ca.map(|path| ("ca", path.clone())),
         })),
         [None, None, None] => Ok(None),
         [None, ..] => bail!("{section}.certificate: required with the other files of [{section}]"),

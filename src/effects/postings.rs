@@ -21,13 +21,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) async fn make_postings(shard: u32, router: Arc<Router>) {
     let mut rows = 0u64;
     loop {
-        let Some(snapshot) = router.directory.local(shard) else { return };
-        match tables::postings_made(&snapshot) {
+        let Some(view) = router.directory.local(shard) else { return };
+        match tables::postings_made(&view) {
             Ok(made) if made.all => return,
             Ok(_) => {}
             Err(fault) => return tracing::error!(shard, %fault, "cannot read the progress of the index of lists"),
         }
-        drop(snapshot);
+        drop(view);
         if !router.directory.format().has(Rule::ListIndex) {
             sleep(RETRY_DELAY).await;
             continue;

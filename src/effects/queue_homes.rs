@@ -72,13 +72,13 @@ impl Topology for QueueHomes {
     }
 
     fn call(&self, node: u64, call: Call) -> BoxFuture<'static, Result<Reply, tonic::Status>> {
-        let lane = match call {
+        let traffic = match call {
             Call::PollTask(_) => Traffic::Polls,
             _ => Traffic::Calls,
         };
         let directory = self.directory.clone();
         async move {
-            let reply = send(directory.connection(node, lane)?, call).await;
+            let reply = send(directory.connection(node, traffic)?, call).await;
             // An error response also shows that the node is alive; only UNAVAILABLE does not.
             let answered = reply.as_ref().err().is_none_or(|status| status.code() != tonic::Code::Unavailable);
             directory.note_answer(node, answered);

@@ -55,14 +55,14 @@ impl Matching {
         }
         let (sender, receiver) = self.shared.send_queues.get(node);
         if let Some(receiver) = receiver {
-            tokio::spawn(self.clone().run_outbox(node, receiver));
+            tokio::spawn(self.clone().run_send_queue(node, receiver));
         }
         if sender.try_send(outgoing).is_err() {
-            tracing::debug!(node, "outbox of a peer is full; dropping a message");
+            tracing::debug!(node, "a peer's send queue is full; dropping a message");
         }
     }
 
-    async fn run_outbox(self, node: u64, mut receiver: mpsc::Receiver<Outgoing>) {
+    async fn run_send_queue(self, node: u64, mut receiver: mpsc::Receiver<Outgoing>) {
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             tokio::select! {

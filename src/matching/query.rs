@@ -36,7 +36,7 @@ pub struct QueryRequest {
     /// The run's sticky queue, if it has one, and how long the sticky worker may take to pick up a task.
     pub sticky: Option<(QueueKey, Duration)>,
     pub normal: QueueKey,
-    /// The query itself. `origin_node`, `id`, `sticky` and `deadline` are set by matching.
+    /// The query itself. `asking_node`, `id`, `sticky` and `deadline` are set by matching.
     pub task: peer::QueryTask,
     pub deadline: Instant,
 }
@@ -63,7 +63,7 @@ impl Matching {
     pub async fn query(&self, request: QueryRequest) -> Result<QueryAnswer, QueryError> {
         let QueryRequest { sticky, normal, mut task, deadline } = request;
         let mut pending = self.register_query()?;
-        task.origin_node = self.shared.topology.this_node();
+        task.asking_node = self.shared.topology.this_node();
         task.id = pending.id;
         if let Some((sticky, sticky_timeout)) = sticky {
             let sticky_wait = (deadline.saturating_duration_since(Instant::now()) / 2)
@@ -97,12 +97,12 @@ impl Matching {
     }
 
     /// Sends a worker's answer to the node where the caller waits. Returns `false` if the caller is gone.
-    pub async fn complete_query(&self, origin_node: u64, id: u64, answer: QueryAnswer) -> bool {
-        if origin_node == self.shared.topology.this_node() {
+    pub async fn complete_query(&self, asking_node: u64, id: u64, answer: QueryAnswer) -> bool {
+        if asking_node == self.shared.topology.this_node() {
             return self.complete_query_here(id, answer);
         }
         let request = peer::CompleteQueryRequest { id, answer: Some(answer) };
-        let reply = self.call(origin_node, Call::CompleteQuery(Box::new(request))).await;
+        let reply = self.call(asking_node, Call::CompleteQuery(Box::new(request))).await;
         matches!(reply, Some(Reply::CompleteQuery(response)) if response.found)
     }
 

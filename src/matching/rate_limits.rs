@@ -131,7 +131,9 @@ impl RateLimits {
         };
         let keys = match self.settings.key_rate {
             Some(_) if self.keys.is_empty() => Some(now),
-            Some(_) => Some(waiting.filter_map(|key| self.keys.get(key).map_or(Some(now), |one| one.next(now))).min()?),
+            Some(_) => {
+                Some(waiting.filter_map(|key| self.keys.get(key).map_or(Some(now), |one| one.next_token(now))).min()?)
+            }
             None => None,
         };
         queue.max(keys)

@@ -74,7 +74,7 @@ impl Task {
     pub fn place(&self) -> Place {
         let op::TaskRef { namespace_id, workflow_id, run_id, scheduled_event_id, .. } = &self.task;
         let (run_id, event_id) = match &self.query {
-            Some(query) => (query.origin_node.to_string(), query.id as i64),
+            Some(query) => (query.asking_node.to_string(), query.id as i64),
             None => (run_id.clone(), *scheduled_event_id),
         };
         let slot = RunKey::new(namespace_id, workflow_id, &run_id).map_or(0, |key| key.slot);
@@ -84,7 +84,7 @@ impl Task {
     pub fn key(&self) -> TaskKey {
         let op::TaskRef { scheduled_event_id, stamp, attempt, .. } = self.task;
         match &self.query {
-            Some(query) => TaskKey::Query { source: query.origin_node, id: query.id },
+            Some(query) => TaskKey::Query { source: query.asking_node, id: query.id },
             None => TaskKey::Stored { run_id: self.task.run_id.clone(), scheduled_event_id, stamp, attempt },
         }
     }

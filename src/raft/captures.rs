@@ -29,13 +29,13 @@ impl Captures {
     /// Requests a read view right after entry `index`. The receiver fails if the replica passes that entry without a
     /// capture, or if too many requests are pending.
     pub fn request(&self, index: u64) -> oneshot::Receiver<ReadView> {
-        let (sender, snapshot) = oneshot::channel();
+        let (sender, view) = oneshot::channel();
         let mut wanted = self.wanted.lock();
         if wanted.len() < WANTED_MAX || wanted.contains_key(&index) {
             wanted.entry(index).or_default().push(sender);
         }
         self.note_next(&wanted);
-        snapshot
+        view
     }
 
     /// Returns true if a capture is requested at this index, so that the apply batch must end there.
@@ -44,7 +44,7 @@ impl Captures {
     }
 
     /// Sends the read views requested at `applied`, the last applied entry, and drops requests for earlier entries.
-    pub fn applied(&self, applied: u64, snapshot: impl Fn() -> ReadView) {
+    pub fn applied(&self, applied: u64, view: impl Fn() -> ReadView) {
         if self.next.load(Ordering::Relaxed) > applied {
             return;
         }
@@ -53,7 +53,7 @@ impl Captures {
         let reached = std::mem::replace(&mut *wanted, later);
         for sender in reached.into_iter().filter(|(index, _)| *index == applied).flat_map(|(_, senders)| senders) {
             // Sending fails only if the requester has stopped waiting.
-            sender.send(snapshot()).ok();
+            sender.send(view()).ok();
         }
         self.note_next(&wanted);
     }

@@ -367,7 +367,7 @@ impl Group {
     pub(super) fn advance_watermark(&self) {
         if let Err(error) = self.log_watermark.advance(&self.log, self.store.progress().applied) {
             // Harmless: with a stale watermark, only the leader would detect a later loss of entries.
-            tracing::debug!(shard = self.shard, %error, "cannot note the end of the log");
+            tracing::debug!(shard = self.shard, %error, "cannot advance the log's watermark");
         }
     }
 

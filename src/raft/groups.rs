@@ -365,9 +365,9 @@ impl Groups {
 }
 
 async fn run_blocking<T: Send + 'static>(
-    piece: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    chunk: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    match blocking::spawn(piece).await {
+    match blocking::spawn(chunk).await {
         Ok(result) => result,
         Err(error) => Err(StoreError::io("storage task", error)),
     }

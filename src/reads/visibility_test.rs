@@ -65,7 +65,7 @@ fn shards(count: usize, n: u8) -> Vec<MemoryKv> {
     shards
 }
 
-fn snapshots(shards: &[MemoryKv]) -> Vec<&dyn Kv> {
+fn views(shards: &[MemoryKv]) -> Vec<&dyn Kv> {
     shards.iter().map(|shard| shard as &dyn Kv).collect()
 }
 
@@ -84,8 +84,7 @@ fn asked(size: i32, after: &[u8]) -> PageRequest<'_> {
 fn all_pages(shards: &[MemoryKv], query: &str, size: i32) -> Vec<Vec<String>> {
     let (mut token, mut pages) = (Vec::new(), Vec::new());
     loop {
-        let page =
-            list(&snapshots(shards), (&namespace(), List::Workflows), query, &asked(size, &token)).expect("a page");
+        let page = list(&views(shards), (&namespace(), List::Workflows), query, &asked(size, &token)).expect("a page");
         pages.push(ids(&page.executions));
         token = page.next;
         if token.is_empty() {
@@ -155,12 +154,7 @@ fn after_the_deadline_a_list_returns_earlier_matches_or_an_error() {
     let in_time = || steps_left.replace(steps_left.get() - 1) > 0;
     let ask = |steps: i32, query: &str, after: &[u8]| {
         steps_left.set(steps);
-        list(
-            &snapshots(&shards),
-            (&namespace, List::Workflows),
-            query,
-            &PageRequest { size: 0, after, in_time: &in_time },
-        )
+        list(&views(&shards), (&namespace, List::Workflows), query, &PageRequest { size: 0, after, in_time: &in_time })
     };
     assert!(refusal(ask(3, "WorkflowId = 'w200'", &[])).contains("use a longer timeout"));
     assert_eq!(ids(&ask(4, "WorkflowId = 'w200'", &[]).expect("it is found").executions), ["w200"]);
@@ -170,13 +164,14 @@ fn after_the_deadline_a_list_returns_earlier_matches_or_an_error() {
     let older = ask(9, both, &newer.next).expect("the older ones");
     assert_eq!((older.executions.len(), older.next.len()), (11, 0));
     steps_left.set(0);
-    assert!(refusal(count(&snapshots(&shards), (&namespace, List::Workflows), "", &in_time))
-        .contains("use a longer timeout"));
+    assert!(
+        refusal(count(&views(&shards), (&namespace, List::Workflows), "", &in_time)).contains("use a longer timeout")
+    );
 }
 
 #[test]
 fn entries_show_only_registered_search_attributes() {
-    let page = list(&snapshots(&shards(2, 4)), (&namespace(), List::Workflows), "", &asked(0, &[])).expect("a page");
+    let page = list(&views(&shards(2, 4)), (&namespace(), List::Workflows), "", &asked(0, &[])).expect("a page");
     for info in &page.executions {
         let fields = &info.search_attributes.as_ref().expect("attributes").indexed_fields;
         assert_eq!(fields.keys().collect::<Vec<_>>(), ["Color"]);
@@ -190,7 +185,7 @@ fn entries_show_only_registered_search_attributes() {
 fn counts_and_groups() {
     let shards = shards(3, 10);
     let counted =
-        |query: &str| count(&snapshots(&shards), (&namespace(), List::Workflows), query, &|| true).expect("a count");
+        |query: &str| count(&views(&shards), (&namespace(), List::Workflows), query, &|| true).expect("a count");
     assert_eq!(counted("").count, 10);
     assert_eq!(counted("ExecutionStatus = 'Running'").count, 6);
     assert_eq!(counted("CloseTime IS NOT NULL").count, 4);
@@ -217,11 +212,11 @@ fn foreign_and_broken_tokens_are_refused() {
     let foreign = VisibleKey { list: [8; 16], closed: false, time: 5, run }.encode();
     let own = VisibleKey { list: NAMESPACE, closed: false, time: 5, run }.encode();
     for token in [foreign, vec![1, 2, 3], own[..own.len() - 1].to_vec(), [own.clone(), vec![0]].concat()] {
-        let answer = list(&snapshots(&shards), (&namespace(), List::Workflows), "", &asked(0, &token));
+        let answer = list(&views(&shards), (&namespace(), List::Workflows), "", &asked(0, &token));
         assert_eq!(refusal(answer), "Invalid NextPageToken.");
     }
-    assert!(list(&snapshots(&shards), (&namespace(), List::Workflows), "", &asked(0, &own)).is_ok());
-    let answer = list(&snapshots(&shards), (&namespace(), List::Workflows), "Nope = 1", &asked(0, &[]));
+    assert!(list(&views(&shards), (&namespace(), List::Workflows), "", &asked(0, &own)).is_ok());
+    let answer = list(&views(&shards), (&namespace(), List::Workflows), "Nope = 1", &asked(0, &[]));
     assert!(refusal(answer).starts_with("invalid query: invalid expression: column name 'Nope'"));
 }
 
@@ -229,10 +224,10 @@ fn foreign_and_broken_tokens_are_refused() {
 fn older_lists_of_open_and_closed_runs() {
     let shards = shards(2, 6);
     let open = |request: ListOpenWorkflowExecutionsRequest| {
-        list_open(&snapshots(&shards), &namespace(), &request, &asked(0, &[])).map(|page| ids(&page.executions))
+        list_open(&views(&shards), &namespace(), &request, &asked(0, &[])).map(|page| ids(&page.executions))
     };
     let closed = |request: ListClosedWorkflowExecutionsRequest| {
-        list_closed(&snapshots(&shards), &namespace(), &request, &asked(0, &[])).map(|page| ids(&page.executions))
+        list_closed(&views(&shards), &namespace(), &request, &asked(0, &[])).map(|page| ids(&page.executions))
     };
     let times = |earliest: i64, latest: i64| {
         Some(StartTimeFilter {

@@ -225,7 +225,7 @@ mod tests {
         let mut harness = Harness::default();
         after_tick(&mut harness, Format::V1);
         let row = harness.kv.rows.values().find(|row| **row == harness.now.to_be_bytes());
-        assert!(row.is_some(), "a program of format 1 reads the time alone: {:?}", harness.kv.rows);
+        assert!(row.is_some(), "a binary of format 1 reads the time alone: {:?}", harness.kv.rows);
     }
 
     #[test]

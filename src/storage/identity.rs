@@ -75,14 +75,14 @@ fn keep_private(directory: &Path) -> std::io::Result<()> {
     fs_err::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
 }
 
-/// Returns the text last stored by `note_cluster`.
-pub fn noted_cluster(directory: &Path) -> Result<Option<String>, StoreError> {
+/// Returns the text last stored by `record_cluster`.
+pub fn recorded_cluster(directory: &Path) -> Result<Option<String>, StoreError> {
     note(directory, CLUSTER)
 }
 
 /// Durably stores a text that identifies the data directory's cluster.
-pub fn note_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
-    match noted_cluster(directory)?.as_deref() == Some(text) {
+pub fn record_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
+    match recorded_cluster(directory)?.as_deref() == Some(text) {
         true => Ok(()),
         false => write_small_file(directory, CLUSTER, text),
     }
@@ -139,10 +139,10 @@ mod tests {
         assert_eq!(identify(&data, 4, [1; 16]).expect("again"), first);
         let other = identify(&data, 5, [1; 16]).expect_err("of another node").to_string();
         assert!(other.contains("belongs to node 4, not to node 5"), "{other}");
-        assert_eq!(noted_cluster(&data).expect("readable"), None);
+        assert_eq!(recorded_cluster(&data).expect("readable"), None);
         for text in ["/1,2", "a/1,2"] {
-            note_cluster(&data, text).expect("written");
-            assert_eq!(noted_cluster(&data).expect("readable").as_deref(), Some(text));
+            record_cluster(&data, text).expect("written");
+            assert_eq!(recorded_cluster(&data).expect("readable").as_deref(), Some(text));
         }
         fs_err::write(data.join(FILE), "4 zz").expect("written");
         assert!(identify(&data, 4, [1; 16]).is_err());
@@ -154,7 +154,7 @@ mod tests {
         let data = directory.path().join("data");
         discard(&data).expect("there is nothing to do");
         identify(&data, 2, [1; 16]).expect("new");
-        note_cluster(&data, "a/1").expect("written");
+        record_cluster(&data, "a/1").expect("written");
         assert!(!has_replicas(&data).expect("readable"));
         for folder in ["state/0", "log", "backups"] {
             fs_err::create_dir_all(data.join(folder)).expect("created");

@@ -61,7 +61,7 @@ pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};
 pub use error::StoreError;
 pub use file_hash::FileHash;
-pub use identity::{identify, note_cluster, noted_cluster};
+pub use identity::{identify, record_cluster, recorded_cluster};
 pub use inherited::inherited;
 pub use log_store::LogStore;
 pub use log_watermark::LogWatermark;

@@ -53,7 +53,7 @@ impl QueueHeads {
     }
 
     /// Records that the read view with this sequence number has no row in `[from, end)`.
-    pub(super) fn note_empty(&self, from: &[u8], end: &[u8], snapshot: Sequence) {
+    pub(super) fn note_empty(&self, from: &[u8], end: &[u8], view: Sequence) {
         let Some(table) = tables::queue_of_range(from, end) else { return };
         let mut queues = self.0.lock();
         let queue = queues.entry(table).or_default();
@@ -61,17 +61,17 @@ impl QueueHeads {
             (queue.empty, queue.empty_bytes) = Default::default();
         }
         queue.empty_bytes += from.len() + end.len();
-        if let Some(old) = queue.empty.insert(from.to_vec(), EmptyRange { end: end.to_vec(), seen_at: snapshot }) {
+        if let Some(old) = queue.empty.insert(from.to_vec(), EmptyRange { end: end.to_vec(), seen_at: view }) {
             queue.empty_bytes -= from.len() + old.end.len();
         }
     }
 
     /// Returns the key to which a scan from `from` can skip, in the read view with this sequence number.
-    pub(super) fn empty_until(&self, from: &[u8], snapshot: Sequence) -> Option<Vec<u8>> {
+    pub(super) fn empty_until(&self, from: &[u8], view: Sequence) -> Option<Vec<u8>> {
         let table = tables::queue_of_key(from)?;
         let queues = self.0.lock();
         let queue = queues.get(&table)?;
-        let range = queue.empty.get(from).filter(|range| (queue.forgotten..=snapshot).contains(&range.seen_at))?;
+        let range = queue.empty.get(from).filter(|range| (queue.forgotten..=view).contains(&range.seen_at))?;
         let added_since = queue.added.iter().rev().take_while(|(sequence, _)| *sequence > range.seen_at);
         let keys = added_since.map(|(_, key)| key).filter(|key| key.as_slice() >= from);
         Some(keys.fold(&range.end, Ord::min).clone())

@@ -50,15 +50,15 @@ fn old_and_new_read_views_find_the_same_rows_as_a_map() {
         key([Table::Ready, Table::Visible, Table::Outbox][random.random_range(0..3)], random.random_range(0..8))
     };
     let mut map = MemoryKv::default();
-    let mut snapshots = vec![(store.read_view(), map.clone()); 4];
+    let mut views = vec![(store.read_view(), map.clone()); 4];
     for index in 1..3000 {
         let rows: Vec<_> = (0..3).map(|_| (any_key(&mut random), random.random_bool(0.2).then(Vec::new))).collect();
         store.write(rows.clone(), LogId { term: 1, leader: 1, index }, None, 1).expect("rows are taken");
         map.write(rows);
-        snapshots[random.random_range(0..4)] = (store.read_view(), map.clone());
-        for (snapshot, expected) in snapshots.iter().cycle().take(16) {
+        views[random.random_range(0..4)] = (store.read_view(), map.clone());
+        for (view, expected) in views.iter().cycle().take(16) {
             let (from, to) = (any_key(&mut random), any_key(&mut random));
-            assert_eq!(first_keys(snapshot, &from, &to), first_keys(expected, &from, &to), "{from:?} to {to:?}");
+            assert_eq!(first_keys(view, &from, &to), first_keys(expected, &from, &to), "{from:?} to {to:?}");
         }
     }
 }

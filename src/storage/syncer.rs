@@ -154,11 +154,7 @@ impl Queue {
             // Wait with a timeout before sleeping: a commit index usually follows soon after a write, and can then be
             // queued without waking this thread.
             let patience = |waiting: &mut Waiting| !waiting.urgent && !waiting.stop;
-            waiting = self
-                .arrived
-                .wait_timeout_while(waiting, COMMITTED_DELAY, patience)
-                .expect("nothing panics while holding the queue")
-                .0;
+            self.arrived.wait_while_for(&mut waiting, patience, COMMITTED_DELAY);
             if !waiting.jobs.is_empty() || waiting.stop {
                 break;
             }

@@ -15,7 +15,7 @@ use time::OffsetDateTime;
 use super::certificate::{date, in_pem, Certificate, DAY};
 
 /// Validity of a CA: ten years.
-const AUTHORITY_DAYS: i64 = 3653;
+const CA_DAYS: i64 = 3653;
 /// Validity of node and client certificates: the longest that Apple's systems accept.
 const CERTIFICATE_DAYS: i64 = 825;
 /// Prefix of the common name of every CA that Everstep creates.
@@ -108,7 +108,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Certificate>> {
 }
 
 fn self_signed(name: &str, key: &KeyPair, now: i64) -> anyhow::Result<Certificate> {
-    let mut params = params(name, &[], now, now + AUTHORITY_DAYS * DAY)?;
+    let mut params = params(name, &[], now, now + CA_DAYS * DAY)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // The default serial number is derived from the key, but an extended CA keeps its key and needs a new serial

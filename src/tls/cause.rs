@@ -117,9 +117,7 @@ fn of_alert(alert: AlertDescription) -> Option<&'static str> {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => "it is from a CA unknown there",
         AlertDescription::AccessDenied => "it is not that of a node, which a peer port needs",
         AlertDescription::UnsupportedCertificate => "it does not allow this use (extended key usage)",
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "its name, CA or form is wrong"
-        }
+        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => "its name, CA or form is wrong",
         _ => return None,
     })
 }

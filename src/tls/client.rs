@@ -90,13 +90,13 @@ impl ClientTls {
         Ok(Arc::new(Self { name: Some(name), required, config, awaits_verdict: false, warnings }))
     }
 
-    /// Creates the TLS client for a CLI command. It trusts `cas`, and presents `certificate` if one is given.
+    /// Creates the TLS client for a CLI command. It trusts `trusted_cas`, and presents `certificate` if one is given.
     pub fn of_operator(
-        cas: RootCertStore,
+        trusted_cas: RootCertStore,
         certificate: Option<&Credentials>,
         name: Option<ServerName<'static>>,
     ) -> anyhow::Result<Arc<Self>> {
-        let config = RwLock::new(client_config(Arc::new(cas), certificate)?);
+        let config = RwLock::new(client_config(Arc::new(trusted_cas), certificate)?);
         let warnings = Throttle::new(WARNING_INTERVAL);
         Ok(Arc::new(Self { name, required: true, config, awaits_verdict: true, warnings }))
     }
@@ -153,13 +153,16 @@ async fn verdict(tls: &mut TlsStream<TcpStream>) -> io::Result<()> {
 }
 
 fn node_config(credentials: &Credentials) -> anyhow::Result<Arc<ClientConfig>> {
-    let cas = credentials.cas.clone().context("no CAs for the nodes' certificates")?;
-    client_config(cas, Some(credentials))
+    let trusted_cas = credentials.trusted_cas.clone().context("no CAs for the nodes' certificates")?;
+    client_config(trusted_cas, Some(credentials))
 }
 
-fn client_config(cas: Arc<RootCertStore>, certificate: Option<&Credentials>) -> anyhow::Result<Arc<ClientConfig>> {
+fn client_config(
+    trusted_cas: Arc<RootCertStore>,
+    certificate: Option<&Credentials>,
+) -> anyhow::Result<Arc<ClientConfig>> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let builder = builder.with_root_certificates(cas);
+    let builder = builder.with_root_certificates(trusted_cas);
     let mut config = match certificate {
         Some(own) => builder
             .with_client_auth_cert(own.chain.clone(), own.key.clone_key())

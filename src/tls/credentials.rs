@@ -18,7 +18,7 @@ pub struct Files {
     pub certificate: PathBuf,
     pub key: PathBuf,
     /// The setting's name and the path of the CA certificates that verify the other side.
-    pub cas: Option<(&'static str, PathBuf)>,
+    pub trusted_cas: Option<(&'static str, PathBuf)>,
 }
 
 /// Certificate and key of this node, and the CAs that it trusts.
@@ -26,7 +26,7 @@ pub struct Files {
 pub struct Credentials {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
-    pub cas: Option<Arc<RootCertStore>>,
+    pub trusted_cas: Option<Arc<RootCertStore>>,
     /// This node's own (leaf) certificate: the first in the chain.
     pub(super) own: Certificate,
     /// Earliest expiry of any certificate in the chain, as Unix time.
@@ -40,7 +40,7 @@ pub struct Credentials {
 impl Files {
     /// Returns the raw contents of the certificate, key and CA files. The reload task compares them to detect changes.
     pub fn contents(&self) -> anyhow::Result<Vec<Vec<u8>>> {
-        let others = self.cas.iter().map(|(key, path)| (*key, path));
+        let others = self.trusted_cas.iter().map(|(key, path)| (*key, path));
         let files = [("certificate", &self.certificate), ("key", &self.key)].into_iter().chain(others);
         files.map(|(key, path)| fs_err::read(path).with_context(|| format!("{}.{key}", self.section))).collect()
     }
@@ -55,7 +55,7 @@ impl Files {
         let key = PrivateKeyDer::from_pem_slice(without_mark(&contents[1]))
             .map_err(|_| anyhow!("contains no private key in PEM form without a password"))
             .with_context(|| self.setting("key", &self.key))?;
-        let (cas, trusted) = match (&self.cas, contents.get(2)) {
+        let (trusted_cas, trusted) = match (&self.trusted_cas, contents.get(2)) {
             (Some((key, path)), Some(content)) => {
                 let roots = roots(content).with_context(|| self.setting(key, path))?;
                 (Some(Arc::new(roots)), in_pem(content)?.iter().flat_map(Certificate::parse).collect())
@@ -66,7 +66,7 @@ impl Files {
         Ok(Credentials {
             chain: chain.iter().map(|link| link.der.clone()).collect(),
             key,
-            cas,
+            trusted_cas,
             own: chain[0].clone(),
             expires: chain.iter().map(|link| link.expires).min().unwrap_or_default(),
             ca_expires: chain[1..].iter().chain(&trusted).map(|ca| ca.expires).min(),
@@ -91,7 +91,7 @@ fn parse_chain(content: &[u8]) -> anyhow::Result<Vec<Certificate>> {
 }
 
 /// Reads the CAs in a file.
-pub fn cas(path: &Path) -> anyhow::Result<RootCertStore> {
+pub fn trusted_cas(path: &Path) -> anyhow::Result<RootCertStore> {
     roots(&fs_err::read(path)?).with_context(|| path.display().to_string())
 }
 

@@ -122,10 +122,7 @@ impl Folder {
     pub fn rotate(&self) -> anyhow::Result<()> {
         let (issued, former) = (self.issued()?, read(&self.ca_file())?);
         let is_foreign = self.path.join(KEY).exists() && !former.iter().any(is_ours);
-        ensure!(
-            !is_foreign,
-            "{KEY} would be replaced, but Everstep has not made this CA: move the key away first"
-        );
+        ensure!(!is_foreign, "{KEY} would be replaced, but Everstep has not made this CA: move the key away first");
         issue_again(&Ca::create(&self.path, former, self.now)?, &issued)
     }
 
@@ -146,13 +143,13 @@ impl Folder {
     }
 
     /// Returns each trusted CA's name and expiry time, in seconds since the epoch.
-    pub fn cas(&self) -> anyhow::Result<Vec<(String, i64)>> {
+    pub fn trusted_cas(&self) -> anyhow::Result<Vec<(String, i64)>> {
         Ok(read(&self.ca_file())?.into_iter().map(|found| (found.common_name, found.expires)).collect())
     }
 
     /// Returns the certificates that the folder's CAs have issued, sorted by name. Other files are ignored.
     pub fn issued(&self) -> anyhow::Result<Vec<Issued>> {
-        let cas = read(&self.ca_file())?;
+        let trusted_cas = read(&self.ca_file())?;
         let mut all = Vec::new();
         for entry in fs_err::read_dir(&self.path)? {
             let file = entry?.file_name().to_string_lossy().into_owned();
@@ -166,7 +163,7 @@ impl Folder {
                 Err(error) if is_expected => return Err(error),
                 Err(_) => continue,
             };
-            if cas.iter().any(|ca| content.is_from(ca)) && !content.is_from(&content) {
+            if trusted_cas.iter().any(|ca| content.is_from(ca)) && !content.is_from(&content) {
                 let (hosts, expires) = (content.hosts.clone(), content.expires);
                 all.push(Issued { name: name.into(), certificate, key, hosts, expires, content });
             }

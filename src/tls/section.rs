@@ -17,7 +17,7 @@ use crate::config::{PeerTls, Tls};
 const CERTIFICATE_NOTICE: i64 = 14 * DAY;
 /// A CA that expires within this time causes a warning. The notice is longer than for a certificate, because every
 /// client has a copy of the CA to replace.
-const AUTHORITY_NOTICE: i64 = 90 * DAY;
+const CA_NOTICE: i64 = 90 * DAY;
 
 pub struct Section {
     pub server: Arc<ServerTls>,
@@ -37,7 +37,7 @@ impl Section {
         let Some(files) = settings.files()? else { return Ok(None) };
         let contents = files.contents()?;
         let credentials = files.parse(&contents)?;
-        let clients = match files.cas {
+        let clients = match files.trusted_cas {
             Some(_) => Clients::Certified { required: settings.client_certificates },
             None => Clients::Anyone,
         };
@@ -94,10 +94,10 @@ impl Section {
         if let Some(expired) = credentials.issuer_expires.filter(|expires| *expires < now) {
             bail!("{file}: its CA expired at {}", date(expired));
         }
-        let Some(cas) = credentials.cas.clone().filter(|_| self.peer_name.is_some()) else {
+        let Some(trusted_cas) = credentials.trusted_cas.clone().filter(|_| self.peer_name.is_some()) else {
             return Ok(());
         };
-        let verifier = WebPkiClientVerifier::builder_with_provider(cas, provider()).build()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(trusted_cas, provider()).build()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.unsigned_abs()));
         let verified = verifier.verify_client_cert(&own.der, &credentials.chain[1..], now);
         verified.map(drop).map_err(|error| anyhow!("{file}: is not from a CA in peer_tls.ca ({error})"))
@@ -108,13 +108,12 @@ impl Section {
         let (section, expires) = (self.files.section, self.credentials.expires);
         let mut warnings = Vec::new();
         if self.credentials.own.is_ca {
-            warnings
-                .push(format!("{section}: the certificate is that of a CA (CA:TRUE), which most SDKs refuse"));
+            warnings.push(format!("{section}: the certificate is that of a CA (CA:TRUE), which most SDKs refuse"));
         }
         if (0..CERTIFICATE_NOTICE).contains(&(expires - now)) {
             warnings.push(format!("{section}: the certificate expires soon, at {}", date(expires)));
         }
-        if let Some(expires) = self.credentials.ca_expires.filter(|expires| expires - now < AUTHORITY_NOTICE) {
+        if let Some(expires) = self.credentials.ca_expires.filter(|expires| expires - now < CA_NOTICE) {
             let verb = if expires < now { "expired" } else { "expires soon," };
             warnings.push(format!("{section}: a CA {verb} at {}", date(expires)));
         }

@@ -80,8 +80,8 @@ fn server_config(credentials: &Credentials, clients: &Clients) -> anyhow::Result
     let builder = match clients {
         Clients::Anyone => builder.with_no_client_auth(),
         Clients::Certified { .. } | Clients::Named(_) => {
-            let cas = credentials.cas.clone().context("no CAs for the clients' certificates")?;
-            let mut verifier = WebPkiClientVerifier::builder_with_provider(cas, provider());
+            let trusted_cas = credentials.trusted_cas.clone().context("no CAs for the clients' certificates")?;
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(trusted_cas, provider());
             if *clients == (Clients::Certified { required: false }) {
                 verifier = verifier.allow_unauthenticated();
             }

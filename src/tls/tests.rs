@@ -27,8 +27,8 @@ fn day(number: i64) -> i64 {
 
 fn files(folder: &Path, name: &str) -> Files {
     let file = |ending: &str| folder.join(format!("{name}.{ending}"));
-    let cas = Some(("ca", folder.join("ca.pem")));
-    Files { section: "peer_tls", certificate: file("pem"), key: file("key"), cas }
+    let trusted_cas = Some(("ca", folder.join("ca.pem")));
+    Files { section: "peer_tls", certificate: file("pem"), key: file("key"), trusted_cas }
 }
 
 fn ca() -> TempDir {
@@ -38,7 +38,7 @@ fn ca() -> TempDir {
 }
 
 fn read(folder: &TempDir, name: &str) -> Credentials {
-    files(folder.path(), name).read()
+    files(folder.path(), name).read().expect("readable")
 }
 
 /// Starts a TLS listener that replies to each byte with that byte plus one.
@@ -77,7 +77,7 @@ async fn only_nodes_open_a_peer_port() {
     assert!(call(&as_caller(read(&ours, "node-2")), &address).await.expect("a node"));
     assert!(call(&as_caller(read(&ours, "client")), &address).await.is_err(), "the same CA, but no node");
     assert!(call(&as_caller(read(&theirs, "node-2")), &address).await.is_err(), "a node of another cluster");
-    let mut plain = TcpStream::connect(address.ca().expect("an address").as_str()).await.expect("it connects");
+    let mut plain = TcpStream::connect(address.authority().expect("an address").as_str()).await.expect("it connects");
     plain.write_u8(1).await.expect("sent");
     assert!(plain.read_u8().await.is_err(), "it does not use TLS");
 }
@@ -88,7 +88,7 @@ async fn nodes_without_tls_are_reached_until_it_is_required() {
     let credentials = read(&folder, "node-1");
     let optional = ServerTls::new(&credentials, Clients::Named(peer_name()), false).expect("usable");
     let address = listen(&optional).await;
-    let mut plain = TcpStream::connect(address.ca().expect("an address").as_str()).await.expect("it connects");
+    let mut plain = TcpStream::connect(address.authority().expect("an address").as_str()).await.expect("it connects");
     plain.write_u8(7).await.expect("sent");
     assert_eq!(plain.read_u8().await.expect("answered"), 8);
     let peer = |required| ClientTls::of_node(&credentials, peer_name(), required).expect("usable");
@@ -132,12 +132,12 @@ async fn certificates_are_issued_again_by_the_same_ca() {
         .expect("created");
     let folder = folder.path().join("tls");
     let before = fs_err::read(folder.join("node-2.pem")).expect("readable");
-    let client = ClientTls::of_node(&files(&folder, "node-1").read(), peer_name(), true);
+    let client = ClientTls::of_node(&files(&folder, "node-1").read().expect("readable"), peer_name(), true);
     Folder::new(&folder, PEER_NAME).renew().expect("issued");
     assert_ne!(fs_err::read(folder.join("node-2.pem")).expect("readable"), before);
-    let hosts = files(&folder, "node-2").read().own.hosts;
+    let hosts = files(&folder, "node-2").read().expect("readable").own.hosts;
     assert_eq!(hosts, ["10.1.2.3", "127.0.0.1", "::1", "everstep-node", "localhost", "orders.example.com"]);
-    let server = ServerTls::new(&files(&folder, "node-2").read(), Clients::Named(peer_name()), true);
+    let server = ServerTls::new(&files(&folder, "node-2").read().expect("readable"), Clients::Named(peer_name()), true);
     let address = listen(&server.expect("usable")).await;
     assert!(call(&client.expect("usable"), &address).await.expect("old and new certificates fit together"));
 }
@@ -165,7 +165,7 @@ fn errors_name_the_file_and_the_mistake() {
     fs_err::write(path("windows.pem"), marked).expect("written");
     let mut windows = files(folder.path(), "node-1");
     windows.certificate = path("windows.pem");
-    windows.read();
+    windows.read().expect("a Windows editor changes nothing");
 }
 
 #[test]
@@ -173,6 +173,6 @@ fn a_certificate_and_the_key_of_another_are_refused() {
     let folder = ca();
     let mut mixed = files(folder.path(), "node-1");
     mixed.key = folder.path().join("node-2.key");
-    let why = ServerTls::new(&mixed.read(), Clients::Anyone, true).err().expect("refused");
+    let why = ServerTls::new(&mixed.read().expect("readable"), Clients::Anyone, true).err().expect("refused");
     assert!(why.to_string().contains("cannot be used together"), "{why:#}");
 }

@@ -141,8 +141,10 @@ async fn certificates_and_keys_are_managed_with_json_and_the_environment() {
     assert_eq!(tls("create certs --nodes 1")["certificates"][1]["key"], "certs/node-1.key");
     assert_eq!(tls("add certs --client payments")["certificates"][0]["name"], "payments");
     assert_eq!(tls("add certs --node 4")["certificates"][0]["certificate"], "certs/node-4.pem");
-    for (line, cas) in [("renew certs", 1), ("rotate certs", 2), ("rotate certs --finish", 1), ("list certs", 1)] {
-        let counts = ["authorities", "certificates"].into_iter().zip([cas, 4]);
+    for (line, trusted_cas) in
+        [("renew certs", 1), ("rotate certs", 2), ("rotate certs --finish", 1), ("list certs", 1)]
+    {
+        let counts = ["authorities", "certificates"].into_iter().zip([trusted_cas, 4]);
         let listed = tls(line);
         counts.for_each(|(field, count)| assert_eq!(listed[field].as_array().map(Vec::len), Some(count), "{line}"));
     }

@@ -20,7 +20,7 @@ use super::in_process::{configs, starts};
 fn encrypted(config: &Config, files: &CreatedFiles, required: bool) -> Config {
     let mut config = config.clone();
     let (certificate, key) = files.nodes[config.node_id as usize - 1].clone();
-    let ca = Some(files.authority.clone());
+    let ca = Some(files.ca.clone());
     (config.tls.certificate, config.tls.key, config.tls.ca) =
         (Some(certificate.clone()), Some(key.clone()), ca.clone());
     (config.peer_tls.certificate, config.peer_tls.key, config.peer_tls.ca) = (Some(certificate), Some(key), ca);
@@ -56,7 +56,7 @@ async fn change_over(nodes: &mut Vec<Node>, configs: &[Config], files: &CreatedF
 /// Returns the command-line TLS flags for a client with this certificate and key.
 fn flags(files: &CreatedFiles, (certificate, key): &(std::path::PathBuf, std::path::PathBuf)) -> TlsFlags {
     TlsFlags {
-        tls_ca: Some(files.authority.clone()),
+        tls_ca: Some(files.ca.clone()),
         tls_cert: Some(certificate.clone()),
         tls_key: Some(key.clone()),
         tls_name: None,

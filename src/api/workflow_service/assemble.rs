@@ -115,7 +115,7 @@ pub fn query_task(
         }
         None => (History::default(), Bytes::new()),
     };
-    let name = QueryRef { origin_node: query.origin_node, id: query.id };
+    let name = QueryRef { asking_node: query.asking_node, id: query.id };
     Ok(PollWorkflowTaskQueueResponse {
         task_token: frontend.tokens()?.seal(TokenKind::Query, &task.namespace_id, &name),
         workflow_type: Some(WorkflowType { name: query.workflow_type.clone() }),

@@ -211,7 +211,7 @@ pub async fn completed(
     if let Some(short) = validate::shortened_failure(answer.failure.as_ref(), &frontend.config.limits) {
         answer.failure = Some(short);
     }
-    if !frontend.matching.complete_query(asked.origin_node, asked.id, answer).await {
+    if !frontend.matching.complete_query(asked.asking_node, asked.id, answer).await {
         return Err(Reject::not_found("query task not found, or already expired").into());
     }
     Ok(RespondQueryTaskCompletedResponse {})

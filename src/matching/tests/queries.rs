@@ -29,7 +29,7 @@ fn answer_one(matching: Matching, queue: QueueKey) -> tokio::task::JoinHandle<bo
         };
         let query = task.done().query.expect("a query");
         let answer = RespondQueryTaskCompletedRequest { error_message: "answered".into(), ..Default::default() };
-        matching.complete_query(query.origin_node, query.id, answer).await;
+        matching.complete_query(query.asking_node, query.id, answer).await;
         query.sticky
     })
 }

@@ -128,7 +128,7 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
     let Some((node_id, incarnation)) = identity::owner(directory)? else {
         return Ok(Some((config.node_id, Start::Join)));
     };
-    let origin = Origin::parse(&identity::noted_cluster(directory)?.unwrap_or_default());
+    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
     let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
     if lifecycle::is_obsolete(&neighbours, node_id, &incarnation, &origin).await {
         tracing::warn!(

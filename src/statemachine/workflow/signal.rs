@@ -42,7 +42,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWorkflow) -> Decided<answer:
 /// Returns the id by which a signal is deduplicated: its request id, or an id derived from the op id if it has none.
 pub fn request_id(ctx: &Context<'_, '_>, given: &str) -> String {
     if given.is_empty() && !ctx.op_id.is_empty() {
-        return format!("call-{}", hex::encode(ctx.op_id));
+        return format!("call-{}", hex::encode(&ctx.op_id));
     }
     given.to_owned()
 }

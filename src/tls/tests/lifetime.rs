@@ -56,7 +56,7 @@ fn short_ca(name: &str, end: i64, usages: Vec<ExtendedKeyUsagePurpose>) -> TempD
 #[test]
 fn each_renewal_gives_full_validity_for_twenty_years() {
     let folder = ca();
-    assert!(on_day(&folder, 0).cas().expect("readable")[0].1 > day(3650));
+    assert!(on_day(&folder, 0).trusted_cas().expect("readable")[0].1 > day(3650));
     for number in (812..7300).step_by(812) {
         let before = section(&folder, "node-1", &folder);
         assert!(before.check(day(number)).is_ok() && before.check(day(number + 14)).is_err(), "day {number}");
@@ -96,7 +96,7 @@ fn metrics_report_certificate_and_ca_expiry() {
     let (section, recorder) = (section(&folder, "node-1", &folder), PrometheusBuilder::new().build_recorder());
     metrics::with_local_recorder(&recorder, || crate::tls::reload::record_expiry(&section));
     let page = recorder.handle().render();
-    for (what, number) in [("certificate", 825), ("CA", 100)] {
+    for (what, number) in [("certificate", 825), ("authority", 100)] {
         let series = format!("everstep_tls_{what}_expiry{{section=\"peer_tls\"}} ");
         let value = page.lines().find_map(|line| line.strip_prefix(&series)?.parse::<i64>().ok());
         assert!(value.is_some_and(|value| (value - day(number)).abs() < 600), "{page}");
@@ -135,11 +135,7 @@ fn a_node_follows_a_rotation_and_waits_for_files_that_come_in_the_wrong_order() 
     on_day(&folder, 0).rotate().expect("rotated");
     section(&old, "node-1", &folder).check(day(0)).expect("old certificates are still trusted");
     copy(&folder, &machine, &["node-1.pem", "node-1.key"]);
-    assert!(node
-        .reload(day(0))
-        .expect_err("too early")
-        .to_string()
-        .contains("is not from a CA in peer_tls.ca"));
+    assert!(node.reload(day(0)).expect_err("too early").to_string().contains("is not from a CA in peer_tls.ca"));
     copy(&folder, &machine, &["ca.pem"]);
     assert!(node.reload(day(0)).expect("now they fit") && !node.reload(day(0)).expect("unchanged"));
     on_day(&folder, 0).finish_rotation().expect("finished");

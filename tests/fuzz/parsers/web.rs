@@ -5,7 +5,7 @@ use std::sync::Arc;
 use everstep::effects::json::from_json;
 use everstep::web::headers::{cookie, is_from_another_site, Guard};
 use everstep::web::input::Fields;
-use everstep::web::{decode, format, history_text, link, markdown};
+use everstep::web::{decode, history_text, link, markdown};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use proto::temporal::api::common::v1::Payload;
