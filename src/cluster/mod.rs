@@ -76,7 +76,7 @@ pub use leader::{LeaderHooks, Reservations};
 pub use members::{keep_members, says_removed};
 pub use namespaces::{NamespaceError, Namespaces};
 pub use peers::{Peer, Peers, Traffic};
-pub use problems::{problems, NodeState};
+pub use problems::{problems, NodeState, VOTERS_MIN};
 pub use recover::Recovery;
 pub use router::{Router, RouterOptions};
 pub use row_versions::RowVersions;

@@ -8,7 +8,7 @@ use statemachine::quarantine::describe;
 use super::{round_trips, Standstill};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
-const VOTERS_MIN: usize = 3;
+pub const VOTERS_MIN: usize = 3;
 /// Within these limits a follower counts as up to date: it could stand in for another voter within about a second.
 const UNSENT_ENTRIES_MAX: u64 = 2_000;
 const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;

@@ -12,6 +12,8 @@ pub(super) struct Encryption {
     files: CreatedFiles,
     /// Connects to the API of the nodes.
     pub(super) connector: Connector,
+    /// Connects to their peer ports, with the first node's certificate.
+    pub(super) admin_connector: Connector,
 }
 
 impl Encryption {
@@ -38,7 +40,10 @@ impl Encryption {
             config.peer_tls = PeerTls { certificate, key, ca, ..PeerTls::default() };
         }
         let flags = TlsFlags { tls_ca: Some(files.ca.clone()), ..TlsFlags::default() };
-        Ok(Self { connector: flags.connector(None)?, files })
+        let (tls_cert, tls_key) = files.nodes.first().cloned().unzip();
+        let admin_connector =
+            TlsFlags { tls_cert, tls_key, ..flags.clone() }.connector(Some(&PeerTls::default().name))?;
+        Ok(Self { connector: flags.connector(None)?, admin_connector, files })
     }
 
     /// Returns instructions for connecting with TLS from each SDK and from the `temporal` and `everstep` CLIs.

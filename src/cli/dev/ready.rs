@@ -1,19 +1,23 @@
-//! Waits until a development node's API is ready, and prints the startup banner with the cluster's addresses.
+//! Waits until a development cluster is ready, and prints the startup banner with the cluster's addresses.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::everstep::admin::v1::{ClusterStatusRequest, ShardStatus};
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::HealthCheckRequest;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use super::layout::{reachable, Layout, State};
+use crate::cluster::VOTERS_MIN;
 use crate::tls::Connector;
 use crate::version;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 
 /// Polls the node's gRPC health service until it reports SERVING. Never times out.
@@ -24,10 +28,36 @@ pub(super) async fn serving(layout: &Layout, address: SocketAddr) {
     }
 }
 
+/// Waits until every shard has its voters. A new cluster serves requests a moment earlier, but could not yet survive the
+/// killed node that users try next.
+pub(super) async fn replicated(layout: &Layout) {
+    let [first, _, _, ..] = layout.configs.as_slice() else { return };
+    let connector = layout.encryption.as_ref().map(|encryption| encryption.admin_connector.clone()).unwrap_or_default();
+    let waiting = async {
+        while has_voters(&connector, reachable(first.listen.peer)).await != Some(true) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(VOTERS_TIMEOUT, waiting).await.is_err() {
+        tracing::warn!("the cluster may not survive the loss of a node yet; see `everstep cluster status`");
+    }
+}
+
+/// Returns `None` if the node does not answer.
+async fn has_voters(connector: &Connector, peer_address: SocketAddr) -> Option<bool> {
+    let mut admin = AdminClient::new(connect(connector, peer_address).await?);
+    let shards = admin.cluster_status(ClusterStatusRequest::default()).await.ok()?.into_inner().shards;
+    let has_voters = |shard: &ShardStatus| shard.settled && shard.voters.len() >= VOTERS_MIN;
+    Some(!shards.is_empty() && shards.iter().all(has_voters))
+}
+
+async fn connect(connector: &Connector, address: SocketAddr) -> Option<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    connector.connect(&endpoint.connect_timeout(CHECK_TIMEOUT).timeout(CHECK_TIMEOUT)).await.ok()
+}
+
 async fn is_serving(connector: &Connector, address: SocketAddr) -> bool {
-    let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return false };
-    let endpoint = endpoint.connect_timeout(CHECK_TIMEOUT).timeout(CHECK_TIMEOUT);
-    let Ok(channel) = connector.connect(&endpoint).await else { return false };
+    let Some(channel) = connect(connector, address).await else { return false };
     let request = HealthCheckRequest { service: SERVICE.into() };
     match HealthClient::new(channel).check(request).await {
         Ok(answer) => answer.get_ref().status() == ServingStatus::Serving,

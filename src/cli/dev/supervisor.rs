@@ -81,6 +81,7 @@ async fn open_listeners(plan: &Plan, layout: &mut Layout) -> anyhow::Result<Vec<
 
 async fn announce_when_ready(fleet: Arc<Fleet>, started: Instant) {
     fleet.all_serving().await;
+    ready::replicated(fleet.layout()).await;
     ready::announce(fleet.layout(), &fleet.state(), started);
 }
 
