@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::quarantine::SubjectKind;
 use statemachine::reject::Decided;
@@ -10,7 +11,7 @@ use statemachine::text::truncate;
 use statemachine::time::SECOND;
 use statemachine::{state, Fault, Kv, Reject, TaskType};
 
-use super::pending::{root_cause, task_failure};
+use super::pending::{failure_type, root_cause, task_failure, FailureMessage};
 use super::query::Query;
 use super::records::Records;
 
@@ -27,6 +28,8 @@ const GROUPS_MAX: usize = 500;
 const GROUP_RUNS_MAX: usize = 1000;
 const RUNS_MAX: usize = 10_000;
 const MESSAGE_BYTES_MAX: usize = 300;
+/// Encoded messages cannot be shortened, so they are kept only up to this size in total.
+const ENCODED_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of quarantine rows read per shard.
 const QUARANTINES_MAX: usize = 10_000;
 
@@ -54,8 +57,8 @@ pub struct StuckRun {
     pub workflow_id: String,
     pub run_id: String,
     pub workflow_type: String,
-    /// The innermost cause of the failure, if there is one.
-    pub message: String,
+    /// The root cause of the failure. `None` if nothing has failed, or if an encoded message is beyond the limit.
+    pub message: Option<FailureMessage>,
     /// Attempt number of the failing workflow task or activity; 0 if the run is stuck for another reason.
     pub attempt: i32,
 }
@@ -64,6 +67,8 @@ pub struct StuckRun {
 pub struct Group {
     pub count: usize,
     pub runs: Vec<StuckRun>,
+    /// True if the failure messages are encoded, so that the runs are only known to share the failure type.
+    pub is_encoded: bool,
 }
 
 /// A namespace's stuck runs, grouped by cause. Each run is in only one group.
@@ -83,6 +88,7 @@ pub struct Attention {
 struct Usage {
     groups: usize,
     runs: usize,
+    encoded_bytes: usize,
 }
 
 impl Attention {
@@ -90,7 +96,7 @@ impl Attention {
         self.groups.values().map(|group| group.count).sum()
     }
 
-    pub fn add(&mut self, reason: Reason, run: StuckRun) {
+    pub fn add(&mut self, reason: Reason, mut run: StuckRun) {
         let used = if matches!(reason, Reason::NoWorker { .. }) { &mut self.waiting } else { &mut self.failing };
         if used.groups >= GROUPS_MAX && !self.groups.contains_key(&reason) {
             self.is_partial = true;
@@ -99,6 +105,11 @@ impl Attention {
         let group = self.groups.entry(reason).or_default();
         used.groups += usize::from(group.count == 0);
         group.count += 1;
+        if let Some(FailureMessage::Encoded(payload)) = &run.message {
+            group.is_encoded = true;
+            used.encoded_bytes += prost::Message::encoded_len(payload);
+            run.message.take_if(|_| used.encoded_bytes > ENCODED_BYTES_MAX);
+        }
         if group.runs.is_empty() || group.runs.len() < GROUP_RUNS_MAX && used.runs < RUNS_MAX {
             group.runs.push(run);
             used.runs += 1;
@@ -131,11 +142,11 @@ pub fn search(
     let mut records = Records::new(rows, List::Workflows.id(&namespace.id), &running)?;
     let is_complete = records.visit_all(in_time, &mut |place, info| {
         if info.execution.as_ref().is_some_and(|execution| quarantined.contains(&execution.workflow_id)) {
-            found.add(Reason::Quarantined, stuck(info, "", 0));
+            found.add(Reason::Quarantined, stuck(info, None, 0));
             return true;
         }
         match problem(rows, RunKey::of_place(&place), now) {
-            Ok(Some((reason, message, attempt))) => found.add(reason, stuck(info, &message, attempt)),
+            Ok(Some((reason, message, attempt))) => found.add(reason, stuck(info, message, attempt)),
             Ok(None) => {}
             Err(error) => fault = Some(error),
         }
@@ -145,27 +156,26 @@ pub fn search(
     fault.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
-fn stuck(info: WorkflowExecutionInfo, message: &str, attempt: i32) -> StuckRun {
+fn stuck(info: WorkflowExecutionInfo, message: Option<FailureMessage>, attempt: i32) -> StuckRun {
     let (execution, workflow_type) = (info.execution.unwrap_or_default(), info.r#type.unwrap_or_default().name);
-    let message = truncate(message, MESSAGE_BYTES_MAX).to_owned();
     StuckRun { workflow_id: execution.workflow_id, run_id: execution.run_id, workflow_type, message, attempt }
 }
 
 /// Returns a run's most serious problem, with its failure message and attempt number.
-fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, String, i32)>, Fault> {
+fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, Option<FailureMessage>, i32)>, Fault> {
     let Some(run) = tables::run(rows, key)? else { return Ok(None) };
     if let Some(failure) = task_failure(rows, key, &run)? {
-        let (message, attempt) = (root_cause(&failure), run.task.as_ref().map_or(0, |task| task.attempt));
-        let reason = Reason::TaskFails { workflow_type: run.workflow_type.clone(), pattern: pattern(message) };
-        return Ok(Some((reason, message.into(), attempt)));
+        let (pattern, message) = summarise(&failure);
+        let reason = Reason::TaskFails { workflow_type: run.workflow_type.clone(), pattern };
+        return Ok(Some((reason, Some(message), run.task.as_ref().map_or(0, |task| task.attempt))));
     }
     let mut activities = if run.pending_activities > 0 { tables::activities(rows, key)? } else { Vec::new() };
     activities.retain(|activity| activity.pause.is_none());
     if let Some(activity) = activities.iter().find(|activity| activity.attempt >= RETRYING_ATTEMPT) {
-        let message = activity.last_failure.as_ref().map(root_cause).unwrap_or_default();
+        let (pattern, message) = activity.last_failure.as_ref().map(summarise).unzip();
         let activity_type = activity.activity_type.clone();
-        let reason = Reason::ActivityRetries { activity_type, pattern: pattern(message) };
-        return Ok(Some((reason, message.into(), activity.attempt)));
+        let reason = Reason::ActivityRetries { activity_type, pattern: pattern.unwrap_or_default() };
+        return Ok(Some((reason, message, activity.attempt)));
     }
     let task = run.task.as_ref().filter(|task| task.queued);
     let task = task.map(|task| (task.scheduled_time, &run.task_queue, TaskType::Workflow));
@@ -173,7 +183,17 @@ fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, Strin
         (activity.attempt_scheduled_time.max(activity.scheduled_time), &activity.task_queue, TaskType::Activity)
     });
     let longest = queued.chain(task).min().filter(|(since, ..)| now - since >= WAIT_MIN);
-    Ok(longest.map(|(_, queue, task_type)| (Reason::NoWorker { queue: queue.clone(), task_type }, String::new(), 0)))
+    Ok(longest.map(|(_, queue, task_type)| (Reason::NoWorker { queue: queue.clone(), task_type }, None, 0)))
+}
+
+/// Returns the pattern by which a failure is grouped, and the message of its root cause.
+fn summarise(failure: &Failure) -> (String, FailureMessage) {
+    let cause = root_cause(failure);
+    match FailureMessage::of(cause) {
+        FailureMessage::Text(text) => (pattern(&text), FailureMessage::Text(truncate(&text, MESSAGE_BYTES_MAX).into())),
+        // No pattern of a text begins with a space, so encoded and plain failures never share a group.
+        encoded => (format!(" {}", truncate(failure_type(cause).unwrap_or_default(), MESSAGE_BYTES_MAX)), encoded),
+    }
 }
 
 /// Masks ids and amounts in a failure message, so that similar failures fall into one group. Every word with a digit is
@@ -192,6 +212,8 @@ fn pattern(message: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proto::temporal::api::common::v1::Payload;
+
     use super::*;
 
     #[test]
@@ -202,7 +224,7 @@ mod tests {
 
     #[test]
     fn exceeding_the_group_limit_marks_the_result_as_partial() {
-        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
+        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), None, 0));
         (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
         assert_eq!((found.count(), found.failing.runs, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
         for queue in 0..=GROUPS_MAX {
@@ -212,8 +234,26 @@ mod tests {
     }
 
     #[test]
+    fn failures_with_encoded_attributes_are_grouped_by_their_real_message() {
+        let failure = |data: &str| Failure {
+            message: "Encoded failure".into(),
+            encoded_attributes: Some(Payload { data: data.to_owned().into(), ..Payload::default() }),
+            ..Failure::default()
+        };
+        let plain = summarise(&failure(r#"{"message":"db down","stack_trace":""}"#));
+        assert_eq!(plain, ("db down".into(), FailureMessage::Text("db down".into())));
+
+        let (pattern, message) = summarise(&failure(&"x".repeat(ENCODED_BYTES_MAX / 3)));
+        let (mut found, reason) = (Attention::default(), Reason::TaskFails { workflow_type: "W".into(), pattern });
+        (0..4).for_each(|_| found.add(reason.clone(), stuck(Default::default(), Some(message.clone()), 2)));
+        let group = &found.groups[&reason];
+        assert!(group.is_encoded);
+        assert_eq!(group.runs.iter().map(|run| run.message.is_some()).collect::<Vec<_>>(), [true, true, false, false]);
+    }
+
+    #[test]
     fn busy_queues_do_not_hide_failures() {
-        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), "", 0));
+        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), None, 0));
         for number in 0..2 * RUNS_MAX {
             let queue = (number % GROUPS_MAX).to_string();
             found.add(Reason::NoWorker { queue, task_type: TaskType::Activity }, run.clone());

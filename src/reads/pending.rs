@@ -1,5 +1,7 @@
 //! Details of an open run that DescribeWorkflowExecution lacks: its timers, and why its workflow task keeps failing.
 
+use proto::temporal::api::common::v1::Payload;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -75,7 +77,32 @@ pub fn causes(failure: &Failure) -> Vec<&Failure> {
     chain
 }
 
-/// Returns the innermost message of a failure.
-pub fn root_cause(failure: &Failure) -> &str {
-    causes(failure).into_iter().map(|cause| cause.message.as_str()).find(|text| !text.is_empty()).unwrap_or_default()
+/// The message of a failure.
+#[derive(Debug, Clone, PartialEq)]
+pub enum FailureMessage {
+    Text(String),
+    /// The SDK has moved the message and the stack trace into this payload, which only the application's codec can read.
+    Encoded(Payload),
+}
+
+impl FailureMessage {
+    /// Returns a failure's own message, ignoring its causes.
+    pub fn of(failure: &Failure) -> Self {
+        let Some(encoded) = &failure.encoded_attributes else { return Self::Text(failure.message.clone()) };
+        // Without a codec, the payload is plain JSON.
+        let attributes: serde_json::Value = serde_json::from_slice(&encoded.data).unwrap_or_default();
+        attributes["message"].as_str().map_or_else(|| Self::Encoded(encoded.clone()), |text| Self::Text(text.into()))
+    }
+}
+
+/// Returns the innermost failure that has a message.
+pub fn root_cause(failure: &Failure) -> &Failure {
+    let has_message = |cause: &&Failure| !cause.message.is_empty() || cause.encoded_attributes.is_some();
+    causes(failure).into_iter().find(has_message).unwrap_or(failure)
+}
+
+/// Returns the exception or error type of an application failure, if the SDK has recorded it.
+pub fn failure_type(failure: &Failure) -> Option<&str> {
+    let Some(FailureInfo::ApplicationFailureInfo(info)) = &failure.failure_info else { return None };
+    Some(info.r#type.as_str()).filter(|name| !name.is_empty())
 }

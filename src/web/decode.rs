@@ -28,7 +28,7 @@ fn encoding(payload: &Payload) -> &[u8] {
     payload.metadata.get("encoding").map_or(&[], |encoding| encoding)
 }
 
-/// Returns a JSON payload's text, or `None` for other encodings. Control and text direction characters become `\uXXXX`
+/// Returns a JSON payload's text, or `None` for other encodings. Control and text direction characters become `\u`
 /// escapes, which mean the same in JSON.
 pub(super) fn json_text(payload: &Payload) -> Option<String> {
     let text = match encoding(payload) {

@@ -122,7 +122,7 @@ impl<'s> Frame<'s> {
                     @if self.problems.is_empty() { a #health href=(Link::to(&["cluster"])) { "Cluster" } } @else {
                         a #health.label.red href=(Link::to(&["cluster"])) title=(self.problems.join("; ")) { "Cluster not healthy" }
                     }
-                    a.wide href=(Link::to(&["open"])) title="View an exported history" { "Import" }
+                    a.wide href=(Link::to(&["open"])) title="View an exported history" { "Open a history" }
                     button #times type="button" hidden title="How times are shown" { "Times" }
                     button #theme type="button" hidden title="Light or dark" { "Theme" }
                     button #keys.wide type="button" hidden popovertarget="help" title="Keyboard shortcuts" { "?" }

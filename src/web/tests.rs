@@ -32,7 +32,7 @@ use super::*;
 use crate::auth::testing::{Keys, KEY};
 use crate::auth::Authenticator;
 use crate::reads::attention::{Attention, Reason, StuckRun};
-use crate::reads::pending::Pending;
+use crate::reads::pending::{FailureMessage, Pending};
 use crate::reads::trend::Trend;
 use statemachine::quarantine::{Quarantine, Subject};
 
@@ -211,7 +211,7 @@ impl Inspect for Hostile {
             workflow_id: text(),
             run_id: "run/1".into(),
             workflow_type: text(),
-            message: text(),
+            message: Some(FailureMessage::Text(text())),
             attempt: 3,
         };
         found.add(Reason::ActivityRetries { activity_type: text(), pattern: text() }, run);

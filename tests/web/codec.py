@@ -9,6 +9,7 @@ from temporalio.converter import PayloadCodec
 
 NAMESPACE = "secrets"
 ENCODING = b"binary/encrypted"
+UNREADABLE = b"encrypted with another key"
 
 
 class Secret(PayloadCodec):
@@ -27,6 +28,7 @@ def turned(data):
 
 class CodecServer(BaseHTTPRequestHandler):
     is_down = False
+    allows_cookies = True
     authorization = None
 
     def do_OPTIONS(self):
@@ -35,14 +37,17 @@ class CodecServer(BaseHTTPRequestHandler):
     def do_POST(self):
         sent = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["payloads"]
         CodecServer.authorization = self.headers["Authorization"]
+        if any(b64decode(payload.get("data", "")) == UNREADABLE for payload in sent):
+            return self.answer(b"wrong key", 400)
         if self.headers["X-Namespace"] == NAMESPACE:
             sent = [{"/codec/encode": encoded, "/codec/decode": decoded}[self.path](payload) for payload in sent]
-        self.answer(json.dumps({"payloads": sent}).encode())
+        return self.answer(json.dumps({"payloads": sent}).encode())
 
-    def answer(self, body):
-        self.send_response(503 if self.is_down else 200)
+    def answer(self, body, status=200):
+        self.send_response(503 if self.is_down else status)
         self.send_header("Access-Control-Allow-Origin", self.headers["Origin"])
-        self.send_header("Access-Control-Allow-Credentials", "true")
+        if self.allows_cookies:
+            self.send_header("Access-Control-Allow-Credentials", "true")
         self.send_header("Access-Control-Allow-Headers", "Authorization, Content-Type, X-Namespace")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

@@ -1,6 +1,6 @@
 """Starts a browser, a client and a worker for the cluster at EVERSTEP_ADDRESS, whose pages are at EVERSTEP_WEB.
 
-Both use TLS. EVERSTEP_TLS_CA has the authority, EVERSTEP_TLS_CERT and EVERSTEP_TLS_KEY the certificate of a node.
+Both use TLS. EVERSTEP_TLS_CA has the CA certificate, EVERSTEP_TLS_CERT and EVERSTEP_TLS_KEY the certificate of a node.
 """
 
 import asyncio

@@ -161,7 +161,7 @@ def test_children_timers_call_stack_and_timeline_are_shown(page, cluster):
     cluster.start(Sleeper.run, 1, name)
     page.goto(link(name))
     page.locator(".waits a", has_text=f"{name}-child").click()
-    expect(page.locator(".waits")).to_contain_text("Sleeps until")
+    expect(page.locator(".waits")).to_contain_text("Its timer 1 fires")
     page.get_by_role("link", name="Timeline", exact=True).click()
     expect(page.locator(".timeline")).to_contain_text("Timer 1")
     page.get_by_role("link", name="Queries and call stack").click()

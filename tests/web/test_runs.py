@@ -50,7 +50,7 @@ def test_an_early_timer_is_named_after_many_signals(page, cluster):
     for _ in range(450):
         cluster.run(handle.signal(Wallet.deposit, 1))
     page.goto(link(handle.id))
-    expect(page.get_by_label("State", exact=True)).to_contain_text("Sleeps until")
+    expect(page.get_by_label("State", exact=True)).to_contain_text("Its timer 1 fires")
     expect(page.locator(".step:not(.axis)").first).to_contain_text("Timer 1")
     expect(page.locator("#metadata strong")).to_have_text("payments")
     sizes = "performance.getEntries().filter(one => one.initiatorType !== 'fetch').map(one => one.decodedBodySize ?? 0)"

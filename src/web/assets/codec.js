@@ -4,6 +4,8 @@ import {call, refusal} from './server.js';
 
 const {codec, codecToken, namespace, root} = document.body.dataset;
 const TIMEOUT = 15_000;
+// HTTP statuses with which codec servers refuse a whole request because they cannot decode one of its payloads.
+const BAD_PAYLOAD = [400, 422, 500];
 // Matches one JSON token: a string, a punctuation character, or any other literal.
 export const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+|"/g;
 
@@ -17,17 +19,28 @@ const authorization = async () => {
   return {Authorization: `Bearer ${text}`};
 };
 
+// Browsers send cookies to another origin only if its response allows credentials, and otherwise fail the request.
+// Some codec servers need cookies and others don't allow them, so both ways are tried, the last successful one first.
+let cookieModes = ['include', 'omit'];
+
+const post = async (action, request) => {
+  const signal = AbortSignal.timeout(TIMEOUT);
+  for (const credentials of cookieModes) {
+    const answer = await fetch(`${codec.replace(/\/$/, '')}/${action}`, {...request, method: 'POST', credentials, signal}).catch(() => undefined);
+    if (answer?.ok) cookieModes = [credentials, ...cookieModes.filter(mode => mode !== credentials)];
+    if (answer) return answer;
+  }
+  throw new Error(`The codec server ${codec} does not answer, or does not allow requests from ${location.origin}.`);
+};
+
 const ask = async (action, payloads) => {
   const headers = {'Content-Type': 'application/json', 'X-Namespace': namespace ?? '', ...await authorization()};
-  const options = {method: 'POST', headers, body: JSON.stringify({payloads}), credentials: 'include', signal: AbortSignal.timeout(TIMEOUT)};
-  const answer = await fetch(`${codec.replace(/\/$/, '')}/${action}`, options).catch(() => {
-    throw new Error(`The codec server ${codec} does not answer, or does not allow requests from ${location.origin}.`);
-  });
+  const answer = await post(action, {headers, body: JSON.stringify({payloads})});
   if (answer.status === 401 || answer.status === 403) {
     const why = codecToken === undefined ? 'It got no token: see web.codec_pass_access_token.' : 'If your token has expired, log in again.';
     throw new Error(`The codec server refused with ${answer.status}. ${why}`);
   }
-  if (!answer.ok) throw new Error(`The codec server answered ${answer.status}.`);
+  if (!answer.ok) throw Object.assign(new Error(`The codec server answered ${answer.status}.`), {blamesPayload: BAD_PAYLOAD.includes(answer.status)});
   const answered = (await answer.json().catch(() => undefined))?.payloads;
   if (answered?.length !== payloads.length) throw new Error('The codec server did not answer with one payload for each that it got.');
   return answered;

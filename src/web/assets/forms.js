@@ -8,6 +8,7 @@ import {encodeInput} from './codec.js';
 import {ask, finish, markUsed} from './dialogs.js';
 import {isLive, refresh} from './live.js';
 import {addNotice, addRefusal} from './messages.js';
+import {withDecodedPayloads} from './payloads.js';
 import {call, element, parse, refusal} from './server.js';
 
 // HTTP statuses which prove that a change was not applied, neither by this attempt nor by an earlier one.
@@ -121,7 +122,7 @@ const send = async (form, submitter, fields, prepare) => {
     if (form.id === 'log-out') sessionStorage.clear();
     return leave(answer.url);
   }
-  if (!answer.ok) return refuse(form, `${refusal(answer, text)} ${isChange && answer.status >= 500 ? ONCE : ''}`);
+  if (!answer.ok) return refuse(form, `${refusal(answer, await withDecodedPayloads(text))} ${isChange && answer.status >= 500 ? ONCE : ''}`);
   const page = parse(text);
   prepare(page);
   if (page.querySelector('.question')) return ask(page);

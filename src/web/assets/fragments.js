@@ -8,8 +8,17 @@ const DETAILS_INTERVAL = 15_000;
 const TYPING_PAUSE = 250;
 const TIME_FIELDS = ['schedule', 'cron', 'intervals', 'zone', 'start', 'end', 'jitter'];
 
+// Parses the result of a workflow's metadata query, decoding it first if necessary.
+const metadataOf = async ({dataset: {payload}, textContent}) => JSON.parse(payload && hasCodec ? (await decode([JSON.parse(payload)]))[0] : textContent);
+
 const showDetails = async place => {
   const page = document.hidden ? undefined : await load(place.dataset.load).catch(() => undefined);
+  const encoded = hasCodec && page?.querySelector('.answer [data-payload]');
+  if (encoded) {
+    // The server renders Markdown, but cannot read these details, so they are shown as plain text.
+    const {currentDetails, current_details: details = currentDetails} = await metadataOf(encoded).catch(() => ({}));
+    if (details) page.body.append(element('h2', {}, 'Current details'), element('pre', {tabIndex: 0}, details));
+  }
   page?.querySelector('.answer').remove();
   if (page && place.innerHTML !== page.body.innerHTML) place.replaceChildren(...page.body.childNodes);
   // Keep polling only if the workflow has current details, or if the query was skipped because the tab is hidden.
@@ -21,9 +30,7 @@ const showNames = async place => {
   const {names: kind, namesFrom} = place.dataset;
   const field = place.closest('form').querySelector('[name=name]');
   try {
-    const answer = (await load(namesFrom)).querySelector('.answer span');
-    const {payload} = answer.dataset;
-    const {definition = {}} = JSON.parse(payload && hasCodec ? (await decode([JSON.parse(payload)]))[0] : answer.textContent);
+    const {definition = {}} = await metadataOf((await load(namesFrom)).querySelector('.answer span'));
     const own = (definition[`${kind}Definitions`] ?? definition[`${kind}_definitions`] ?? []).filter(({name}) => name && !name.startsWith('__'));
     const choose = name => () => {
       field.value = name;

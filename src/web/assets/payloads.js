@@ -1,6 +1,6 @@
 // Shows payloads: decoded by the codec server, indented, and with a button that copies their exact text.
 import {decode, hasCodec, TOKENS} from './codec.js';
-import {element} from './server.js';
+import {element, parse} from './server.js';
 
 // JSON up to this many characters is shown on one line instead of being indented.
 const LINE_MAX = 60;
@@ -8,6 +8,8 @@ const DEPTH_MAX = 30;
 const DECODED_MAX = 2000;
 // Milliseconds after which payloads are sent to the codec server again if decoding failed.
 const RETRY = 10_000;
+// How often a refused request is split in half to find the payloads that the codec server cannot decode.
+const SPLITS_MAX = 30;
 // The codec server's result for each payload: {text}, {error}, or no text while the request is pending or if the result
 // is not JSON.
 const decoded = new Map();
@@ -34,15 +36,23 @@ const readable = json => json.replace(/\\ud[89ab]..\\ud[c-f]..|\\u[\da-f]{4}|\\.
   return sign && /^[^\0-\x7f\p{C}\p{Z}]$/u.test(sign) ? sign : escape;
 });
 
-const askCodec = async keys => {
-  if (decoded.size > DECODED_MAX) decoded.clear();
-  keys.forEach(key => decoded.set(key, {}));
+const decodeInParts = async (keys, budget) => {
   try {
     (await decode(keys.map(key => JSON.parse(key)))).forEach((text, at) => decoded.set(keys[at], {text}));
   } catch (error) {
+    if (error.blamesPayload && keys.length > 1 && budget.splits-- > 0) {
+      const half = keys.length >> 1;
+      return Promise.all([keys.slice(0, half), keys.slice(half)].map(part => decodeInParts(part, budget)));
+    }
     keys.forEach(key => decoded.set(key, {error: error.message}));
     setTimeout(() => keys.forEach(key => decoded.delete(key)), RETRY);
   }
+};
+
+const askCodec = async keys => {
+  if (decoded.size > DECODED_MAX) decoded.clear();
+  keys.forEach(key => decoded.set(key, {}));
+  await decodeInParts(keys, {splits: SPLITS_MAX});
   showPayloads(document);
 };
 
@@ -51,7 +61,7 @@ const showDecoded = root => {
   for (const span of root.querySelectorAll('[data-payload]')) {
     const {text, error} = decoded.get(span.dataset.payload) ?? {};
     if (!decoded.has(span.dataset.payload)) unknown.add(span.dataset.payload);
-    if (error) span.dataset.error = error;
+    if (error && !span.firstElementChild) span.append(element('span', {className: 'red', textContent: ` ${error}`}));
     if (text === undefined) continue;
     const shown = element('span', {textContent: text});
     shown.dataset.json = '';
@@ -60,9 +70,11 @@ const showDecoded = root => {
   if (unknown.size) askCodec([...unknown]);
 };
 
-const messageOf = json => {
+// Returns the text in a JSON string, or a field of a failure's encoded attributes: by default its message.
+const textOf = (json, field) => {
   try {
-    return JSON.parse(json).message ?? json;
+    const value = JSON.parse(json);
+    return typeof value === 'string' ? value : value[field || 'message'] ?? json;
   } catch {
     return json;
   }
@@ -74,10 +86,21 @@ export const showPayloads = root => {
     const isJson = span.dataset.json !== undefined;
     // For a payload that is not JSON, the copy button copies the data as Base64.
     span.dataset.exact = span.dataset.payload ? JSON.parse(span.dataset.payload).data ?? '' : span.textContent;
-    if (isJson) span.textContent = span.closest('[data-failure]') ? messageOf(span.textContent) : readable(indented(span.textContent));
-    if (span.nextElementSibling?.matches('.copy') || span.closest('[data-failure]')) continue;
+    const asText = span.closest('[data-text]');
+    if (isJson) span.textContent = asText ? textOf(span.textContent, asText.dataset.text) : readable(indented(span.textContent));
+    if (span.nextElementSibling?.matches('.copy') || asText) continue;
     span.after(element('button', {type: 'button', className: 'copy', ariaLabel: 'Copy', title: 'Copy'}));
   }
+};
+
+// Returns HTML with its payloads decoded, for messages that are then shown as plain text.
+export const withDecodedPayloads = async html => {
+  const page = parse(html);
+  const keys = hasCodec ? [...page.querySelectorAll('[data-payload]')].map(span => span.dataset.payload) : [];
+  if (!keys.length) return html;
+  await askCodec(keys);
+  showPayloads(page);
+  return page.body.innerHTML;
 };
 
 const copy = async text => {

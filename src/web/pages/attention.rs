@@ -9,6 +9,7 @@ use statemachine::TaskType;
 use super::error::ErrorPage;
 use super::forms::{hidden, id_of};
 use super::parts::{label, task_queue_link, workflow_link, workflows_link};
+use super::payloads::failure_message;
 use crate::reads::attention::{Attention, Group, Reason, StuckRun};
 use crate::web::api::Api;
 use crate::web::format::counted;
@@ -74,7 +75,16 @@ pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
 
 /// Describes why the workflows of a group are stuck, with one run's failure message as an example.
 pub(super) fn reason_of(namespace: &str, common: &Reason, run: Option<&StuckRun>) -> Markup {
-    html! { (reason(namespace, common)) @if let Some(run) = run.filter(|run| !run.message.is_empty()) { ": " span.red { (run.message) } } }
+    html! { (reason(namespace, common)) @if let Some(message) = run.map(message).filter(|message| !message.0.is_empty()) { ": " span.red { (message) } } }
+}
+
+fn message(run: &StuckRun) -> Markup {
+    run.message.as_ref().map(|message| failure_message(message, usize::MAX)).unwrap_or_default()
+}
+
+/// Warns if the workflows of a group may be stuck for different reasons.
+pub(super) fn caveat(group: &Group) -> Markup {
+    html! { @if group.is_encoded && group.count > 1 { p.soft { "Their failure messages are encoded and cannot be compared, so the causes may differ." } } }
 }
 
 fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usize) -> Markup {
@@ -95,11 +105,12 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
                     }
                 }
             }
+            (caveat(group))
             table.list.stacked { tbody { @for run in group.runs.iter().take(listed) {
                 tr id={ "run-" (run.run_id) } {
                     td.id { a href=(workflow_link(namespace, &run.workflow_id, &run.run_id)) { (run.workflow_id) } }
                     td.id { (run.workflow_type) }
-                    td.id.red { (run.message) }
+                    td.id.red { (message(run)) }
                     td.count.soft { @if run.attempt > 0 { "attempt " (run.attempt) } }
                 }
             } } }

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::html;
+use maud::{html, Markup, Render};
 use tonic::{Code, Status};
 
 use crate::web::link::Link;
@@ -24,7 +24,7 @@ impl From<Status> for ErrorPage {
 }
 
 pub(in crate::web) fn page(status: &Status) -> ErrorPage {
-    build(http_status(status.code()), &explained(status))
+    build(http_status(status.code()), explained(status))
 }
 
 /// Returns an error's message for the user. Some of Temporal's terse API messages are replaced by plain explanations.
@@ -41,6 +41,11 @@ pub(super) fn explained(status: &Status) -> String {
     }
 }
 
+/// Reports that a workflow has refused a request. The message may contain payloads, which the browser decodes.
+pub(super) fn refused(message: Markup) -> ErrorPage {
+    build(StatusCode::BAD_REQUEST, message)
+}
+
 pub(in crate::web) fn not_found(message: &str) -> ErrorPage {
     build(StatusCode::NOT_FOUND, message)
 }
@@ -53,7 +58,7 @@ pub(in crate::web) fn wrong_method() -> ErrorPage {
     build(StatusCode::METHOD_NOT_ALLOWED, "This address belongs to a form, or to a page without one.")
 }
 
-fn build(status: StatusCode, message: &str) -> ErrorPage {
+fn build(status: StatusCode, message: impl Render) -> ErrorPage {
     let title = status.canonical_reason().unwrap_or_default();
     let body = html! {
         h1 { (title) }

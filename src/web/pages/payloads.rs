@@ -8,7 +8,7 @@ use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 
 use super::parts::detail;
-use crate::reads::pending::{causes, root_cause};
+use crate::reads::pending::{causes, failure_type, root_cause, FailureMessage};
 use crate::web::format::shortened;
 use crate::web::link::Link;
 use crate::web::{decode, markdown};
@@ -17,6 +17,8 @@ use crate::web::{decode, markdown};
 const PREVIEW_BYTES_MAX: usize = 4 << 10;
 /// Maximum length, in characters, of a failure message that is quoted inside a sentence.
 const MESSAGE_MAX: usize = 400;
+/// Larger encoded failures are not decoded. They include the stack trace, and cannot be truncated.
+const ENCODED_FAILURE_BYTES_MAX: usize = 32 << 10;
 
 /// Shows arguments or a result. If `whole` links to a page with the full payloads, large payloads are truncated.
 pub(super) fn payloads(all: Option<&Payloads>, whole: Option<&Link>) -> Markup {
@@ -46,21 +48,24 @@ pub(super) fn message<M: prost::Message + prost::Name>(message: &M) -> Markup {
     html! { pre tabindex="0" { (decode::lines(&decode::to_json(message), usize::MAX)) } }
 }
 
-/// Returns the exception or error type of an application failure, if the SDK has recorded it.
-fn type_of(failure: &Failure) -> Option<&str> {
-    let Some(FailureInfo::ApplicationFailureInfo(info)) = &failure.failure_info else { return None };
-    Some(info.r#type.as_str()).filter(|name| !name.is_empty())
+/// Shows a payload that holds a text or a failure's attributes. Once a codec server has decoded it, the browser shows
+/// only that text or the failure's message.
+pub(super) fn text(payload: &Payload, bytes_max: usize) -> Markup {
+    html! { span data-text { (decode::show(payload, bytes_max)) } }
+}
+
+/// Shows a failure's message as inline text of at most `length_max` characters.
+pub(super) fn failure_message(message: &FailureMessage, length_max: usize) -> Markup {
+    match message {
+        FailureMessage::Text(message) => html! { (shortened(message, length_max)) },
+        FailureMessage::Encoded(payload) => text(payload, ENCODED_FAILURE_BYTES_MAX),
+    }
 }
 
 /// Shows a failure's root cause as inline text.
 pub(super) fn cause(failure: &Failure) -> Markup {
-    let innermost = causes(failure)[0];
-    html! {
-        span.red {
-            @if let Some(encoded) = &innermost.encoded_attributes { span data-failure { (decode::show(encoded, PREVIEW_BYTES_MAX)) } }
-            @else { @if let Some(kind) = type_of(innermost) { (kind) ": " } (shortened(root_cause(failure), MESSAGE_MAX)) }
-        }
-    }
+    let cause = root_cause(failure);
+    html! { span.red { @if let Some(kind) = failure_type(cause) { (kind) ": " } (failure_message(&FailureMessage::of(cause), MESSAGE_MAX)) } }
 }
 
 /// Shows a failure and its causes, the innermost first.
@@ -71,11 +76,14 @@ pub(super) fn failure(failure: &Failure) -> Markup {
             div.failure {
                 p {
                     @if depth > 0 { span.soft { "which caused " } }
-                    @if let Some(kind) = type_of(cause) { b { (kind) } ": " }
-                    span.red[depth == 0] { (shortened(&cause.message, PREVIEW_BYTES_MAX)) }
+                    @if let Some(kind) = failure_type(cause) { b { (kind) } ": " }
+                    span.red[depth == 0] { (failure_message(&FailureMessage::of(cause), PREVIEW_BYTES_MAX)) }
                 }
-                @for payload in application.iter().flat_map(|info| &info.details).flat_map(|all| &all.payloads).chain(&cause.encoded_attributes) {
+                @for payload in application.iter().flat_map(|info| &info.details).flat_map(|all| &all.payloads) {
                     pre tabindex="0" { (decode::show(payload, PREVIEW_BYTES_MAX)) }
+                }
+                @if let Some(encoded) = &cause.encoded_attributes {
+                    details { summary { "Stack trace" } pre tabindex="0" data-text="stack_trace" { (decode::show(encoded, ENCODED_FAILURE_BYTES_MAX)) } }
                 }
                 @if !cause.stack_trace.is_empty() {
                     details { summary { "Stack trace" } pre tabindex="0" { (shortened(&cause.stack_trace, PREVIEW_BYTES_MAX)) } }
@@ -97,5 +105,5 @@ pub(super) fn details(payload: Option<&Payload>) -> Markup {
 
 fn rendered(payload: Option<&Payload>, render: fn(&str) -> Markup) -> Markup {
     let Some(payload) = payload else { return html! {} };
-    decode::value(payload).as_str().map_or_else(|| decode::show(payload, PREVIEW_BYTES_MAX), render)
+    decode::value(payload).as_str().map_or_else(|| text(payload, PREVIEW_BYTES_MAX), render)
 }

@@ -3,19 +3,19 @@
 use axum::extract::Path;
 use axum::response::Response;
 use axum::Extension;
+use maud::html;
 use proto::temporal::api::enums::v1::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus};
 use proto::temporal::api::update::v1::{outcome, Input, Meta, Request, WaitPolicy};
 use proto::temporal::api::workflowservice::v1 as service;
 use tonic::{Code, Status};
 
 use super::{reset, waiting, Run};
-use crate::reads::pending::root_cause;
 use crate::web::api::Api;
 use crate::web::input::Fields;
 use crate::web::notice::{done, done_with};
-use crate::web::pages::error::ErrorPage;
+use crate::web::pages::error::{refused, ErrorPage};
 use crate::web::pages::parts::workflows_link;
-use crate::web::pages::payloads::payloads;
+use crate::web::pages::payloads::{cause, payloads};
 use crate::web::User;
 
 pub(in crate::web) async fn change(
@@ -30,7 +30,7 @@ pub(in crate::web) async fn change(
     let (reason, request_id) = (fields.get("reason").to_owned(), fields.request_id());
     let notice = match name.as_str() {
         "signal" => return Ok(signal(&api, &run, &fields).await?),
-        "update" => return Ok(update(&api, &run, &fields).await?),
+        "update" => return update(&api, &run, &fields).await,
         "reset" => return Ok(reset::reset(&api, &run, &fields).await?),
         "pause" => {
             let request_id = Fields::new_request_id();
@@ -120,7 +120,7 @@ async fn signal(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Statu
 }
 
 /// Sends an update and waits for its result.
-async fn update(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Status> {
+async fn update(api: &Api, run: &Run, fields: &Fields) -> Result<Response, ErrorPage> {
     let name = fields.require("name", "Name")?;
     let input = Input { name: name.into(), args: fields.payloads("input")?, ..Default::default() };
     let meta = Meta { update_id: fields.request_id(), identity: api.identity() };
@@ -139,12 +139,10 @@ async fn update(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Statu
         Some(outcome::Value::Success(result)) => {
             Ok(done_with(&format!("Update completed: {name}"), payloads(Some(&result), None), &run.link()))
         }
-        Some(outcome::Value::Failure(failure)) => {
-            Err(Status::failed_precondition(format!("The update failed: {}", root_cause(&failure))))
-        }
+        Some(outcome::Value::Failure(failure)) => Err(refused(html! { "The update failed: " (cause(&failure)) })),
         None => {
             let no_worker = waiting::no_worker(api, run, &run.describe(api).await?).await.unwrap_or_default();
-            Err(Status::deadline_exceeded(format!("The update has not ended yet. {no_worker}")))
+            Err(Status::deadline_exceeded(format!("The update has not ended yet. {no_worker}")).into())
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::web::page::Page;
 use crate::web::pages::error::ErrorPage;
 use crate::web::pages::forms::{arguments_area, submit, text_field};
 use crate::web::pages::parts::status_name;
-use crate::web::pages::payloads::payloads;
+use crate::web::pages::payloads::{payloads, text};
 use crate::web::{decode, markdown, User};
 
 /// The SDKs' built-in queries. `STACK` returns the call stack, and `METADATA` the workflow's handlers and current
@@ -39,9 +39,9 @@ pub(in crate::web) async fn ask(Extension(api): User, Path(run): Path<Run>, body
     let result = query(&api, &run, &described, name, arguments).await?;
     let answer = html! {
         h2 { "Answer to " (name) }
-        @match result.payloads.first().map(decode::value).as_ref().and_then(|stack| stack.as_str()) {
-            Some(stack) if name == STACK => pre tabindex="0" { (stack) },
-            _ => (payloads(Some(&result), None)),
+        @match result.payloads.first().filter(|_| name == STACK) {
+            Some(stack) => pre tabindex="0" { @if let Some(stack) = decode::value(stack).as_str() { (stack) } @else { (text(stack, usize::MAX)) } },
+            None => (payloads(Some(&result), None)),
         }
     };
     Ok(run.page(&api, &described, View::Queries, form(&run, answer)))

@@ -152,7 +152,7 @@ fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
         A::MarkerRecordedEventAttributes(event) if LOCAL_ACTIVITY.contains(&&*event.marker_name) => {
             return Some(local_activity(event))
         }
-        A::MarkerRecordedEventAttributes(event) => (Kind::Marker, event.marker_name.clone()),
+        A::MarkerRecordedEventAttributes(event) => (Kind::Marker, marker_name(event)),
         A::WorkflowTaskFailedEventAttributes(event) if event.cause() == WorkflowTaskFailedCause::ResetWorkflow => {
             (Kind::Reset, String::new())
         }
@@ -162,11 +162,20 @@ fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
     Some((kind, name, 0))
 }
 
+fn detail(marker: &MarkerRecordedEventAttributes, name: &str) -> Value {
+    marker.details.get(name).and_then(|all| all.payloads.first()).map_or(Value::Null, decode::value)
+}
+
+/// Names a marker. A version marker (Go, Java) or patch marker (the other SDKs) also gets the id of its change.
+fn marker_name(marker: &MarkerRecordedEventAttributes) -> String {
+    let name = if marker.marker_name == "core_patch" { "Patch" } else { &marker.marker_name };
+    let ids = [detail(marker, "change-id"), detail(marker, "changeId"), detail(marker, "patch-data")["id"].clone()];
+    ids.iter().find_map(Value::as_str).map_or_else(|| name.to_owned(), |id| format!("{name} {id}"))
+}
+
 /// Reads the type and the attempt of a local activity, which each SDK records in its own way.
 fn local_activity(marker: &MarkerRecordedEventAttributes) -> (Kind, String, i32) {
-    let detail =
-        |name: &str| marker.details.get(name).and_then(|all| all.payloads.first()).map_or(Value::Null, decode::value);
-    let (data, java_type, java_meta) = (detail("data"), detail("type"), detail("meta"));
+    let (data, java_type, java_meta) = (detail(marker, "data"), detail(marker, "type"), detail(marker, "meta"));
     let name = [&data["activity_type"], &data["ActivityType"], &java_type].into_iter().find_map(Value::as_str);
     let attempt = [&data["attempt"], &data["Attempt"], &java_meta["atpt"]].into_iter().find_map(Value::as_i64);
     (

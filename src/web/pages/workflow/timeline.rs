@@ -139,7 +139,9 @@ impl<'r> Timeline<'r> {
                 @for step in steps { (self.row(&self.with_pending(step))) }
                 p.legend.soft {
                     svg aria-hidden="true" { rect.blue.waiting width="100%" height="100%" {} } " waiting, or earlier attempts "
-                    svg aria-hidden="true" { rect.blue width="100%" height="100%" {} } " running"
+                    svg aria-hidden="true" { rect.blue width="100%" height="100%" {} } " running "
+                    svg aria-hidden="true" { rect.green width="100%" height="100%" {} } " completed "
+                    svg aria-hidden="true" { rect.red width="100%" height="100%" {} } " failed"
                 }
             }
         }

@@ -87,8 +87,9 @@ async fn waits_for(
         sentences.push((html! { "Its child workflow " (link) " is open." }, false));
     }
     for timer in pending.timers.iter().take(NAMED) {
-        let due = time_after("until", Some(&timestamp(timer.due)));
-        sentences.push((html! { "Sleeps " (due) " (timer " (timer.timer_id) ")." }, false));
+        let due = time_after("at", Some(&timestamp(timer.due)));
+        // Not "sleeps": the timer may be the timeout of a wait that a signal or an update ends earlier.
+        sentences.push((html! { "Its timer " (timer.timer_id) " fires " (due) "." }, false));
     }
     for (count, kinds) in
         [(activities.len(), "activities"), (children.len(), "child workflows"), (pending.timers.len(), "timers")]

@@ -180,6 +180,7 @@ async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status>
         .map(|run| WorkflowExecution { workflow_id: run.workflow_id.clone(), run_id: run.run_id.clone() });
     let about = html! {
         p { (attention::reason_of(namespace, reason, group.runs.first())) }
+        (attention::caveat(group))
         @if group.count > group.runs.len() { p { "These are " (group.runs.len()) " of " (group.count) ". Do it again for the others." } }
         @if let Reason::ActivityRetries { activity_type, .. } = reason { (hidden("activity", activity_type)) }
     };
