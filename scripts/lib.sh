@@ -64,6 +64,17 @@ python_environment() {
 # Adds the packages of a requirements file to that environment.
 install_python_packages() { "$PYTHON" -m pip -q --disable-pip-version-check install -r "$1"; }
 
+# install_conda_packages FOLDER [PACKAGE…]: installs packages from conda-forge into FOLDER, again when the list changes.
+install_conda_packages() {
+  local folder=$1
+  shift
+  [ "$(cat "$folder/installed" 2>/dev/null)" != "$*" ] && [ $# -gt 0 ] || return 0
+  command -v micromamba >/dev/null || die "micromamba is needed to install $*: see https://mamba.readthedocs.io"
+  rm -rf "$folder"
+  micromamba create -y -q -p "$folder" -c conda-forge "$@"
+  say "$*" >"$folder/installed"
+}
+
 # Installs the packages of package-lock.json in the current folder, once. `npm ci` fails if the registry lacks packages for other
 # platforms; `npm install` then installs the same versions.
 install_node_packages() {
