@@ -71,11 +71,17 @@ impl<T: Time> TokenBucket<T> {
         Self { limit, tokens: 0.0, refilled: now }
     }
 
-    pub fn set_limit(&mut self, now: T, limit: Limit) {
+    /// Changes the limit. The new rate also counts for the time since the last refill.
+    pub fn set_limit(&mut self, limit: Limit) {
+        self.limit = limit;
+        self.tokens = self.tokens.min(limit.burst);
+    }
+
+    /// Changes the limit from now on.
+    pub fn set_limit_from(&mut self, now: T, limit: Limit) {
         if limit != self.limit {
             self.refill(now);
-            self.limit = limit;
-            self.tokens = self.tokens.min(limit.burst);
+            self.set_limit(limit);
         }
     }
 

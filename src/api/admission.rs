@@ -129,7 +129,7 @@ impl Overload {
         let rate = (ended as f64 / WINDOW.as_secs_f64()).max(RATE_MIN);
         let limit = Limit { per_second: rate, burst: rate / 10.0 };
         let credit = self.credit.get_or_insert_with(|| TokenBucket::empty(now, limit));
-        credit.set_limit(now, limit);
+        credit.set_limit(limit);
         if !credit.try_take(now) {
             self.overloaded_until = Some(now + OVERLOAD_TIME);
             return false;

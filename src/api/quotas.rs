@@ -126,7 +126,7 @@ impl Quotas {
         }
         let limit = Limit { per_second: rate.into(), burst: burst.into() };
         let bucket = buckets.entry((namespace_id.to_owned(), kind)).or_insert_with(|| TokenBucket::full(now, limit));
-        bucket.set_limit(now, limit);
+        bucket.set_limit(limit);
         bucket.try_take(now)
     }
 }

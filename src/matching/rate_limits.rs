@@ -76,7 +76,7 @@ impl RateLimits {
     fn update_bucket(&mut self, now: i64) {
         let requested = self.requested.filter(|rate| *rate < RATE_UNLIMITED);
         match (self.settings.rate.or(requested), &mut self.queue) {
-            (Some(rate), Some(bucket)) => bucket.set_limit(now, Limit::per_second(rate)),
+            (Some(rate), Some(bucket)) => bucket.set_limit_from(now, Limit::per_second(rate)),
             (Some(rate), none) => *none = Some(TokenBucket::full(now, Limit::per_second(rate))),
             (None, queue) => *queue = None,
         }
@@ -119,7 +119,7 @@ impl RateLimits {
             self.keys.clear();
         }
         let bucket = self.keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::full(now, Limit::per_second(rate)));
-        bucket.set_limit(now, Limit::per_second(rate));
+        bucket.set_limit_from(now, Limit::per_second(rate));
         Some(bucket)
     }
 
