@@ -38,7 +38,8 @@ use crate::telemetry::traces;
 /// Maximum delay between two attempts. The delay grows exponentially from `RETRY_DELAY_MIN`, with jitter.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
-/// Time for which a leader hint from another node overrides the local replica's view.
+/// Maximum age of a leader hint from another node. A fresh hint is followed once; later attempts use the leader that
+/// the local replica knows.
 const HINT_LIFETIME: Duration = Duration::from_millis(50);
 
 pub struct RouterOptions {

@@ -27,7 +27,7 @@ pub struct Rebuild {
     context: Context,
     recent: RecentRows,
     applied: watch::Sender<Option<LogId>>,
-    /// Time and format that the shard has reached.
+    /// The shard's clock and data format after the last entry that was read.
     reached: ShardRow,
 }
 

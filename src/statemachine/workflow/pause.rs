@@ -1,9 +1,10 @@
 //! Pauses and unpauses workflows. A paused workflow accepts signals, results and cancel requests, but none of its tasks
 //! is handed to a worker.
 //!
-//! A scheduled workflow task keeps its place in the history and is only removed from the ready table; a started
+//! A scheduled workflow task keeps its place in the history but leaves the ready table. If it is sticky, its
+//! schedule-to-start timeout starts again when the workflow is unpaused; all other timeouts keep running. A started
 //! workflow task may still be completed. Started activities continue. Other activities are kept out of the ready table,
-//! including those that become due during the pause. Timeouts keep running.
+//! including those that become due during the pause.
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{

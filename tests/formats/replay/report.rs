@@ -16,8 +16,8 @@ const LETTERS_MAX: usize = 400;
 /// Placeholder for the message name of a table whose values are plain bytes.
 const BYTES: &str = "";
 
-/// The protobuf message stored in each table. Values of other tables, and values that do not decode, are shown as
-/// numbers.
+/// The protobuf message stored in each table. A table that is not listed is named by its number. Its values, and
+/// values that do not decode, are shown in hex.
 const TABLES: &[(Table, &str)] = &[
     (Table::Cluster, "everstep.state.v1.Cluster"),
     (Table::Node, "everstep.state.v1.Node"),

@@ -42,7 +42,7 @@ pub fn key_of(run: &Run) -> RunKey {
 pub fn in_namespace(world: &World, namespace_id: &str) -> Known {
     let mut known = Known { now: world.now / SECOND, ..Default::default() };
     let metadata = world.namespaces.iter().find(|metadata| metadata.id == namespace_id).unwrap_or(&world.namespaces[0]);
-    known.messages.insert("NamespaceFacts", metadata.encode_to_vec());
+    known.messages.insert("NamespaceMetadata", metadata.encode_to_vec());
     known.texts.insert("namespace_id", vec![metadata.id.clone()]);
     known.texts.insert("request_id", [vec![world.new_id(); 7], vec!["a".into()]].concat());
     known
