@@ -24,7 +24,8 @@ pub struct TlsFlags {
     /// Private key of --tls-cert (PEM).
     #[arg(long, value_name = "FILE", env = "EVERSTEP_TLS_KEY", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
-    /// Name that the server's certificate must contain. Default: the host of its address.
+    /// Name that the server's certificate must contain. Default: `everstep-node` on a peer port, and otherwise the host
+    /// in the address.
     #[arg(long, value_name = "NAME", env = "EVERSTEP_TLS_NAME", requires = "tls_ca")]
     pub tls_name: Option<String>,
 }

@@ -46,7 +46,8 @@ enum Command {
         /// Number of nodes.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1000))]
         nodes: u64,
-        /// Host name or IP address by which clients reach the nodes, in addition to `localhost`. Repeatable.
+        /// Host name or IP address by which clients reach the nodes, in addition to `localhost`. Repeat it for every name
+        /// and address that a client uses.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
@@ -71,6 +72,9 @@ enum Command {
     Renew {
         #[command(flatten)]
         common: Common,
+        /// Host name or IP address to add to every node's certificate. Repeatable.
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
     },
     /// Replace the CA and all certificates, for example after a key has leaked.
     ///
@@ -93,7 +97,7 @@ enum Command {
 pub(super) fn run(args: Args) -> anyhow::Result<()> {
     let (Command::Create { common, .. }
     | Command::Add { common, .. }
-    | Command::Renew { common }
+    | Command::Renew { common, .. }
     | Command::Rotate { common, .. }
     | Command::List { common }) = &args.command;
     let folder = Folder::new(&common.folder, &PeerTls::default().name);
@@ -109,7 +113,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
             added = Some(name);
             advice
         }
-        Command::Renew { .. } => [RENEWED, if folder.renew()? { EXTENDED } else { "" }].concat(),
+        Command::Renew { hosts, .. } => [RENEWED, if folder.renew(hosts)? { EXTENDED } else { "" }].concat(),
         Command::Rotate { finish: false, .. } => folder.rotate().map(|()| ROTATED.into())?,
         Command::Rotate { finish: true, .. } => folder.finish_rotation().map(|()| FINISHED.into())?,
         Command::List { .. } => String::new(),
@@ -126,7 +130,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
 
 fn instructions(folder: &Path, files: &CreatedFiles) -> String {
     let ca = &files.ca;
-    let mut text = String::from("Add this to the configuration of node 1, and likewise for the others:\n\n");
+    let mut text = String::from(
+        "Copy these three files to node 1 and name the copies in its configuration. Do likewise for the others.\n\n",
+    );
     let (certificate, key) = &files.nodes[0];
     for section in ["tls", "peer_tls"] {
         let _ = writeln!(text, "[{section}]\ncertificate = {certificate:?}\nkey = {key:?}\nca = {ca:?}\n");

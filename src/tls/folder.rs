@@ -103,17 +103,29 @@ impl Folder {
     fn add(&self, name: String, hosts: &[String]) -> anyhow::Result<String> {
         let (certificate, key) = self.files(&name);
         if let Some(file) = [certificate, key].iter().find(|file| file.exists()) {
-            bail!("{} exists already; `everstep tls renew` replaces certificates", file.display());
+            bail!(
+                "{} exists already; `everstep tls renew` replaces certificates, and adds hosts with --host",
+                file.display()
+            );
         }
         Ca::open(&self.path, self.now)?.issue(&name, &name, hosts)?;
         Ok(name)
     }
 
-    /// Replaces all certificates by new ones with the same names and hosts. Returns true if the CA had to be extended.
-    pub fn renew(&self) -> anyhow::Result<bool> {
+    /// Replaces all certificates by new ones with the same names and hosts, and adds `more_hosts` to those of the nodes.
+    /// Returns true if the CA had to be extended.
+    pub fn renew(&self, more_hosts: &[String]) -> anyhow::Result<bool> {
+        check_hosts(more_hosts)?;
         let mut ca = Ca::open(&self.path, self.now)?;
-        let issued = self.issued()?;
+        let mut issued = self.issued()?;
         ensure!(!issued.is_empty(), "{} has no certificate to renew", self.path.display());
+        for node in issued.iter_mut().filter(|issued| issued.name.starts_with(NODE)) {
+            for host in more_hosts {
+                if !node.hosts.contains(host) {
+                    node.hosts.push(host.clone());
+                }
+            }
+        }
         let is_extended = ca.extend()?;
         issue_again(&ca, &issued).map(|()| is_extended)
     }

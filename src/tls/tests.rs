@@ -133,7 +133,7 @@ async fn certificates_are_issued_again_by_the_same_ca() {
     let folder = folder.path().join("tls");
     let before = fs_err::read(folder.join("node-2.pem")).expect("readable");
     let client = ClientTls::of_node(&files(&folder, "node-1").read().expect("readable"), peer_name(), true);
-    Folder::new(&folder, PEER_NAME).renew().expect("issued");
+    Folder::new(&folder, PEER_NAME).renew(&[]).expect("issued");
     assert_ne!(fs_err::read(folder.join("node-2.pem")).expect("readable"), before);
     let hosts = files(&folder, "node-2").read().expect("readable").own.hosts;
     assert_eq!(hosts, ["10.1.2.3", "127.0.0.1", "::1", "everstep-node", "localhost", "orders.example.com"]);

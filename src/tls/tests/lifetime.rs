@@ -61,7 +61,7 @@ fn each_renewal_gives_full_validity_for_twenty_years() {
         let before = section(&folder, "node-1", &folder);
         assert!(before.check(day(number)).is_ok() && before.check(day(number + 14)).is_err(), "day {number}");
         assert!(before.warnings(day(number))[0].contains("the certificate expires soon"), "day {number}");
-        on_day(&folder, number).renew().expect("renewed");
+        on_day(&folder, number).renew(&[]).expect("renewed");
         let after = section(&folder, "node-1", &folder);
         assert_eq!(after.warnings(day(number)), [""; 0]);
         after.check(day(number + 824)).expect("the CA lasts as long");
@@ -69,10 +69,21 @@ fn each_renewal_gives_full_validity_for_twenty_years() {
 }
 
 #[test]
+fn renewing_can_add_a_host_to_the_nodes_but_not_to_the_clients() {
+    let folder = ca();
+    on_day(&folder, 0).renew(&["10.0.0.2".into(), "localhost".into()]).expect("renewed");
+    for issued in on_day(&folder, 0).issued().expect("readable") {
+        let count = |host: &str| issued.hosts.iter().filter(|known| *known == host).count();
+        let expected = usize::from(issued.name.starts_with("node-"));
+        assert_eq!([count("10.0.0.2"), count("localhost")], [expected; 2], "{}", issued.name);
+    }
+}
+
+#[test]
 fn a_ca_of_825_days_is_extended_and_its_old_copies_still_verify() {
     let folder = short_ca("Everstep authority", 825, Vec::new());
     let old = snapshot(&folder);
-    assert!(on_day(&folder, 812).renew().expect("renewed"));
+    assert!(on_day(&folder, 812).renew(&[]).expect("renewed"));
     section(&folder, "node-1", &folder).check(day(1600)).expect("valid after the old end");
     section(&old, "node-1", &folder).check(day(813)).expect("the old certificate with the new copy");
     let with_old_copy = section(&folder, "node-1", &old);
@@ -84,9 +95,9 @@ fn a_ca_of_825_days_is_extended_and_its_old_copies_still_verify() {
 #[test]
 fn no_certificate_outlives_a_foreign_ca() {
     let folder = short_ca("Our company", 100, Vec::new());
-    assert!(!on_day(&folder, 0).renew().expect("renewed"));
+    assert!(!on_day(&folder, 0).renew(&[]).expect("renewed"));
     assert!(on_day(&folder, 0).issued().expect("readable")[0].expires <= day(100));
-    assert!(on_day(&folder, 101).renew().expect_err("too late").to_string().contains("the CA expired"));
+    assert!(on_day(&folder, 101).renew(&[]).expect_err("too late").to_string().contains("the CA expired"));
     assert!(on_day(&folder, 0).rotate().expect_err("its key would be lost").to_string().contains("move the key away"));
 }
 
@@ -115,7 +126,7 @@ fn added_nodes_and_clients_are_renewed_with_the_others() {
     }
     assert!(today.add_node(4, &[]).is_err() && today.add_node(5, &["https://a".into()]).is_err());
     fs_err::remove_file(folder.path().join("payments.key")).expect("moved to its machine");
-    on_day(&folder, 500).renew().expect("renewed");
+    on_day(&folder, 500).renew(&[]).expect("renewed");
     let issued = today.issued().expect("readable");
     assert_eq!(
         issued.iter().map(|one| one.name.as_str()).collect::<Vec<_>>(),
