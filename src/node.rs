@@ -118,6 +118,9 @@ impl Node {
     }
 
     async fn start_with(config: Config, plan: Bootstrap) -> anyhow::Result<Self> {
+        if let Some(warning) = config.peer_port_warning() {
+            tracing::warn!("{warning}");
+        }
         let memory::Shares { storage, api: api_memory } = memory::Shares::claim(&config);
         let config = Arc::new(Config { storage, ..config });
         let files = Files::claim(config.callbacks.concurrent)?;

@@ -93,6 +93,7 @@ impl Storage {
         let (store, folder): (Arc<dyn ObjectStore>, _) = match Location::parse(location)? {
             Location::Bucket { name, prefix } => (bucket_store(name, prefix)?, None),
             Location::Folder(folder) => {
+                ensure!(!matches!(folder.try_exists(), Ok(false)), "there is no folder {}", folder.display());
                 ensure!(fs_err::metadata(&folder)?.is_dir(), "{} is not a folder", folder.display());
                 (Arc::new(LocalFileSystem::new_with_prefix(&folder)?.with_fsync(true)), Some(folder))
             }

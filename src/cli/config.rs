@@ -53,6 +53,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let now = crate::cluster::now() / SECOND;
     let mut warnings = config.auth.warnings();
+    warnings.extend(config.peer_port_warning());
     for section in Section::for_clients(&config.tls)?.iter().chain(&Section::for_peers(&config.peer_tls)?) {
         section.check(now)?;
         warnings.extend(section.warnings(now));

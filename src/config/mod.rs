@@ -143,6 +143,19 @@ impl Config {
         validate::check(self)
     }
 
+    /// Returns a warning if the peer port's settings are valid, but leave it unreachable or unprotected.
+    pub fn peer_port_warning(&self) -> Option<String> {
+        let (listen, advertised) = (self.listen.peer, self.advertised_peer_address());
+        let is_elsewhere = advertised.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback());
+        match listen.ip().is_loopback() {
+            true if is_elsewhere => Some(format!("listen.peer is {listen}, so other nodes cannot reach this one at {advertised}")),
+            false if self.auth.required && self.peer_tls.certificate.is_none() => {
+                Some("auth.required does not protect the peer port: without [peer_tls], whoever reaches it is an administrator".into())
+            }
+            _ => None,
+        }
+    }
+
     /// Address at which other nodes reach this one.
     pub fn advertised_peer_address(&self) -> String {
         let own = self.peers.iter().find(|peer| peer.id == self.node_id);
@@ -173,6 +186,16 @@ mod tests {
         };
         let text = config.to_toml().expect("serializes");
         assert_eq!(Config::parse(&text).expect("parses"), config);
+    }
+
+    #[test]
+    fn an_unreachable_or_unprotected_peer_port_gets_a_warning() {
+        let warning = |text: &str| Config::parse(text).expect("valid").peer_port_warning().unwrap_or_default();
+        let (advertise, listen, auth) =
+            ("advertise = '10.0.0.1:7234'\n", "listen.peer = ':7234'\n", "auth.required = true\n");
+        assert!(warning(advertise).contains("cannot reach this one at 10.0.0.1:7234"));
+        assert!(warning(&[advertise, listen, auth].concat()).contains("[peer_tls]"));
+        assert_eq!([warning(auth), warning(&[advertise, listen].concat())], [""; 2]);
     }
 
     #[test]
