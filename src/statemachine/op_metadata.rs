@@ -70,51 +70,42 @@ pub fn is_about_cluster(op: &op::Op) -> bool {
     )
 }
 
+/// Has no catch-all arm, so a new op does not compile until it has a purpose.
+#[rustfmt::skip]
 pub fn purpose(op: &op::Op) -> Purpose {
-    use op::op::Kind;
-    use standalone::op::Kind as Standalone;
-    match &op.kind {
-        Some(Kind::Schedule(op)) => schedule::purpose(op),
-        Some(kind) if standalone_start(kind).is_some() => Purpose::New,
-        Some(Kind::Standalone(standalone::Op { kind: Some(Standalone::Terminate(_) | Standalone::Delete(_)) })) => {
-            Purpose::Upkeep
+    use op::op::Kind as K;
+    let Some(kind) = &op.kind else { return Purpose::Running };
+    match kind {
+        K::Schedule(op) => schedule::purpose(op),
+        K::Standalone(op) => standalone_purpose(op),
+        K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
+        | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,
+        K::ChangeSearchAttributes(_) | K::RequestCancelWorkflow(_) | K::ResetSticky(_) | K::StartTask(_)
+        | K::CompleteWorkflowTask(_) | K::FailWorkflowTask(_) | K::HeartbeatActivity(_) | K::CompleteActivity(_)
+        | K::FailActivity(_) | K::CancelActivity(_) | K::PauseActivity(_) | K::UnpauseActivity(_)
+        | K::ResetActivity(_) | K::UpdateActivityOptions(_) | K::UnqueueTask(_) | K::ReturnTask(_)
+        | K::Deliver(_) | K::StartChild(_) | K::ReportChildStart(_) | K::ScheduleFirstTask(_)
+        | K::ReportChildClose(_) | K::SignalExternal(_) | K::CancelExternal(_) | K::ReportExternal(_)
+        | K::EndChild(_) | K::PauseWorkflow(_) | K::UnpauseWorkflow(_) | K::UpdateWorkflowOptions(_)
+        | K::AskChild(_) | K::UpdateQueueConfig(_) | K::MakePostings(_) | K::RecoverCluster(_)
+        | K::RestoreCluster(_) | K::SettleCallback(_) | K::Batch(_) => Purpose::Running,
+        K::InitCluster(_) | K::PutNode(_) | K::RegisterNamespace(_) | K::UpdateNamespace(_)
+        | K::DeprecateNamespace(_) | K::DeleteNamespace(_) | K::TerminateWorkflow(_) | K::DeleteWorkflow(_)
+        | K::Tick(_) | K::ChangeRetention(_) | K::AckOutbox(_) | K::EndSweep(_) | K::DropNamespace(_)
+        | K::JoinNode(_) | K::RemoveNode(_) | K::FinishNode(_) | K::DrainNode(_) | K::PlaceShard(_)
+        | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
+        | K::Release(_) | K::Resync(_) => Purpose::Upkeep,
+    }
+}
+
+fn standalone_purpose(op: &standalone::Op) -> Purpose {
+    use standalone::op::Kind as K;
+    match op.kind {
+        Some(K::Start(_)) => Purpose::New,
+        Some(K::RequestCancel(_) | K::Pause(_) | K::Unpause(_) | K::Reset(_) | K::UpdateOptions(_)) | None => {
+            Purpose::Running
         }
-        Some(
-            Kind::StartWorkflow(_)
-            | Kind::SignalWorkflow(_)
-            | Kind::SignalWithStart(_)
-            | Kind::AdmitUpdate(_)
-            | Kind::UpdateWithStart(_)
-            | Kind::ResetWorkflow(_),
-        ) => Purpose::New,
-        Some(
-            Kind::TerminateWorkflow(_)
-            | Kind::DeleteWorkflow(_)
-            | Kind::Tick(_)
-            | Kind::ChangeRetention(_)
-            | Kind::DropNamespace(_)
-            | Kind::AckOutbox(_)
-            | Kind::InitCluster(_)
-            | Kind::PutNode(_)
-            | Kind::RegisterNamespace(_)
-            | Kind::UpdateNamespace(_)
-            | Kind::DeprecateNamespace(_)
-            | Kind::DeleteNamespace(_)
-            | Kind::Key(_)
-            | Kind::SetNamespaceLimits(_)
-            | Kind::Release(_)
-            | Kind::Resync(_)
-            | Kind::EndSweep(_)
-            | Kind::JoinNode(_)
-            | Kind::RemoveNode(_)
-            | Kind::FinishNode(_)
-            | Kind::DrainNode(_)
-            | Kind::PlaceShard(_)
-            | Kind::SettleShard(_)
-            | Kind::PreferLeader(_)
-            | Kind::SwitchFormat(_),
-        ) => Purpose::Upkeep,
-        _ => Purpose::Running,
+        Some(K::Terminate(_) | K::Delete(_)) => Purpose::Upkeep,
     }
 }
 

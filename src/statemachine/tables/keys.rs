@@ -1,6 +1,6 @@
 //! Encodes and decodes keys.
 
-use super::Table;
+use super::{Role, Table};
 use crate::slot::SHARD_WIDE;
 use crate::Fault;
 
@@ -152,9 +152,8 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 
 /// Returns a key's table if that table is used as a queue, whose first rows are constantly read and deleted.
 pub fn queue_of_key(key: &[u8]) -> Option<Table> {
-    const QUEUES: [Table; 5] = [Table::Deadline, Table::Ready, Table::Lane, Table::Outbox, Table::CallbackReady];
     let table = *key.strip_prefix(&SHARD_WIDE.to_be_bytes())?.first()?;
-    QUEUES.into_iter().find(|queue| *queue as u8 == table)
+    Table::from_number(table).filter(|table| table.role() == Role::Queue)
 }
 
 /// Returns the queue table that contains the whole key range `[from, to)`, if any.

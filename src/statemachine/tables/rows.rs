@@ -278,17 +278,3 @@ pub fn delete_update(txn: &mut Txn<'_>, key: RunKey, update_id: &str) {
 pub fn delete_run(txn: &mut Txn<'_>, key: RunKey) {
     txn.delete(key.in_table(Table::Run).done());
 }
-
-/// The tables in which a run has rows under its key, besides its own row.
-pub const TABLES_OF_RUN: [Table; 10] = [
-    Table::History,
-    Table::Activity,
-    Table::ActivityId,
-    Table::Timer,
-    Table::Child,
-    Table::SignalId,
-    Table::Buffered,
-    Table::External,
-    Table::Update,
-    Table::Callback,
-];

@@ -40,11 +40,11 @@ fn end(ctx: &mut Context<'_, '_>, run: &Run, table: Table, pending: i32) -> Deci
 
 /// Deletes a run's history and all its other rows. The run's own row must already be gone.
 pub fn delete_rows(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    let deletions =
-        tables::TABLES_OF_RUN.map(|table| Step { table: table as u32, deletes: true, ..Default::default() });
+    let of_run = Table::ALL.iter().filter(|table| table.role() == tables::Role::OfRun);
+    let deletions = of_run.map(|table| Step { table: *table as u32, deletes: true, ..Default::default() });
     let mut row = tables::cleanup(ctx.txn, run.key)?.unwrap_or_default();
     if row.steps.is_empty() {
-        row.steps = carry_out(ctx, run, deletions.into())?;
+        row.steps = carry_out(ctx, run, deletions.collect())?;
     } else {
         // Unfinished cleanup steps still need the rows, so the deletions are queued behind those steps.
         row.steps.extend(deletions);

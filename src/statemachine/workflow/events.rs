@@ -1,129 +1,107 @@
-//! Properties of history events: their event type, whether they are buffered during a workflow task, and their order
-//! when the buffer is flushed.
+//! The table of history events: each event's type, and how it enters the history while a workflow task is running.
+//!
+//! The table has no catch-all arm, so a new event in Temporal's API does not compile until it has a line here.
 
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 
-/// Returns the event type for these attributes.
-pub fn event_type(attributes: &Attributes) -> EventType {
-    use Attributes as A;
+/// How an event enters the history while a workflow task is running (Temporal: historybuilder/event_store.go).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    /// The event is written at once. It comes from the task itself, or it ends the task or the run.
+    Immediate,
+    /// The event waits in the buffer until the task ends, because the worker must not find new events before its commands.
+    Buffered,
+    /// The event is buffered, and goes after the other buffered events. It closes an activity or a child workflow.
+    BufferedLast,
+    /// The event is buffered, and a worker that does not know its type may skip it.
+    Informational,
+}
+
+#[rustfmt::skip]
+fn properties(attributes: &Attributes) -> (EventType, Entry) {
+    use Entry::{Buffered, BufferedLast, Immediate, Informational};
+    use {Attributes as A, EventType as E};
     match attributes {
-        A::WorkflowExecutionStartedEventAttributes(_) => EventType::WorkflowExecutionStarted,
-        A::WorkflowExecutionCompletedEventAttributes(_) => EventType::WorkflowExecutionCompleted,
-        A::WorkflowExecutionFailedEventAttributes(_) => EventType::WorkflowExecutionFailed,
-        A::WorkflowExecutionTimedOutEventAttributes(_) => EventType::WorkflowExecutionTimedOut,
-        A::WorkflowTaskScheduledEventAttributes(_) => EventType::WorkflowTaskScheduled,
-        A::WorkflowTaskStartedEventAttributes(_) => EventType::WorkflowTaskStarted,
-        A::WorkflowTaskCompletedEventAttributes(_) => EventType::WorkflowTaskCompleted,
-        A::WorkflowTaskTimedOutEventAttributes(_) => EventType::WorkflowTaskTimedOut,
-        A::WorkflowTaskFailedEventAttributes(_) => EventType::WorkflowTaskFailed,
-        A::ActivityTaskScheduledEventAttributes(_) => EventType::ActivityTaskScheduled,
-        A::ActivityTaskStartedEventAttributes(_) => EventType::ActivityTaskStarted,
-        A::ActivityTaskCompletedEventAttributes(_) => EventType::ActivityTaskCompleted,
-        A::ActivityTaskFailedEventAttributes(_) => EventType::ActivityTaskFailed,
-        A::ActivityTaskTimedOutEventAttributes(_) => EventType::ActivityTaskTimedOut,
-        A::ActivityTaskCancelRequestedEventAttributes(_) => EventType::ActivityTaskCancelRequested,
-        A::ActivityTaskCanceledEventAttributes(_) => EventType::ActivityTaskCanceled,
-        A::TimerStartedEventAttributes(_) => EventType::TimerStarted,
-        A::TimerFiredEventAttributes(_) => EventType::TimerFired,
-        A::TimerCanceledEventAttributes(_) => EventType::TimerCanceled,
-        A::WorkflowExecutionCancelRequestedEventAttributes(_) => EventType::WorkflowExecutionCancelRequested,
-        A::WorkflowExecutionCanceledEventAttributes(_) => EventType::WorkflowExecutionCanceled,
-        A::MarkerRecordedEventAttributes(_) => EventType::MarkerRecorded,
-        A::WorkflowExecutionSignaledEventAttributes(_) => EventType::WorkflowExecutionSignaled,
-        A::WorkflowExecutionTerminatedEventAttributes(_) => EventType::WorkflowExecutionTerminated,
-        A::WorkflowExecutionContinuedAsNewEventAttributes(_) => EventType::WorkflowExecutionContinuedAsNew,
-        A::UpsertWorkflowSearchAttributesEventAttributes(_) => EventType::UpsertWorkflowSearchAttributes,
-        A::WorkflowPropertiesModifiedEventAttributes(_) => EventType::WorkflowPropertiesModified,
-        A::WorkflowExecutionOptionsUpdatedEventAttributes(_) => EventType::WorkflowExecutionOptionsUpdated,
-        A::StartChildWorkflowExecutionInitiatedEventAttributes(_) => EventType::StartChildWorkflowExecutionInitiated,
-        A::StartChildWorkflowExecutionFailedEventAttributes(_) => EventType::StartChildWorkflowExecutionFailed,
-        A::ChildWorkflowExecutionStartedEventAttributes(_) => EventType::ChildWorkflowExecutionStarted,
-        A::ChildWorkflowExecutionCompletedEventAttributes(_) => EventType::ChildWorkflowExecutionCompleted,
-        A::ChildWorkflowExecutionFailedEventAttributes(_) => EventType::ChildWorkflowExecutionFailed,
-        A::ChildWorkflowExecutionCanceledEventAttributes(_) => EventType::ChildWorkflowExecutionCanceled,
-        A::ChildWorkflowExecutionTimedOutEventAttributes(_) => EventType::ChildWorkflowExecutionTimedOut,
-        A::ChildWorkflowExecutionTerminatedEventAttributes(_) => EventType::ChildWorkflowExecutionTerminated,
-        A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_) => {
-            EventType::SignalExternalWorkflowExecutionInitiated
-        }
-        A::SignalExternalWorkflowExecutionFailedEventAttributes(_) => EventType::SignalExternalWorkflowExecutionFailed,
-        A::ExternalWorkflowExecutionSignaledEventAttributes(_) => EventType::ExternalWorkflowExecutionSignaled,
-        A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_) => {
-            EventType::RequestCancelExternalWorkflowExecutionInitiated
-        }
-        A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_) => {
-            EventType::RequestCancelExternalWorkflowExecutionFailed
-        }
-        A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => {
-            EventType::ExternalWorkflowExecutionCancelRequested
-        }
-        A::WorkflowExecutionPausedEventAttributes(_) => EventType::WorkflowExecutionPaused,
-        A::WorkflowExecutionUnpausedEventAttributes(_) => EventType::WorkflowExecutionUnpaused,
-        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => EventType::WorkflowExecutionUpdateAdmitted,
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => EventType::WorkflowExecutionUpdateAccepted,
-        A::WorkflowExecutionUpdateCompletedEventAttributes(_) => EventType::WorkflowExecutionUpdateCompleted,
-        // No op writes the remaining event types. An op that starts writing one must add its line above.
-        _ => EventType::Unspecified,
+        A::WorkflowExecutionStartedEventAttributes(_) => (E::WorkflowExecutionStarted, Immediate),
+        A::WorkflowExecutionCompletedEventAttributes(_) => (E::WorkflowExecutionCompleted, Immediate),
+        A::WorkflowExecutionFailedEventAttributes(_) => (E::WorkflowExecutionFailed, Immediate),
+        A::WorkflowExecutionTimedOutEventAttributes(_) => (E::WorkflowExecutionTimedOut, Immediate),
+        A::WorkflowTaskScheduledEventAttributes(_) => (E::WorkflowTaskScheduled, Immediate),
+        A::WorkflowTaskStartedEventAttributes(_) => (E::WorkflowTaskStarted, Immediate),
+        A::WorkflowTaskCompletedEventAttributes(_) => (E::WorkflowTaskCompleted, Immediate),
+        A::WorkflowTaskTimedOutEventAttributes(_) => (E::WorkflowTaskTimedOut, Immediate),
+        A::WorkflowTaskFailedEventAttributes(_) => (E::WorkflowTaskFailed, Immediate),
+        A::ActivityTaskScheduledEventAttributes(_) => (E::ActivityTaskScheduled, Immediate),
+        A::ActivityTaskStartedEventAttributes(_) => (E::ActivityTaskStarted, Buffered),
+        A::ActivityTaskCompletedEventAttributes(_) => (E::ActivityTaskCompleted, BufferedLast),
+        A::ActivityTaskFailedEventAttributes(_) => (E::ActivityTaskFailed, BufferedLast),
+        A::ActivityTaskTimedOutEventAttributes(_) => (E::ActivityTaskTimedOut, BufferedLast),
+        A::ActivityTaskCancelRequestedEventAttributes(_) => (E::ActivityTaskCancelRequested, Immediate),
+        A::ActivityTaskCanceledEventAttributes(_) => (E::ActivityTaskCanceled, BufferedLast),
+        A::TimerStartedEventAttributes(_) => (E::TimerStarted, Immediate),
+        A::TimerFiredEventAttributes(_) => (E::TimerFired, Buffered),
+        A::TimerCanceledEventAttributes(_) => (E::TimerCanceled, Immediate),
+        A::WorkflowExecutionCancelRequestedEventAttributes(_) => (E::WorkflowExecutionCancelRequested, Buffered),
+        A::WorkflowExecutionCanceledEventAttributes(_) => (E::WorkflowExecutionCanceled, Immediate),
+        A::MarkerRecordedEventAttributes(_) => (E::MarkerRecorded, Immediate),
+        A::WorkflowExecutionSignaledEventAttributes(_) => (E::WorkflowExecutionSignaled, Buffered),
+        A::WorkflowExecutionTerminatedEventAttributes(_) => (E::WorkflowExecutionTerminated, Immediate),
+        A::WorkflowExecutionContinuedAsNewEventAttributes(_) => (E::WorkflowExecutionContinuedAsNew, Immediate),
+        A::UpsertWorkflowSearchAttributesEventAttributes(_) => (E::UpsertWorkflowSearchAttributes, Immediate),
+        A::WorkflowPropertiesModifiedEventAttributes(_) => (E::WorkflowPropertiesModified, Immediate),
+        A::WorkflowExecutionOptionsUpdatedEventAttributes(_) => (E::WorkflowExecutionOptionsUpdated, Informational),
+        A::StartChildWorkflowExecutionInitiatedEventAttributes(_) => (E::StartChildWorkflowExecutionInitiated, Immediate),
+        A::StartChildWorkflowExecutionFailedEventAttributes(_) => (E::StartChildWorkflowExecutionFailed, Buffered),
+        A::ChildWorkflowExecutionStartedEventAttributes(_) => (E::ChildWorkflowExecutionStarted, Buffered),
+        A::ChildWorkflowExecutionCompletedEventAttributes(_) => (E::ChildWorkflowExecutionCompleted, BufferedLast),
+        A::ChildWorkflowExecutionFailedEventAttributes(_) => (E::ChildWorkflowExecutionFailed, BufferedLast),
+        A::ChildWorkflowExecutionCanceledEventAttributes(_) => (E::ChildWorkflowExecutionCanceled, BufferedLast),
+        A::ChildWorkflowExecutionTimedOutEventAttributes(_) => (E::ChildWorkflowExecutionTimedOut, BufferedLast),
+        A::ChildWorkflowExecutionTerminatedEventAttributes(_) => (E::ChildWorkflowExecutionTerminated, BufferedLast),
+        A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_) => (E::SignalExternalWorkflowExecutionInitiated, Immediate),
+        A::SignalExternalWorkflowExecutionFailedEventAttributes(_) => (E::SignalExternalWorkflowExecutionFailed, Buffered),
+        A::ExternalWorkflowExecutionSignaledEventAttributes(_) => (E::ExternalWorkflowExecutionSignaled, Buffered),
+        A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_) => (E::RequestCancelExternalWorkflowExecutionInitiated, Immediate),
+        A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_) => (E::RequestCancelExternalWorkflowExecutionFailed, Buffered),
+        A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => (E::ExternalWorkflowExecutionCancelRequested, Buffered),
+        A::WorkflowExecutionPausedEventAttributes(_) => (E::WorkflowExecutionPaused, Informational),
+        A::WorkflowExecutionUnpausedEventAttributes(_) => (E::WorkflowExecutionUnpaused, Informational),
+        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => (E::WorkflowExecutionUpdateAdmitted, Immediate),
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => (E::WorkflowExecutionUpdateAccepted, Immediate),
+        A::WorkflowExecutionUpdateCompletedEventAttributes(_) => (E::WorkflowExecutionUpdateCompleted, Immediate),
+        // No op writes these events. An op that starts writing one must give it a line above.
+        A::WorkflowExecutionUpdateRejectedEventAttributes(_)
+        | A::WorkflowPropertiesModifiedExternallyEventAttributes(_)
+        | A::ActivityPropertiesModifiedExternallyEventAttributes(_)
+        | A::NexusOperationScheduledEventAttributes(_)
+        | A::NexusOperationStartedEventAttributes(_)
+        | A::NexusOperationCompletedEventAttributes(_)
+        | A::NexusOperationFailedEventAttributes(_)
+        | A::NexusOperationCanceledEventAttributes(_)
+        | A::NexusOperationTimedOutEventAttributes(_)
+        | A::NexusOperationCancelRequestedEventAttributes(_)
+        | A::NexusOperationCancelRequestCompletedEventAttributes(_)
+        | A::NexusOperationCancelRequestFailedEventAttributes(_)
+        | A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => (E::Unspecified, Immediate),
     }
 }
 
-/// Returns whether an event of this kind is buffered while a workflow task is running (Temporal:
-/// historybuilder/event_store.go).
-pub fn is_buffered(attributes: &Attributes) -> bool {
-    use Attributes as A;
-    matches!(
-        attributes,
-        A::WorkflowExecutionSignaledEventAttributes(_)
-            | A::WorkflowExecutionCancelRequestedEventAttributes(_)
-            | A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
-            | A::WorkflowExecutionPausedEventAttributes(_)
-            | A::WorkflowExecutionUnpausedEventAttributes(_)
-            | A::ActivityTaskStartedEventAttributes(_)
-            | A::ActivityTaskCompletedEventAttributes(_)
-            | A::ActivityTaskFailedEventAttributes(_)
-            | A::ActivityTaskTimedOutEventAttributes(_)
-            | A::ActivityTaskCanceledEventAttributes(_)
-            | A::TimerFiredEventAttributes(_)
-            | A::StartChildWorkflowExecutionFailedEventAttributes(_)
-            | A::ChildWorkflowExecutionStartedEventAttributes(_)
-            | A::ChildWorkflowExecutionCompletedEventAttributes(_)
-            | A::ChildWorkflowExecutionFailedEventAttributes(_)
-            | A::ChildWorkflowExecutionCanceledEventAttributes(_)
-            | A::ChildWorkflowExecutionTimedOutEventAttributes(_)
-            | A::ChildWorkflowExecutionTerminatedEventAttributes(_)
-            | A::SignalExternalWorkflowExecutionFailedEventAttributes(_)
-            | A::ExternalWorkflowExecutionSignaledEventAttributes(_)
-            | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)
-            | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
-    )
+pub fn event_type(attributes: &Attributes) -> EventType {
+    properties(attributes).0
 }
 
-/// Returns whether a buffered event goes after the others when the buffer is flushed. The closing events of activities
-/// and children do.
+/// Returns whether an event is buffered while a workflow task is running.
+pub fn is_buffered(attributes: &Attributes) -> bool {
+    properties(attributes).1 != Entry::Immediate
+}
+
+/// Returns whether a buffered event goes after the others when the buffer is flushed.
 pub fn moves_to_the_end(attributes: &Attributes) -> bool {
-    use Attributes as A;
-    matches!(
-        attributes,
-        A::ActivityTaskCompletedEventAttributes(_)
-            | A::ActivityTaskFailedEventAttributes(_)
-            | A::ActivityTaskTimedOutEventAttributes(_)
-            | A::ActivityTaskCanceledEventAttributes(_)
-            | A::ChildWorkflowExecutionCompletedEventAttributes(_)
-            | A::ChildWorkflowExecutionFailedEventAttributes(_)
-            | A::ChildWorkflowExecutionCanceledEventAttributes(_)
-            | A::ChildWorkflowExecutionTimedOutEventAttributes(_)
-            | A::ChildWorkflowExecutionTerminatedEventAttributes(_)
-    )
+    properties(attributes).1 == Entry::BufferedLast
 }
 
 /// Returns whether old workers may skip an event, because it is only informational.
 pub fn worker_may_ignore(attributes: &Attributes) -> bool {
-    use Attributes as A;
-    matches!(
-        attributes,
-        A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
-            | A::WorkflowExecutionPausedEventAttributes(_)
-            | A::WorkflowExecutionUnpausedEventAttributes(_)
-    )
+    properties(attributes).1 == Entry::Informational
 }
