@@ -41,7 +41,7 @@ outdate_builds_of_other_checkout() {
   printf '%s\n' "$ROOT" >"$stamp"
 }
 
-# Builds the server (profile: release or debug) and sets EVERSTEP to the program, unless EVERSTEP is already set.
+# Builds the server (profile: release or debug) and sets EVERSTEP to the binary, unless EVERSTEP is already set.
 build_server() {
   [ -z "${EVERSTEP:-}" ] || return 0
   local profile=${1:-release} flags=()

@@ -18,6 +18,8 @@ use tokio::net::TcpStream;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceExt};
 
+use crate::tls;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time after which a pooled connection is closed, and after which TCP keepalive probes start.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,8 +81,9 @@ impl<B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static> HttpCl
         if let Some(client) = self.secure.get() {
             return Ok(client);
         }
-        let tls = HttpsConnectorBuilder::new().with_native_roots()?.https_only().enable_http1();
-        Ok(self.secure.get_or_init(|| pooled(tls.wrap_connector(self.tcp.clone()))))
+        let builder =
+            HttpsConnectorBuilder::new().with_provider_and_native_roots(tls::provider())?.https_only().enable_http1();
+        Ok(self.secure.get_or_init(|| pooled(builder.wrap_connector(self.tcp.clone()))))
     }
 }
 

@@ -47,7 +47,7 @@ impl Web {
         let is_path = prefix.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
         ensure!(prefix.is_empty() || is_path, "web.public_path: {prefix} must be a path such as /everstep");
         let first = prefix.split('/').nth(1).unwrap_or_default();
-        ensure!(!OWN_PATHS.contains(&first), "web.public_path: the pages use /{first} themselves");
+        ensure!(!OWN_PATHS.contains(&first), "web.public_path: the web UI uses /{first} itself");
         ensure!(self.codec.is_some() || !self.codec_pass_access_token, "web.codec_pass_access_token needs web.codec");
         let Some(codec) = &self.codec else { return Ok(()) };
         let is_url = ["https://", "http://"].iter().any(|scheme| codec.starts_with(scheme));

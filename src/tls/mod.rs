@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
