@@ -4,7 +4,6 @@ import argparse
 import asyncio
 import statistics
 import sys
-import time
 from datetime import timedelta
 
 from playwright.async_api import Page, async_playwright
