@@ -45,6 +45,7 @@ const INTERNAL: &[&str] = &[
     "batch.proto",
     "standalone.proto",
     "key.proto",
+    "time_zones.proto",
     "quarantine.proto",
     "peer.proto",
     "admin.proto",

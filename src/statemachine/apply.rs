@@ -11,7 +11,7 @@ use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{activity, batch, callback, deadline, namespace, outbox, schedule, standalone, system, tables, update};
-use crate::{quarantine, resync, visibility, workflow};
+use crate::{quarantine, resync, time_zones, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
@@ -167,6 +167,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::SetNamespaceLimits(_) => Some(Rule::NamespaceLimits),
         Kind::Release(_) => Some(Rule::Quarantine),
         Kind::Resync(_) => Some(Rule::Resync),
+        Kind::TimeZones(_) => Some(Rule::TimeZonesAreData),
         _ => None,
     }
 }
@@ -225,6 +226,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::AckOutbox(op) => Ok(outbox::ack(ctx, op)),
         Kind::Release(op) => quarantine::release::decide(ctx, op),
         Kind::Resync(_) => Ok(resync::begin(ctx)),
+        Kind::TimeZones(op) => time_zones::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

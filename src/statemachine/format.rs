@@ -146,6 +146,30 @@ rules! {
     ReturnedActivityStaysClosed since V3;
     /// Deleting an earlier run of a standalone activity leaves no row behind for the activity id.
     DeletedActivityLeavesNoRow since V3;
+    /// Standalone activities follow the rules of Temporal 1.32 for pauses, resets and changes of options.
+    ActivityCommandsOfTemporal132 since V3;
+
+    // Temporal 1.32
+    /// Activities and workflows record the details that Temporal 1.32 reports, such as an activity's last worker.
+    DetailsOfTemporal132 since V3;
+    /// A workflow task that too many buffered events have ended is followed by attempt 1.
+    BufferOverflowKeepsAttempt since V3;
+    /// A batch operation that terminates or cancels follows continue-as-new and includes paused workflows.
+    BatchFollowsChains since V3;
+
+    // Time zones
+    /// The rules of time zones are data that the cluster agrees on through the log.
+    TimeZonesAreData since V3;
+    /// A time of day that occurs twice, because clocks go back, starts one action.
+    RepeatedTimeRunsOnce since V3;
+    /// A schedule's catch-up window of zero or less means the default.
+    CatchupWindowDefault since V3;
+
+    // Worker deployments and Nexus
+    /// Worker deployments exist, and tasks are routed by version.
+    WorkerDeployments since V3;
+    /// Nexus endpoints and operations exist.
+    Nexus since V3;
 
     // Lost entries
     /// An outbox message's id is at least its send time, so a shard that has lost log entries never reuses an id.

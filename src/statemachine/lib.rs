@@ -56,6 +56,7 @@ pub mod tables;
 pub mod task_queue;
 pub mod text;
 pub mod time;
+pub mod time_zones;
 pub mod timer;
 pub mod txn;
 pub mod update;

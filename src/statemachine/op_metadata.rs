@@ -94,7 +94,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::Tick(_) | K::ChangeRetention(_) | K::AckOutbox(_) | K::EndSweep(_) | K::DropNamespace(_)
         | K::JoinNode(_) | K::RemoveNode(_) | K::FinishNode(_) | K::DrainNode(_) | K::PlaceShard(_)
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
-        | K::Release(_) | K::Resync(_) => Purpose::Upkeep,
+        | K::Release(_) | K::Resync(_) | K::TimeZones(_) => Purpose::Upkeep,
     }
 }
 

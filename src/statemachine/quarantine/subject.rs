@@ -211,7 +211,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::ChangeRetention(_)
         | Kind::DropNamespace(_)
         | Kind::MakePostings(_) => None,
-        Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) => None,
+        Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) => None,
         // The system shard has no subjects.
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,
         Kind::DrainNode(_) | Kind::PlaceShard(_) | Kind::SettleShard(_) | Kind::PreferLeader(_) | Kind::Key(_) => None,

@@ -100,6 +100,7 @@ tables! {
     Quarantine = 80, Owned, None;
     Parked = 81, Owned, None;
     RefusedEntry = 82, Owned, None;
+    TimeZones = 84, Owned, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -149,6 +149,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::Tick(_)
         | Kind::Release(_)
         | Kind::Resync(_)
+        | Kind::TimeZones(_)
         | Kind::ChangeRetention(_)
         | Kind::DropNamespace(_)
         | Kind::MakePostings(_)
