@@ -360,7 +360,7 @@ pub fn require_registered(namespace: &state::Namespace) -> Result<(), Reject> {
     let shown = match state {
         NamespaceState::Registered => return Ok(()),
         NamespaceState::Deprecated => "Deprecated",
-        NamespaceState::Deleted => "Deleted",
+        NamespaceState::Deleted | NamespaceState::SoftDeleted => "Deleted",
         NamespaceState::Unspecified => "Unspecified",
     };
     Err(Reject::with_detail(

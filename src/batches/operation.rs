@@ -96,7 +96,10 @@ pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
         operation @ (Operation::CancelActivitiesOperation(_)
         | Operation::TerminateActivitiesOperation(_)
         | Operation::DeleteActivitiesOperation(_)) => return on_activity(start, operation, request_id, target),
-        Operation::ResetOperation(_) => return None,
+        Operation::ResetOperation(_)
+        | Operation::CancelNexusOperationsOperation(_)
+        | Operation::TerminateNexusOperationsOperation(_)
+        | Operation::DeleteNexusOperationsOperation(_) => return None,
     })
 }
 

@@ -44,7 +44,7 @@ fn shown(state: NamespaceState) -> &'static str {
         NamespaceState::Unspecified => "Unspecified",
         NamespaceState::Registered => "Registered",
         NamespaceState::Deprecated => "Deprecated",
-        NamespaceState::Deleted => "Deleted",
+        NamespaceState::Deleted | NamespaceState::SoftDeleted => "Deleted",
     }
 }
 

@@ -150,7 +150,10 @@ fn identity(operation: &Operation) -> &str {
         Operation::UpdateActivityOptionsOperation(operation) => &operation.identity,
         Operation::CancelActivitiesOperation(operation) => &operation.identity,
         Operation::TerminateActivitiesOperation(operation) => &operation.identity,
-        Operation::DeleteActivitiesOperation(_) => "",
+        Operation::DeleteActivitiesOperation(_)
+        | Operation::CancelNexusOperationsOperation(_)
+        | Operation::TerminateNexusOperationsOperation(_)
+        | Operation::DeleteNexusOperationsOperation(_) => "",
     }
 }
 
@@ -285,6 +288,12 @@ pub fn check_operation(operation: &mut Operation, limits: &Limits) -> Checked {
         Operation::CancelActivitiesOperation(operation) => reason(&operation.reason, limits),
         Operation::TerminateActivitiesOperation(operation) => reason(&operation.reason, limits),
         Operation::DeleteActivitiesOperation(_) => Ok(()),
+        Operation::CancelNexusOperationsOperation(_)
+        | Operation::TerminateNexusOperationsOperation(_)
+        | Operation::DeleteNexusOperationsOperation(_) => Err(Reject::new(
+            statemachine::reject::code::UNIMPLEMENTED,
+            "batch operations on Nexus operations are not supported",
+        )),
     }
 }
 

@@ -158,7 +158,11 @@ pub async fn poll(
         let (_, execution) = reads::activities::resolve(rows, &namespace.id, &request.activity_id, run_id)?;
         let run_id = execution.run_id;
         Ok(match execution.outcome {
-            Some(outcome) => Step::Done(service::PollActivityExecutionResponse { run_id, outcome: Some(outcome) }),
+            Some(outcome) => Step::Done(service::PollActivityExecutionResponse {
+                run_id,
+                outcome: Some(outcome),
+                ..Default::default()
+            }),
             None => Step::Wait { run_id },
         })
     });

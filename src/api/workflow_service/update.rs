@@ -77,7 +77,7 @@ pub async fn poll(
     };
     let (stage, outcome) = stage_and_outcome(progress);
     let update_ref = Some(reference(&execution.workflow_id, &run.run_id, &update.update_id));
-    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage: stage as i32, update_ref })
+    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage: stage as i32, update_ref, ..Default::default() })
 }
 
 /// Checks an update and fills in defaults. Returns the stage to wait for.

@@ -111,6 +111,7 @@ pub fn event(
         retry_policy: Some(retry_policy),
         use_workflow_build_id: command.use_workflow_build_id,
         priority: command.priority.clone(),
+        session_options: None,
     })
 }
 

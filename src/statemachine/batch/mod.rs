@@ -64,7 +64,12 @@ pub fn is_running(job: &Job) -> bool {
 #[expect(deprecated, reason = "clients know the older names")]
 pub fn type_of(operation: Option<&Operation>) -> BatchOperationType {
     match operation {
-        None => BatchOperationType::Unspecified,
+        None
+        | Some(
+            Operation::CancelNexusOperationsOperation(_)
+            | Operation::TerminateNexusOperationsOperation(_)
+            | Operation::DeleteNexusOperationsOperation(_),
+        ) => BatchOperationType::Unspecified,
         Some(Operation::TerminationOperation(_)) => BatchOperationType::Terminate,
         Some(Operation::SignalOperation(_)) => BatchOperationType::Signal,
         Some(Operation::CancellationOperation(_)) => BatchOperationType::Cancel,

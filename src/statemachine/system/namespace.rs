@@ -137,11 +137,11 @@ fn update_info(row: &mut state::Namespace, request: &UpdateNamespaceRequest) -> 
 /// Returns whether a state may change to another. A namespace can only move towards its deletion (Temporal:
 /// namespace_handler.go, validateStateUpdate).
 fn can_change_to(old: NamespaceState, new: Option<NamespaceState>) -> bool {
-    use NamespaceState::{Deleted, Deprecated, Registered, Unspecified};
+    use NamespaceState::{Deleted, Deprecated, Registered, SoftDeleted, Unspecified};
     match old {
         Registered => matches!(new, Some(Deprecated | Deleted)),
         Deprecated => new == Some(Deleted),
-        Deleted | Unspecified => false,
+        Deleted | SoftDeleted | Unspecified => false,
     }
 }
 
