@@ -174,6 +174,7 @@ fn free_id(draw: &mut Draw<'_>) -> String {
 fn schedule_activity(draw: &mut Draw<'_>) -> ScheduleActivityTaskCommandAttributes {
     let activity_id = free_id(draw);
     ScheduleActivityTaskCommandAttributes {
+        session_options: None,
         activity_id,
         activity_type: draw.required(Draw::activity_type).flatten(),
         task_queue: draw.unchecked_queue(),

@@ -158,6 +158,7 @@ pub fn configure_queue(world: &mut World, random: &mut Random) -> Checked {
     };
     let make = |draw: &mut Draw<'_>| {
         let request = UpdateTaskQueueConfigRequest {
+            update_queue_concurrency_limit: None,
             namespace: draw.namespace.name.clone(),
             identity: draw.identity(),
             task_queue: draw.queue().name,

@@ -139,6 +139,7 @@ fn any_patch(draw: &mut Draw<'_>) -> SchedulePatch {
     // The API refuses a whole patch for one unknown policy.
     let overlap_policy = draw.variant::<Overlap>();
     SchedulePatch {
+        time_skipping_config: None,
         trigger_immediately: draw.maybe(60, |draw| TriggerImmediatelyRequest {
             overlap_policy: draw.variant::<Overlap>(),
             scheduled_time: draw.maybe(30, |draw| draw.time(-MINUTE, MINUTE)),
