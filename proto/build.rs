@@ -60,6 +60,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let upstream = temporal_protos(&here)?;
+    for document in ["openapiv2.json", "openapiv3.yaml"] {
+        std::fs::write(out.join(document), std::fs::read(upstream.join("api_upstream/openapi").join(document))?)?;
+    }
     let include = [upstream.join("api_upstream"), upstream.join("grpc"), upstream, here.join("internal")];
 
     let mut public = protox::Compiler::new(&include)?;

@@ -18,3 +18,9 @@ pub static PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 
 /// All messages, including Everstep's own, as an encoded `FileDescriptorSet`.
 pub static ALL_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/all_descriptors.bin"));
+
+/// Temporal's description of its HTTP API as OpenAPI 2, in JSON.
+pub static OPENAPI_V2: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openapiv2.json"));
+
+/// Temporal's description of its HTTP API as OpenAPI 3, in YAML.
+pub static OPENAPI_V3: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openapiv3.yaml"));

@@ -108,6 +108,7 @@ pub struct Node {
     peer_server: PeerServer,
     traces: Option<traces::Exporter>,
     api_address: SocketAddr,
+    http_address: Option<SocketAddr>,
 }
 
 impl Node {
@@ -150,7 +151,15 @@ impl Node {
         };
         serve_operators(&config, files, &parts, &certificates, &stop_api).await?;
         let api_address = listeners.api.local_addr()?;
-        let api = tokio::spawn(serve_api(parts, listeners.api, seen, stop_api.clone(), backend.tasks.clone()));
+        let http_address = listeners.http.as_ref().map(Listener::local_addr).transpose()?;
+        let api = tokio::spawn(serve_api(
+            parts,
+            listeners.api,
+            listeners.http,
+            seen,
+            stop_api.clone(),
+            backend.tasks.clone(),
+        ));
 
         // Started before bootstrap: a joining node may lead a shard before it serves.
         keep_members(&backend.router, &backend.tasks);
@@ -179,7 +188,7 @@ impl Node {
         serving.send_replace(true);
         let format = backend.router.directory.format().number();
         tracing::info!(node = config.node_id, api = %api_address, format, "serving");
-        Ok(Self { backend, namespaces, serving, phase, stop_api, api, peer_server, traces, api_address })
+        Ok(Self { backend, namespaces, serving, phase, stop_api, api, peer_server, traces, api_address, http_address })
     }
 
     pub fn router(&self) -> &Arc<Router> {
@@ -200,6 +209,10 @@ impl Node {
 
     pub fn api_address(&self) -> SocketAddr {
         self.api_address
+    }
+
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http_address
     }
 
     /// Waits until the node cannot continue. Returns the reason.
@@ -245,6 +258,7 @@ fn warn_about_data_shards(config: &Config, router: &Router) {
 /// Listeners of the node. They are bound first, so that a port in use is reported before any store is opened.
 struct Listeners {
     api: Listener,
+    http: Option<Listener>,
     peer: Listener,
 }
 
@@ -252,7 +266,12 @@ impl Listeners {
     async fn bind(config: &Config, files: Files, certificates: &Certificates) -> anyhow::Result<Self> {
         let api = Listener::bind("listen.api", config.listen.api, files.clients).await?;
         let peer = Listener::bind("listen.peer", config.listen.peer, files.peers).await?;
-        Ok(Self { api: api.with_tls(certificates.clients.clone()), peer: peer.with_tls(certificates.peers.clone()) })
+        let http = match config.listen.http {
+            Some(address) => Some(Listener::bind("listen.http", address, files.http).await?),
+            None => None,
+        };
+        let for_clients = |listener: Listener| listener.with_tls(certificates.clients.clone());
+        Ok(Self { api: for_clients(api), http: http.map(for_clients), peer: peer.with_tls(certificates.peers.clone()) })
     }
 
     /// Builds this node's metadata. If the configuration asks for port 0, uses the port that was actually bound.
@@ -484,16 +503,17 @@ impl PeerServer {
 async fn serve_api(
     parts: ApiParts,
     listener: Listener,
+    http_listener: Option<Listener>,
     serving: watch::Receiver<bool>,
     stop: CancellationToken,
     tasks: Tasks,
 ) {
-    if let Err(error) = api::serve(parts, listener, serving, stop).await {
+    if let Err(error) = api::serve(parts, listener, http_listener, serving, stop).await {
         tasks.fail(format!("the API server ended: {error}"));
     }
 }
 
-/// Starts the configured listeners for metrics, the web UI and the HTTP API's placeholder.
+/// Starts the configured listeners for metrics and the web UI.
 async fn serve_operators(
     config: &Config,
     files: Files,
@@ -517,10 +537,6 @@ async fn serve_operators(
             LoginProvider::new(&config.login),
             stop.clone(),
         );
-    }
-    if let Some(address) = config.listen.http {
-        let listener = bind("listen.http", address).await?;
-        web::serve_http_placeholder(listener, stop.clone());
     }
     Ok(())
 }

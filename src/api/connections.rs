@@ -23,6 +23,11 @@ use crate::listener::Listener;
 const AGE: Duration = Duration::from_secs(300);
 const AGE_SPREAD: std::ops::Range<f64> = 0.9..1.1;
 
+/// Returns the maximum age for a new connection.
+pub(super) fn random_age() -> Duration {
+    AGE.mul_f64(rand::random_range(AGE_SPREAD))
+}
+
 /// Serves the listener's connections. After `stop`, accepts no new connections and returns once the open ones have
 /// closed.
 pub async fn serve<S>(mut listener: Listener, server: Server, service: S, stop: CancellationToken)
@@ -56,7 +61,7 @@ where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send,
 {
-    let age = AGE.mul_f64(rand::random_range(AGE_SPREAD));
+    let age = random_age();
     let over = stop.child_token();
     let info = stream.connect_info();
     let (reader, writer) = tokio::io::split(stream);

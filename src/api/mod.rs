@@ -9,6 +9,8 @@
 //! Reject, RouteError, Fault ─► errors ─► gRPC status with Temporal's detail
 //! ```
 //!
+//! `http` converts requests with JSON bodies to gRPC, and sends them the same way.
+//!
 //! Four modules protect the node from overload: `quotas` limits request rates and long polls, `admission` limits
 //! workflow starts, `memory` makes large messages wait, and `searches` limits concurrent list and count queries.
 //!
@@ -25,6 +27,7 @@ mod errors;
 mod frontend;
 mod gathered_writes;
 mod health;
+pub mod http;
 mod interceptor;
 mod memory;
 mod operator_service;

@@ -1,9 +1,10 @@
-//! Runs the gRPC server: services, HTTP/2 settings, health and graceful shutdown.
+//! Runs the gRPC server: services, HTTP/2 settings, health and graceful shutdown. The HTTP API shares the services.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::future::{join, OptionFuture};
 use proto::grpc::health::v1::health_server::HealthServer;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorServiceServer;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
@@ -13,11 +14,13 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_reflection::server::Builder as Reflection;
+use tower::util::BoxCloneSyncService;
 use tower::Layer;
 
 use super::authorization::Authorization;
 use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
+use super::http::{self, Gateway};
 use super::interceptor::InterceptorLayer;
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
@@ -40,20 +43,25 @@ const ANSWER_BYTES_MAX: usize = 512 << 20;
 /// How often a starting node checks whether the cluster and its bootstrap namespaces exist.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves the API on `listener` until `stop`, then gives running requests `frontend.shutdown_drain` to finish. The
-/// health service reports `serving` once the bootstrap namespaces are usable.
+/// Serves gRPC on `listener` and the HTTP API on `http_listener` until `stop`, then gives running requests
+/// `frontend.shutdown_drain` to finish. The health service reports `serving` once the bootstrap namespaces are usable.
 pub async fn serve(
     parts: ApiParts,
     listener: Listener,
+    http_listener: Option<Listener>,
     serving: watch::Receiver<bool>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let (healthy, seen) = watch::channel(false);
     let frontend = Arc::new(Frontend::new(parts.clone()));
     let routes = routes(&parts, frontend.clone(), seen)?;
-    let routed = tower::service_fn(move |request| memory::route(routes.clone(), frontend.clone(), request));
-    let interceptor = InterceptorLayer { authorization: Authorization::new(&parts) };
+    let (shared, authorization) = (frontend.clone(), Authorization::new(&parts));
+    let routed = tower::service_fn(move |request| memory::route(routes.clone(), shared.clone(), request));
+    let interceptor = InterceptorLayer { authorization: authorization.clone() };
     let service = MetricsLayer::default().layer(interceptor.layer(routed));
+    let gateway =
+        Gateway { frontend, authorization, grpc: BoxCloneSyncService::new(service.clone()), stop: stop.clone() };
+    let serve_http = OptionFuture::from(http_listener.map(|listener| http::serve(listener, gateway)));
     let server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(parts.memory.windows.stream)
@@ -67,7 +75,7 @@ pub async fn serve(
         tokio::time::sleep(parts.config.frontend.shutdown_drain).await;
     };
     tokio::select! {
-        () = connections::serve(listener, server, service, stop.clone()) => Ok(()),
+        _ = join(connections::serve(listener, server, service, stop.clone()), serve_http) => Ok(()),
         () = update_health(&parts, serving, &healthy) => unreachable!("it never returns"),
         () = drained => {
             tracing::info!("dropping calls that did not finish in time");

@@ -33,15 +33,7 @@ pub struct AllowedAddress {
 
 impl AllowedAddress {
     pub fn matches(&self, host: &str) -> bool {
-        let mut parts = self.pattern.split('*');
-        let first = parts.next().unwrap_or_default();
-        let Some(mut rest) = host.strip_prefix(first) else { return false };
-        let Some(last) = parts.next_back() else { return rest.is_empty() };
-        for part in parts {
-            let Some(at) = rest.find(part) else { return false };
-            rest = &rest[at + part.len()..];
-        }
-        rest.ends_with(last)
+        super::hosts::matches(&self.pattern, host)
     }
 }
 

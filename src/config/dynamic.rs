@@ -42,6 +42,7 @@ pub const KEYS: &[Key] = &[
     key("frontend.visibilityMaxPageSize", Sets("frontend.list_page_max")),
     key("frontend.historyMaxPageSize", Sets("frontend.history_page_max")),
     key("frontend.shutdownDrainDuration", Sets("frontend.shutdown_drain")),
+    key("frontend.httpAllowedHosts", Sets("frontend.http_allowed_hosts")),
     key("matching.longPollExpirationInterval", Sets("frontend.poll_timeout")),
     key("history.longPollExpirationInterval", Sets("frontend.history_poll_timeout")),
     key("limit.blobSize.error", Sets("limits.blob_bytes")),
@@ -271,7 +272,7 @@ mod tests {
             if let Sets(ours) = key.rule {
                 assert!(documented.contains(ours), "{ours}");
                 let value = match ours {
-                    "callbacks.allowed_addresses" => Value::Array(Vec::new()),
+                    "callbacks.allowed_addresses" | "frontend.http_allowed_hosts" => Value::Array(Vec::new()),
                     flag if flag.starts_with("features.") => Value::Bool(true),
                     _ => Value::from(7),
                 };

@@ -24,6 +24,7 @@ pub mod callbacks;
 pub mod document;
 pub mod dynamic;
 pub mod file;
+pub mod hosts;
 pub mod limits;
 mod login;
 pub mod sections;
@@ -105,7 +106,7 @@ setting::section! {
         peer: SocketAddr as "address::listener" = loopback(7234);
         /// Address of the web UI. Absent: not served.
         web: Option<SocketAddr> as "address::optional_listener" = None;
-        /// Address of Temporal's HTTP API, which is not implemented yet: requests get status 501. Absent: not served.
+        /// Address of the [HTTP API](http-api.md), usually port 7243. Absent: not served.
         http: Option<SocketAddr> as "address::optional_listener" = None;
         /// Address of the Prometheus endpoint, `/metrics`. Absent: not served.
         metrics: Option<SocketAddr> as "address::optional_listener" = None;

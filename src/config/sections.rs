@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::duration;
 
 setting::section! {
-    /// Quotas, long poll timeouts and page sizes of the gRPC API.
+    /// Quotas, long poll timeouts and page sizes of the API.
     pub struct Frontend: "frontend." {
         /// Requests per second that this node accepts; 0 is no limit. (Temporal: 2400.)
         requests_per_second: u32 = 0;
@@ -31,7 +31,7 @@ setting::section! {
         poll_timeout: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);
         /// Timeout of a long poll for history events, updates or results.
         history_poll_timeout: Duration as "setting::duration" = Duration::from_secs(20);
-        /// Maximum size of one gRPC request.
+        /// Maximum size of one gRPC request, and of the body of one HTTP request.
         message_bytes_max: usize as "setting::amount" = 4 << 20, min 1024;
         /// Maximum number of rows in one page of a list.
         list_page_max: i32 = 1000, min 1;
@@ -39,6 +39,9 @@ setting::section! {
         history_page_max: i32 = 256, min 1;
         /// Time that running requests get to finish after SIGTERM.
         shutdown_drain: Duration as "setting::duration" = Duration::from_secs(1);
+        /// The only host names under which the [HTTP API](http-api.md#security) answers; `*` matches any text. Empty:
+        /// any name with `auth.required`, otherwise IP addresses and private names.
+        http_allowed_hosts: Vec<String> = Vec::new();
     }
 }
 

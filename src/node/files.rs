@@ -9,6 +9,7 @@ const FILES_MIN: u64 = 1024;
 /// Files kept free for WALs, manifests, locks, outgoing connections and snapshots.
 const OTHER_FILES: u64 = 128;
 const CLIENTS_MAX: u64 = 10_000;
+const HTTP_CLIENTS_MAX: u64 = 4000;
 const PEERS_MAX: u64 = 1024;
 const OPERATORS_MAX: u64 = 128;
 
@@ -18,8 +19,10 @@ pub(super) struct Files {
     /// Table files of all databases together.
     pub(super) tables: u64,
     pub(super) clients: usize,
+    /// Connections to the HTTP API.
+    pub(super) http: usize,
     pub(super) peers: usize,
-    /// Connections per listener for the web UI, metrics and the HTTP API.
+    /// Connections per listener for the web UI and metrics.
     pub(super) operators: usize,
 }
 
@@ -28,7 +31,8 @@ impl Files {
     pub(super) fn claim(callbacks: usize) -> anyhow::Result<Self> {
         let limit = raise_limit();
         let files = Self::share(limit, callbacks as u64)?;
-        tracing::info!(limit, clients = files.clients, peers = files.peers, tables = files.tables, "open files");
+        let Self { clients, http, peers, tables, .. } = files;
+        tracing::info!(limit, clients, http, peers, tables, "open files");
         Ok(files)
     }
 
@@ -44,6 +48,7 @@ impl Files {
         Ok(Self {
             tables: free * 3 / 8,
             clients: connections(free * 3 / 8, CLIENTS_MAX),
+            http: connections(free / 16, HTTP_CLIENTS_MAX),
             peers: connections(free / 8, PEERS_MAX),
             operators: connections(free / 32, OPERATORS_MAX),
         })
@@ -67,7 +72,7 @@ mod tests {
     fn the_shares_fit_into_the_limit() {
         for (limit, callbacks) in [(1024, 0), (1024, 128), (4096, 1000), (20_000, 128), (1 << 20, 128)] {
             let files = Files::share(limit, callbacks).expect("enough");
-            let connections = (files.clients + files.peers + 3 * files.operators) as u64;
+            let connections = (files.clients + files.http + files.peers + 2 * files.operators) as u64;
             assert!(files.tables + connections + callbacks + OTHER_FILES <= limit, "{files:?} of {limit}");
             assert!(files.clients >= 250 && files.peers >= 64 && files.operators >= 16, "{files:?} of {limit}");
         }

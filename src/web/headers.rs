@@ -9,7 +9,6 @@
 //!   same-origin. With logins the check is not needed, because the browser does not send the session cookie to the
 //!   attacker's name.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -20,6 +19,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::frame;
 use super::pages::error;
+use crate::config::hosts::{host_name, is_private_host};
 use crate::config::Web;
 
 const FIXED: [(&str, &str); 5] = [
@@ -29,8 +29,6 @@ const FIXED: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("cache-control", "no-store"),
 ];
-/// Domain suffixes that nobody can register on the Internet, so a DNS rebinding attack cannot use them.
-const PRIVATE_NAMES: [&str; 6] = [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
 #[derive(Clone)]
 pub struct Guard {
@@ -90,15 +88,9 @@ impl Guard {
     }
 
     fn knows(&self, host: &str) -> bool {
-        let name = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            Some((address, _)) => address,
-            None => host.split(':').next().unwrap_or_default(),
-        };
         self.needs_login
-            || name.parse::<IpAddr>().is_ok()
-            || !name.contains('.')
-            || PRIVATE_NAMES.iter().any(|end| name.to_ascii_lowercase().ends_with(end))
-            || self.settings.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+            || is_private_host(host)
+            || self.settings.hosts.iter().any(|known| known.eq_ignore_ascii_case(host_name(host)))
     }
 }
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use axum::extract::connect_info::ConnectInfo;
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -71,17 +70,6 @@ pub fn serve(
     let (is_encrypted, passes_token) = (listener.is_encrypted(), settings.codec_pass_access_token);
     let login = Login { services: Arc::new(services), provider, is_encrypted, passes_token };
     run(listener, router(login, Arc::new(settings)), stop);
-}
-
-/// Listens on the port of Temporal's HTTP API, which is not implemented, and responds to every request with
-/// Unimplemented.
-pub fn serve_http_placeholder(listener: Listener, stop: CancellationToken) {
-    let app = Router::new().fallback(async || {
-        // JSON form of google.rpc.Status; 12 is UNIMPLEMENTED.
-        let body = r#"{"code":12,"message":"Everstep does not serve Temporal's HTTP API yet; use gRPC","details":[]}"#;
-        (StatusCode::NOT_IMPLEMENTED, [("content-type", "application/json")], body)
-    });
-    run(listener, app, stop);
 }
 
 fn run(listener: Listener, app: Router, stop: CancellationToken) {

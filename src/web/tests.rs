@@ -5,6 +5,7 @@ mod guards;
 use std::collections::BTreeMap;
 
 use axum::body::{to_bytes, Body};
+use axum::http::StatusCode;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{NodeStatus, ShardReplica, ShardStatus};
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};

@@ -7,6 +7,7 @@ mod compression;
 mod deep_failures;
 mod health;
 mod history;
+mod http;
 mod limits;
 mod lists;
 mod namespaces;

@@ -2,7 +2,7 @@
 
 use crate::apply;
 use crate::parsers::{
-    auth, backup, callbacks, config, peers, proto, queries, requests, schedules, storage, tables, times, web,
+    auth, backup, callbacks, config, http_api, peers, proto, queries, requests, schedules, storage, tables, times, web,
 };
 
 #[derive(Clone, Copy)]
@@ -53,6 +53,8 @@ targets! {
     callback_answer: callbacks::answer, 500;
     token: requests::token, 200;
     request_headers: requests::headers, 1000;
+    http_request: http_api::request, 1000;
+    http_json: http_api::json, 300;
     credentials: auth::credentials, 1000;
     config_file: config::file, 300;
     config_value: config::value, 300;

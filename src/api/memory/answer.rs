@@ -20,6 +20,14 @@ impl Memory {
         }
         response
     }
+
+    /// Charges a large response body of the HTTP API to the response pool, until its bytes are dropped.
+    pub(in crate::api) fn count_bytes(&self, data: Bytes) -> Bytes {
+        match data.len() {
+            bytes if bytes < LARGE_BYTES => data,
+            bytes => Bytes::from_owner(Counted { data, _reservation: Arc::new(self.answers.charge(bytes)) }),
+        }
+    }
 }
 
 /// Ties a response's memory reservation to its body bytes, which HTTP/2 buffers until the client's flow-control window

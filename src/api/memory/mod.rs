@@ -7,9 +7,10 @@
 //!
 //! A waiting request is not read from its connection, so HTTP/2 flow control leaves most of its bytes with the client
 //! (`request`). A response's size is often known only after it has been built; if the pool is full then, a read-only
-//! RPC drops the response and runs again later (`repeat`).
+//! RPC drops the response and runs again later (`repeat`). The HTTP API's bodies use the same pools (`http_body`).
 
 mod answer;
+mod http_body;
 mod pool;
 mod repeat;
 mod request;
@@ -21,7 +22,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{timeout_at, Instant};
 
 pub(super) use self::answer::hold_until_sent;
-use self::pool::{Pool, Reservation};
+pub(super) use self::http_body::Reserved;
+use self::pool::Pool;
+pub(super) use self::pool::Reservation;
 use self::repeat::HasRoom;
 pub(super) use self::repeat::Repeat;
 pub(super) use self::route::route;

@@ -17,7 +17,7 @@ use crate::api::compression::PREFIX_BYTES;
 use crate::api::errors::ApiError;
 
 /// Time limit for a large request to get its memory reservation and arrive in full.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Memory {
     /// Buffers a request's message, reserving memory first if it is large. Returns the body to hand to tonic, and the
@@ -29,8 +29,7 @@ impl Memory {
         body: Body,
         bytes_max: usize,
     ) -> Result<(Body, Option<Reservation>), Status> {
-        let pool =
-            if method.starts_with("Respond") || method.starts_with("Record") { &self.workers } else { &self.clients };
+        let pool = self.pool_of(method);
         let mut message = Incoming { body, received: Bytes::new() };
         message.read(PREFIX_BYTES).await?;
         let Some((is_compressed, length)) = message.prefix().filter(|(_, length)| *length <= bytes_max) else {
@@ -58,7 +57,19 @@ impl Memory {
         Ok((message.into_body(), reservation))
     }
 
-    async fn wait(&self, pool: &Arc<Pool>, bytes: usize, deadline: Instant) -> Result<Reservation, ApiError> {
+    pub(super) fn pool_of(&self, method: &str) -> &Arc<Pool> {
+        match method.starts_with("Respond") || method.starts_with("Record") {
+            true => &self.workers,
+            false => &self.clients,
+        }
+    }
+
+    pub(super) async fn wait(
+        &self,
+        pool: &Arc<Pool>,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Reservation, ApiError> {
         let _place = self.waiting.try_acquire().map_err(|_| refused())?;
         reserve(pool, bytes, deadline).await
     }

@@ -10,6 +10,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
+use super::Reserved;
 use crate::api::frontend::Frontend;
 use crate::api::interceptor::method_of;
 
@@ -19,7 +20,7 @@ pub(in crate::api) fn route(
     frontend: Arc<Frontend>,
     request: Request<Body>,
 ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-    if !is_of_workflow_service(request.uri().path()) {
+    if !is_of_workflow_service(request.uri().path()) || request.extensions().get::<Reserved>().is_some() {
         return routes.oneshot(request).boxed();
     }
     let answer = async move {

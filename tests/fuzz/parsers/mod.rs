@@ -4,6 +4,7 @@ pub mod auth;
 pub mod backup;
 pub mod callbacks;
 pub mod config;
+pub mod http_api;
 pub mod peers;
 pub mod proto;
 pub mod queries;
