@@ -1,6 +1,6 @@
 # Three nodes with Prometheus and Grafana, for a test on one machine: docker compose up
 # Load the image first: docker load --input everstep-0.3.0-image.tar
-# API: localhost:7233 to 7235, pages: localhost:8233, Grafana: localhost:3000
+# API: localhost:7233 to 7235, HTTP API: localhost:7243, pages: localhost:8233, Grafana: localhost:3000
 
 x-node: &node
   image: everstep:0.3.0
@@ -13,7 +13,7 @@ services:
     command: [server, --config, /config]
     configs: [{ source: node-1, target: /config }]
     volumes: [node-1:/var/lib/everstep]
-    ports: ["127.0.0.1:7233:7233", "127.0.0.1:8233:8233"]
+    ports: ["127.0.0.1:7233:7233", "127.0.0.1:7243:7243", "127.0.0.1:8233:8233"]
   everstep-2:
     <<: *node
     command: [server, --config, /config]
@@ -54,6 +54,7 @@ configs:
       [listen]
       api = "0.0.0.0:7233"
       peer = "0.0.0.0:7234"
+      http = "0.0.0.0:7243"
       web = "0.0.0.0:8233"
       metrics = "0.0.0.0:9233"
   node-2:
@@ -69,6 +70,7 @@ configs:
       [listen]
       api = "0.0.0.0:7233"
       peer = "0.0.0.0:7234"
+      http = "0.0.0.0:7243"
       web = "0.0.0.0:8233"
       metrics = "0.0.0.0:9233"
   node-3:
@@ -84,5 +86,6 @@ configs:
       [listen]
       api = "0.0.0.0:7233"
       peer = "0.0.0.0:7234"
+      http = "0.0.0.0:7243"
       web = "0.0.0.0:8233"
       metrics = "0.0.0.0:9233"

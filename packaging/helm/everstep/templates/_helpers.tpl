@@ -22,6 +22,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 [listen]
 api = "{{ $listen }}:7233"
 peer = "{{ $listen }}:7234"
+http = "{{ $listen }}:7243"
 web = "{{ $listen }}:8233"
 metrics = "{{ $listen }}:9233"
 {{- if .Values.tls.secret }}

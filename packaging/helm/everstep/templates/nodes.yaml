@@ -61,6 +61,7 @@ spec:
           ports:
             - { name: api, containerPort: 7233 }
             - { name: peer, containerPort: 7234 }
+            - { name: http, containerPort: 7243 }
             - { name: web, containerPort: 8233 }
             - { name: metrics, containerPort: 9233 }
             - { name: probe, containerPort: 9234 }

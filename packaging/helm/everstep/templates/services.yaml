@@ -8,6 +8,7 @@ spec:
   selector: {{- include "everstep.labels" . | nindent 4 }}
   ports:
     - { name: grpc, port: 7233, targetPort: api }
+    - { name: http, port: 7243, targetPort: http }
     - { name: web, port: 8233, targetPort: web }
 ---
 # Names of the nodes. They reach each other before they are ready, and while they wait to stop.
