@@ -1,4 +1,4 @@
-"""Follows the pages for newcomers with the binary in argv[1]: the README, getting started, and the overviews."""
+"""Follows the pages for newcomers with the binary in argv[1]: README, getting started, overviews, HTTP API."""
 
 import dataclasses
 import pathlib
@@ -138,10 +138,24 @@ def follow_overviews(desk, pages):
     server.press_ctrl_c()
 
 
+def follow_http_api(desk, page):
+    """Its commands share a variable, so they run in one shell."""
+    heading = "A workflow with curl"
+    (worker,), (commands,) = page.find(heading, "python"), page.find(heading, "sh")
+    (desk.folder / "cart.py").write_text(worker.text)
+    page.take(heading)
+    server = desk.start_server("everstep dev --nodes 3")
+    running = desk.start(f"exec {sys.executable} cart.py")
+    page.expect(heading, desk.run(commands.text))
+    running.process.terminate()
+    server.press_ctrl_c()
+
+
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
     readme, guide = Page("README.md"), Page("docs/getting-started.md")
     overviews = [Page(f"docs/{name}.md") for name in OVERVIEWS]
+    http_api = Page("docs/http-api.md")
     compare_code(readme, guide)
     with Desk(binary) as desk, Desk(binary) as other_desk:
         # They download and compile in the background, while the README is followed.
@@ -149,7 +163,8 @@ def main():
         follow_readme(other_desk, readme)
         follow_guide(desk, guide, programs)
         follow_overviews(desk, overviews)
-    pages = [readme, guide, *overviews]
+        follow_http_api(desk, http_api)
+    pages = [readme, guide, *overviews, http_api]
     not_run = [(page.path, command) for page in pages for command in page.commands() if command not in page.taken]
     for path, command in not_run:
         print(f"FAIL: nothing runs `{command}` of {path}")
