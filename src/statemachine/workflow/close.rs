@@ -128,7 +128,35 @@ pub fn terminate_by_server(ctx: &mut Context<'_, '_>, run: &mut Run, reason: &st
 pub fn enforce_buffer_limits(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if run.task_started() && buffer::is_over_limit(ctx, run) {
         task::fail(ctx, run, Cause::ForceCloseCommand, None, SERVER_IDENTITY, "")?;
+        if ctx.has(Rule::BufferOverflowKeepsAttempt) {
+            // The next task has new events, so it is no retry and gets no longer timeout.
+            run.row.task_attempt = 1;
+        }
         task::schedule_written(ctx, run)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{script, Harness};
+    use crate::time::SECOND;
+    use crate::Format;
+
+    /// Returns the attempt and the timeout of the workflow task after five tasks that too many signals have ended.
+    fn task_after_bursts(format: Format) -> (i32, i64) {
+        let mut harness = Harness::default();
+        harness.format = format;
+        harness.limits = Some(crate::limits::Limits { buffered_events: 2, ..Default::default() });
+        let lines = format!("start task-timeout=10s\n{}", "poll-workflow\nsignal\nsignal\nsignal\n".repeat(5));
+        let mut task = None;
+        script::run_in(harness, &lines, |harness| task = harness.run("w").and_then(|run| run.row.task));
+        task.map(|task| (task.attempt, task.start_to_close)).expect("a task")
+    }
+
+    #[test]
+    fn bursts_of_signals_do_not_raise_the_attempt() {
+        assert_eq!(task_after_bursts(Format::V3), (1, 10 * SECOND));
+        assert_eq!(task_after_bursts(Format::V2).0, 6);
+    }
 }
