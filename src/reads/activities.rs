@@ -25,8 +25,7 @@ pub fn resolve(kv: &dyn Kv, namespace_id: &str, activity_id: &str, run_id: &str)
     found.ok_or_else(|| standalone::missing(activity_id).into())
 }
 
-/// Describes a standalone activity, leaving the long-poll token unset. As on Temporal 1.31, heartbeat details and the
-/// last failure are always included.
+/// Describes a standalone activity, leaving the long-poll token unset.
 pub fn describe(
     kv: &dyn Kv,
     (key, execution): (RunKey, Execution),
@@ -36,11 +35,15 @@ pub fn describe(
     let activity = activity.ok_or_else(|| Fault::corrupt("standalone activity", "it has no activity row"))?;
     let definition = tables::definition(kv, key)?;
     let input = definition.scheduled.as_ref().and_then(|scheduled| scheduled.input.clone());
+    let outcome = execution.outcome.clone().filter(|_| request.include_outcome);
+    let mut info = info(execution, activity, definition);
+    info.heartbeat_details.take_if(|_| !request.include_heartbeat_details);
+    info.last_failure.take_if(|_| !request.include_last_failure);
     Ok(DescribeActivityExecutionResponse {
-        run_id: execution.run_id.clone(),
+        run_id: info.run_id.clone(),
         input: input.filter(|_| request.include_input),
-        outcome: execution.outcome.clone().filter(|_| request.include_outcome),
-        info: Some(info(execution, activity, definition)),
+        outcome,
+        info: Some(info),
         ..Default::default()
     })
 }
@@ -51,7 +54,9 @@ fn info(execution: Execution, activity: Activity, definition: Definition) -> Act
     let run_state = if closed { PendingActivityState::Unspecified } else { activity_state(&activity) };
     let attempt_failure = failure_of_last_attempt(&execution).cloned();
     let attempt_ended = attempt_failure.is_some() || status == Status::Completed;
-    let retry = Retry::of(&activity).filter(|_| attempt_failure.is_none());
+    // The end of the start delay or the backoff for which the next attempt is waiting.
+    let due = Some(activity.retry_due).filter(|due| *due != 0 && !closed);
+    let backoff = due.filter(|_| activity.attempt > 1).map(|due| due - activity.last_attempt_complete_time.min(due));
     let scheduled = definition.scheduled.unwrap_or_default();
     let expires = activity.scheduled_time.saturating_add(activity.schedule_to_close);
     ActivityExecutionInfo {
@@ -70,12 +75,14 @@ fn info(execution: Execution, activity: Activity, definition: Definition) -> Act
         expiration_time: (activity.schedule_to_close != 0).then(|| timestamp(expires)),
         close_time: timestamp_if_set(execution.close_time),
         last_worker_identity: last_worker(&activity).to_owned(),
-        current_retry_interval: retry.as_ref().and_then(|retry| duration_if_set(retry.interval)),
+        current_retry_interval: backoff.and_then(duration_if_set),
         last_attempt_complete_time: timestamp_if_set(match attempt_ended {
             true => execution.close_time,
             false => activity.last_attempt_complete_time,
         }),
-        next_attempt_schedule_time: retry.map(|retry| timestamp(retry.at)),
+        next_attempt_schedule_time: due.map(timestamp),
+        total_heartbeat_count: activity.heartbeats,
+        eager_execution_accepted: execution.started_eagerly,
         state_transition_count: execution.writes,
         state_size_bytes: size as i64,
         search_attributes: Some(definition.search_attributes.unwrap_or_default()),
@@ -84,8 +91,7 @@ fn info(execution: Execution, activity: Activity, definition: Definition) -> Act
         canceled_reason: execution.cancel.map(|request| request.reason).unwrap_or_default(),
         links: definition.links,
         start_delay: duration_if_set(execution.start_delay),
-        execution_time: (execution.start_delay != 0)
-            .then(|| timestamp(execution.schedule_time.saturating_add(execution.start_delay))),
+        execution_time: Some(timestamp(execution.schedule_time.saturating_add(execution.start_delay))),
         activity_id: execution.activity_id,
         run_id: execution.run_id,
         task_queue: activity.task_queue,
@@ -110,22 +116,6 @@ fn failure_of_last_attempt(execution: &Execution) -> Option<&Failure> {
     ended.then_some(failure)
 }
 
-/// The wait before the current attempt. As on Temporal 1.31, it stays visible while the attempt runs.
-struct Retry {
-    at: i64,
-    /// The retry interval, or 0 if the wait is a start delay rather than a retry.
-    interval: i64,
-}
-
-impl Retry {
-    fn of(activity: &Activity) -> Option<Self> {
-        let at = activity.attempt_scheduled_time;
-        let is_retry = activity.attempt > 1 && activity.last_attempt_complete_time != 0 && activity.pause.is_none();
-        let interval = if is_retry { (at - activity.last_attempt_complete_time).max(0) } else { 0 };
-        (is_retry || activity.retry_due != 0).then_some(Self { at, interval })
-    }
-}
-
 /// Returns the outcome of a closed execution.
 pub fn outcome(execution: &Execution) -> Option<ActivityExecutionOutcome> {
     execution.outcome.clone()
@@ -141,7 +131,7 @@ pub fn listed(entry: WorkflowExecutionInfo) -> ActivityExecutionListInfo {
         schedule_time: entry.start_time,
         close_time: entry.close_time,
         status: activity_status(entry.status()) as i32,
-        execution_time: entry.execution_time.filter(|time| Some(*time) != entry.start_time),
+        execution_time: entry.execution_time,
         search_attributes: entry.search_attributes,
         task_queue: entry.task_queue,
         state_transition_count: entry.state_transition_count,

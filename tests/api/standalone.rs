@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use proto::temporal::api::activity::v1::{activity_execution_outcome::Value, ActivityExecutionInfo};
 use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
-use proto::temporal::api::common::v1::{ActivityType, Callback, WorkflowExecution};
-use proto::temporal::api::enums::v1::{ActivityExecutionStatus, CommandType, PendingActivityState};
+use proto::temporal::api::common::v1::{
+    link, ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution,
+};
+use proto::temporal::api::enums::v1::{ActivityExecutionStatus, CommandType, PendingActivityState, RetryState};
+use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflowservice::v1 as service;
 use tonic::Code;
 
@@ -26,13 +29,17 @@ fn seconds(seconds: i64) -> prost_types::Duration {
     prost_types::Duration { seconds, nanos: 0 }
 }
 
-async fn describe(client: &mut Client, activity_id: &str) -> ActivityExecutionInfo {
-    let request = service::DescribeActivityExecutionRequest {
+fn describe_request(activity_id: &str) -> service::DescribeActivityExecutionRequest {
+    service::DescribeActivityExecutionRequest {
         namespace: "default".into(),
         activity_id: activity_id.into(),
         ..Default::default()
-    };
-    client.describe_activity_execution(request).await.expect("it exists").into_inner().info.expect("always sent")
+    }
+}
+
+async fn describe(client: &mut Client, activity_id: &str) -> ActivityExecutionInfo {
+    let described = client.describe_activity_execution(describe_request(activity_id)).await;
+    described.expect("it exists").into_inner().info.expect("always sent")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,5 +147,75 @@ async fn a_start_with_a_negative_delay_or_with_callbacks_is_refused() {
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(why), "{}", refused.message());
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_description_follows_an_eager_activity_through_a_retry_to_its_failure() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    let policy = RetryPolicy { initial_interval: Some(seconds(2)), maximum_attempts: 2, ..Default::default() };
+    let request = service::StartActivityExecutionRequest {
+        request_eager_execution: true,
+        retry_policy: Some(policy),
+        ..start_request("a")
+    };
+    let started = client.start_activity_execution(request).await.expect("it starts").into_inner();
+    let link = link::Activity { namespace: "default".into(), activity_id: "a".into(), run_id: started.run_id };
+    assert_eq!(started.link.and_then(|link| link.variant), Some(link::Variant::Activity(link)));
+    let task_token = started.eager_activity_task.expect("the first attempt").task_token;
+    let beat = service::RecordActivityTaskHeartbeatRequest { task_token, ..Default::default() };
+    client.record_activity_task_heartbeat(beat).await.expect("the attempt is running");
+
+    let checkpoint = Some(Payloads { payloads: vec![Payload { data: "half".into(), ..Default::default() }] });
+    let fail = |identity: &str| service::RespondActivityTaskFailedByIdRequest {
+        namespace: "default".into(),
+        activity_id: "a".into(),
+        identity: identity.into(),
+        failure: Some(Failure { message: identity.into(), ..Default::default() }),
+        last_heartbeat_details: checkpoint.clone(),
+        ..Default::default()
+    };
+    client.respond_activity_task_failed_by_id(fail("one")).await.expect("it fails");
+    let info = describe(&mut client, "a").await;
+    assert!(info.eager_execution_accepted && info.next_attempt_schedule_time.is_some(), "{info:?}");
+    assert_eq!((info.total_heartbeat_count, info.current_retry_interval), (2, Some(seconds(2))));
+    assert_eq!((info.heartbeat_details, info.last_failure, info.execution_time), (None, None, info.schedule_time));
+
+    let (namespace, task_queue) = ("default".into(), queue("payments"));
+    let poll = service::PollActivityTaskQueueRequest { namespace, task_queue, ..Default::default() };
+    let retry = client.poll_activity_task_queue(poll).await.expect("the retry").into_inner();
+    assert_eq!((retry.attempt, &retry.heartbeat_details), (2, &checkpoint));
+    let info = describe(&mut client, "a").await;
+    assert_eq!((info.next_attempt_schedule_time, info.current_retry_interval), (None, None));
+
+    client.respond_activity_task_failed_by_id(fail("two")).await.expect("it fails");
+    let everything = service::DescribeActivityExecutionRequest {
+        include_outcome: true,
+        include_heartbeat_details: true,
+        include_last_failure: true,
+        ..describe_request("a")
+    };
+    let described = client.describe_activity_execution(everything).await.expect("it exists").into_inner();
+    assert_eq!(described.outcome.expect("it has closed").retry_state(), RetryState::MaximumAttemptsReached);
+    let info = described.info.expect("always sent");
+    assert_eq!((info.last_worker_identity.as_str(), &info.heartbeat_details), ("two", &checkpoint));
+    assert_eq!(info.last_failure.expect("asked for").message, "two");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_long_poll_token_of_another_activity_is_refused() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    client.start_activity_execution(start_request("a")).await.expect("it starts");
+    let run_id = client.start_activity_execution(start_request("b")).await.expect("it starts").into_inner().run_id;
+    let described = client.describe_activity_execution(describe_request("a")).await.expect("it exists");
+    let long_poll_token = described.into_inner().long_poll_token;
+    let request = service::DescribeActivityExecutionRequest { run_id, long_poll_token, ..describe_request("b") };
+    let refused = client.describe_activity_execution(request).await.expect_err("refused");
+    assert_eq!(refused.message(), "long poll token does not match execution");
     node.shutdown().await;
 }

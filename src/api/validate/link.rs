@@ -1,4 +1,4 @@
-//! Validates the links (to workflow events or batch jobs) that a client attaches to a request.
+//! Validates the links (to workflow events, batch jobs, activities or Nexus operations) that a client attaches to a request.
 
 use prost::Message;
 use proto::temporal::api::common::v1::link::workflow_event::Reference;
@@ -28,20 +28,29 @@ fn one(link: &Link, bytes_max: usize) -> Checked {
             Err(refuse("batch job link must not have an empty job ID"))
         }
         Some(Variant::BatchJob(_)) => Ok(()),
-        // Temporal 1.31 accepts no other kinds of link.
-        Some(Variant::Activity(_) | Variant::NexusOperation(_) | Variant::Workflow(_) | Variant::Callback(_))
-        | None => Err(refuse("unsupported link variant")),
+        Some(Variant::Activity(to)) => {
+            filled("activity", [("namespace", &to.namespace), ("activity ID", &to.activity_id), ("run ID", &to.run_id)])
+        }
+        Some(Variant::NexusOperation(to)) => filled(
+            "nexus operation",
+            [("namespace", &to.namespace), ("operation ID", &to.operation_id), ("run ID", &to.run_id)],
+        ),
+        // Temporal 1.32 accepts no other kinds of link.
+        Some(Variant::Workflow(_) | Variant::Callback(_)) | None => Err(refuse("unsupported link variant")),
+    }
+}
+
+/// Refuses a link in which one of these fields is empty.
+fn filled(kind: &str, fields: [(&str, &String); 3]) -> Checked {
+    match fields.iter().find(|(_, value)| value.is_empty()) {
+        Some((field, _)) => Err(refuse(format!("{kind} link must not have an empty {field} field"))),
+        None => Ok(()),
     }
 }
 
 fn workflow_event(event: &WorkflowEvent) -> Checked {
-    for (field, value) in
-        [("namespace", &event.namespace), ("workflow ID", &event.workflow_id), ("run ID", &event.run_id)]
-    {
-        if value.is_empty() {
-            return Err(refuse(format!("workflow event link must not have an empty {field} field")));
-        }
-    }
+    let fields = [("namespace", &event.namespace), ("workflow ID", &event.workflow_id), ("run ID", &event.run_id)];
+    filled("workflow event", fields)?;
     match event.reference {
         Some(Reference::EventRef(event)) if event.event_type == 0 && event.event_id != 0 => {
             Err(refuse("workflow event link ref cannot have an unspecified event type and a non-zero event ID"))
@@ -52,7 +61,7 @@ fn workflow_event(event: &WorkflowEvent) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use proto::temporal::api::common::v1::link::{workflow_event::EventReference, BatchJob};
+    use proto::temporal::api::common::v1::link::{workflow_event::EventReference, Activity, BatchJob};
 
     use super::*;
 
@@ -60,6 +69,16 @@ mod tests {
         let (namespace, run_id) = ("ns".into(), "run".into());
         let event = WorkflowEvent { namespace, workflow_id: workflow_id.into(), run_id, reference };
         Link { variant: Some(Variant::WorkflowEvent(event)) }
+    }
+
+    #[test]
+    fn a_link_to_an_activity_needs_all_its_ids() {
+        let to = |run_id: &str| {
+            let activity = Activity { namespace: "ns".into(), activity_id: "a".into(), run_id: run_id.into() };
+            links(&[Link { variant: Some(Variant::Activity(activity)) }], &Limits::default())
+        };
+        assert!(to("run").is_ok());
+        assert_eq!(to("").expect_err("no run").message(), "activity link must not have an empty run ID field");
     }
 
     #[test]

@@ -124,9 +124,9 @@ pub async fn failed_by_id(
     let task = named(frontend, &namespace, &message.workflow_id, &message.run_id, &message.activity_id)?;
     validate::length("Identity", &message.identity)?;
     let deadline = call.until(CALL_TIMEOUT);
-    // Temporal ignores `last_heartbeat_details` when an activity is failed by id.
-    let service::RespondActivityTaskFailedByIdRequest { failure, identity, .. } = call.message;
-    let op = FailActivity { task: Some(task), failure, identity, ..Default::default() };
+    let service::RespondActivityTaskFailedByIdRequest { failure, identity, last_heartbeat_details, .. } = call.message;
+    let has_last_heartbeat_details = last_heartbeat_details.is_some();
+    let op = FailActivity { task: Some(task), failure, identity, has_last_heartbeat_details, last_heartbeat_details };
     Ok(service::RespondActivityTaskFailedByIdResponse { failures: fail(frontend, op, deadline).await? })
 }
 

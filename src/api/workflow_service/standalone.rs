@@ -9,18 +9,20 @@ use proto::everstep::standalone::v1::{
     answer as answered, op, Answer, Delete, Op, Pause, RequestCancel, Reset, Start, Started, Terminate, Unpause,
     UpdateOptions,
 };
-use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::activity::v1::ActivityExecutionInfo;
+use proto::temporal::api::common::v1::{link, Link, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1 as service;
 use sha2::{Digest, Sha256};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, NamespaceMetadata};
+use statemachine::standalone::options::{check_mask, has_path};
 use statemachine::standalone::start::scheduled;
 use statemachine::tables::{self, List};
 use statemachine::{Reject, Rule};
 use tokio::time::{timeout_at, Instant};
 
-use super::activity_control;
 use super::visibility::{open_token, seal_token, search_shards};
+use super::{activity_control, assemble};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
@@ -42,6 +44,18 @@ const TIME_BUFFER: Duration = Duration::from_secs(1);
 struct Seen {
     #[prost(bytes = "bytes", tag = "1")]
     state: Bytes,
+    /// The described run; empty in a token from an older node.
+    #[prost(string, tag = "2")]
+    run_id: String,
+}
+
+impl Seen {
+    /// Hashes a description without the parts that are sent only on request. Those never change on their own.
+    fn of(info: &ActivityExecutionInfo) -> Self {
+        let always_sent = ActivityExecutionInfo { heartbeat_details: None, last_failure: None, ..info.clone() };
+        let state = Bytes::copy_from_slice(&Sha256::digest(always_sent.encode_to_vec()));
+        Self { state, run_id: always_sent.run_id }
+    }
 }
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for standalone activities.
@@ -74,14 +88,22 @@ pub async fn start(
     check_start(&mut call.message, &frontend.config.limits, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
     let activity_id = call.message.activity_id.clone();
-    let start = Start { namespace: Some(metadata), request: Some(call.message) };
-    match propose(frontend, &namespace, &activity_id, op::Kind::Start(start), deadline).await? {
-        answer::Kind::Standalone(Answer { kind: Some(answered::Kind::Started(started)) }) => {
-            let Started { run_id, started } = started;
-            Ok(service::StartActivityExecutionResponse { run_id, started, ..Default::default() })
-        }
-        _ => Err(ApiError::Internal("unexpected answer to the start of an activity")),
-    }
+    let mut link = link::Activity { namespace: metadata.name.clone(), activity_id, run_id: String::new() };
+    let start = op::Kind::Start(Start { namespace: Some(metadata), request: Some(call.message) });
+    let (run_id, started, eager_activity_task) =
+        match propose(frontend, &namespace, &link.activity_id, start, deadline).await? {
+            answer::Kind::Standalone(Answer { kind: Some(answered::Kind::Started(Started { run_id, started })) }) => {
+                (run_id, started, None)
+            }
+            answer::Kind::ActivityTaskStarted(task) => {
+                let task = assemble::activity_task(frontend, task)?;
+                (task.activity_run_id.clone(), true, Some(task))
+            }
+            _ => return Err(ApiError::Internal("unexpected answer to the start of an activity")),
+        };
+    link.run_id.clone_from(&run_id);
+    let link = Some(Link { variant: Some(link::Variant::Activity(link)) });
+    Ok(service::StartActivityExecutionResponse { run_id, started, link, eager_activity_task })
 }
 
 pub fn check_start(
@@ -134,10 +156,13 @@ pub async fn describe(
         let found = reads::activities::resolve(rows, &namespace.id, &request.activity_id, run_id)?;
         let run_id = found.1.run_id.clone();
         let mut response = reads::activities::describe(rows, found, request)?;
-        let state = response.info.as_ref().map(Message::encode_to_vec).unwrap_or_default();
-        let state = Seen { state: Bytes::copy_from_slice(&Sha256::digest(state)) };
+        let state = response.info.as_ref().map(Seen::of).unwrap_or_default();
+        if seen.as_ref().is_some_and(|seen| !seen.run_id.is_empty() && seen.run_id != run_id) {
+            return Err(Reject::invalid_argument("long poll token does not match execution").into());
+        }
         response.long_poll_token = frontend.tokens()?.seal(TokenKind::ActivityState, &namespace.id, &state);
-        Ok(if seen.as_ref() == Some(&state) { Step::Wait { run_id } } else { Step::Done(response) })
+        let is_unchanged = seen.as_ref().is_some_and(|seen| seen.state == state.state);
+        Ok(if is_unchanged { Step::Wait { run_id } } else { Step::Done(response) })
     });
     Ok(described.await?.unwrap_or_default())
 }
@@ -426,6 +451,7 @@ pub async fn update_options(
     frontend: &Frontend,
     mut call: Call<service::UpdateActivityExecutionOptionsRequest>,
 ) -> Result<service::UpdateActivityExecutionOptionsResponse, ApiError> {
+    check_new_options(&call.message)?;
     if !call.message.workflow_id.is_empty() {
         let call = convert(call, |request| service::UpdateActivityOptionsRequest {
             namespace: request.namespace,
@@ -456,6 +482,20 @@ pub async fn update_options(
         }
         _ => Err(ApiError::Internal("unexpected answer to a change of an activity's options")),
     }
+}
+
+/// Validates the mask and the task queue of a change of options, for both kinds of activity.
+fn check_new_options(request: &service::UpdateActivityExecutionOptionsRequest) -> Result<(), Reject> {
+    let (Some(options), Some(mask), false) =
+        (&request.activity_options, &request.update_mask, request.restore_original)
+    else {
+        return Ok(());
+    };
+    check_mask(mask)?;
+    if has_path(mask, "task_queue.name") {
+        validate::start_task_queue(&mut options.task_queue.clone())?;
+    }
+    Ok(())
 }
 
 fn check_command(activity_id: &str, run_id: &str, identity: &str, request_id: &mut String) -> Result<(), Reject> {

@@ -15,10 +15,12 @@ use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::time::nanos_or_zero;
 use crate::workflow::{pause_info, Run};
-use crate::{tables, Context, Fault, Reject};
+use crate::{tables, Context, Fault, Reject, Rule};
 
 pub use update_options::decide as update_options;
-pub use update_options::{answered_options, change, change_asked, snake_case};
+pub use update_options::{
+    answered_options, change, change_asked, merge as merge_options, restore as restore_options, snake_case,
+};
 
 /// The activities of a run that an operation applies to.
 #[derive(Debug, Clone, Copy)]
@@ -142,7 +144,7 @@ pub fn reset(ctx: &mut Context<'_, '_>, op: &ResetActivity) -> Decided<answer::K
 
 /// Resets an activity to attempt 1. A waiting activity becomes ready at once. A running first attempt continues, and
 /// learns of the reset in its heartbeat response. The worker of a later attempt gets NotFound, because its task token
-/// has the old attempt number.
+/// has the old attempt number. A pause ends unless the request keeps it.
 pub fn reset_one(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
@@ -155,6 +157,9 @@ pub fn reset_one(
     activity.reset_heartbeats |= request.reset_heartbeat;
     if request.restore_original_options {
         update_options::restore(&mut activity);
+    }
+    if !request.keep_paused && ctx.has(Rule::ActivityCommandsOfTemporal132) {
+        activity.pause = None;
     }
     let stays_paused = activity.pause.is_some() && request.keep_paused;
     if is_started(&activity) || stays_paused {
@@ -187,7 +192,7 @@ fn each(
 }
 
 /// Returns the current time plus a random delay up to `jitter`.
-fn jittered(ctx: &mut Context<'_, '_>, jitter: Option<&Duration>) -> i64 {
+pub fn jittered(ctx: &mut Context<'_, '_>, jitter: Option<&Duration>) -> i64 {
     let bound = u64::try_from(nanos_or_zero(jitter)).unwrap_or_default();
     ctx.now.saturating_add(ctx.jitter(bound) as i64)
 }

@@ -15,7 +15,7 @@ use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::workflow::Run;
-use crate::{retry_policy, Context, Effect};
+use crate::{retry_policy, Context, Effect, Rule};
 
 /// What happens at an activity's next due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,10 +24,27 @@ enum Due {
     Timeout(TimeoutType),
 }
 
+/// What a pause does to an activity's timeouts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pause {
+    StopsTimeouts,
+    /// Schedule-to-close and the timeouts of a running attempt go on.
+    OnlyHoldsBack,
+}
+
+impl Pause {
+    fn of(ctx: &Context<'_, '_>, owner: &impl Owner) -> Self {
+        match owner.metadata().is_standalone_with(ctx, Rule::ActivityCommandsOfTemporal132) {
+            true => Self::OnlyHoldsBack,
+            false => Self::StopsTimeouts,
+        }
+    }
+}
+
 /// Stores the deadline row of the earliest due time, if any. The caller stores the activity's row.
 pub fn arm(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
     debug_assert_eq!(activity.deadline, 0, "an activity has one deadline row");
-    let Some((at, _)) = next(activity) else { return };
+    let Some((at, _)) = next(activity, Pause::of(ctx, owner)) else { return };
     let run_deadline = owner.metadata().run_deadline;
     if run_deadline != 0 && at >= run_deadline {
         return;
@@ -61,13 +78,13 @@ fn key(owner: &impl Owner, activity: &Activity) -> DeadlineKey {
     }
 }
 
-/// Returns an activity's earliest due time. A paused activity has none, because all its timeouts stop.
+/// Returns an activity's earliest due time.
 ///
 /// Ties go to the timeout that workflows see on Temporal. For a waiting activity that is schedule-to-start. For a
 /// started activity it is schedule-to-close, because on Temporal an attempt never starts in the instant it is
 /// scheduled.
-fn next(activity: &Activity) -> Option<(i64, Due)> {
-    if activity.pause.is_some() {
+fn next(activity: &Activity, pause: Pause) -> Option<(i64, Due)> {
+    if activity.pause.is_some() && pause == Pause::StopsTimeouts {
         return None;
     }
     let after =
@@ -83,6 +100,8 @@ fn next(activity: &Activity) -> Option<(i64, Due)> {
             after(activity.started_time, activity.start_to_close, TimeoutType::StartToClose),
             after(alive, activity.heartbeat, TimeoutType::Heartbeat),
         ]
+    } else if activity.pause.is_some() {
+        [closes, None, None]
     } else if activity.retry_due != 0 {
         [Some((activity.retry_due, Due::Retry)), closes, None]
     } else {
@@ -123,7 +142,7 @@ pub fn fire_retry(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
 /// Handles an activity's fired deadline: times the attempt out or ends the retry backoff. If heartbeats have postponed
 /// the due time, stores a new deadline instead.
 pub fn fire(ctx: &mut Context<'_, '_>, mut owner: impl Owner, mut activity: Activity) -> Decided<()> {
-    match next(&activity) {
+    match next(&activity, Pause::of(ctx, &owner)) {
         Some((at, Due::Timeout(kind))) if at <= ctx.now => return time_out(ctx, owner, activity, kind),
         Some((at, Due::Retry)) if at <= ctx.now => transitions::make_ready(ctx, &mut owner, &mut activity),
         _ => {
@@ -149,7 +168,7 @@ fn time_out(
         if is_standalone {
             activity.last_attempt_complete_time = ctx.now;
         }
-        match transitions::retry(ctx, &mut owner, &mut activity, Some(&failure)) {
+        match owner.retry(ctx, &mut activity, Some(&failure)) {
             Ok(()) => return owner.finish(ctx),
             Err(RetryState::Timeout) => {
                 failure = Failure {
@@ -226,7 +245,7 @@ mod tests {
             (Activity { pause: Some(PauseInfo::default()), ..started }, NEVER),
         ];
         for (activity, expected) in cases {
-            assert_eq!(next(&activity), expected, "{activity:?}");
+            assert_eq!(next(&activity, Pause::StopsTimeouts), expected, "{activity:?}");
         }
     }
 }

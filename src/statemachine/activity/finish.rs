@@ -5,11 +5,11 @@ use proto::temporal::api::failure::v1::Failure;
 
 use super::owner::{End, Owner};
 use super::transitions::{self, is_started};
-use super::{lookup, texts};
+use super::{heartbeat, lookup, texts};
 use crate::op::{answer, CancelActivity, CompleteActivity, Done, FailActivity, FailActivityAnswer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{failure, Context};
+use crate::{failure, Context, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 
@@ -50,6 +50,7 @@ pub fn complete_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &Comple
         activity.request_id.clear();
         activity.identity.clone_from(&op.identity);
     }
+    record_worker(ctx, &owner, &mut activity, &op.identity);
     owner.close(ctx, &activity, End::Completed { result: op.result.clone(), identity: op.identity.clone() })?;
     DONE
 }
@@ -70,8 +71,7 @@ pub fn fail_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &FailActivi
     }
     let mut activity = lookup::started(ctx, &owner, op.task.as_ref())?;
     if op.has_last_heartbeat_details && !details_too_large {
-        activity.heartbeat_details.clone_from(&op.last_heartbeat_details);
-        activity.last_heartbeat_time = ctx.now;
+        heartbeat::record(ctx, &owner, &mut activity, op.last_heartbeat_details.clone());
     }
     activity.last_attempt_complete_time = ctx.now;
     retry_or_close(ctx, owner, activity, failure, &op.identity)?;
@@ -92,8 +92,17 @@ pub fn cancel_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &CancelAc
         return Err(owner.cancel_not_requested());
     }
     transitions::release(ctx, &owner, &mut activity);
+    record_worker(ctx, &owner, &mut activity, &op.identity);
     owner.close(ctx, &activity, End::Canceled { details: op.details.clone(), identity: op.identity.clone() })?;
     DONE
+}
+
+/// Records who has ended a standalone activity's attempt as its last worker. A workflow has that in the closing event.
+fn record_worker(ctx: &Context<'_, '_>, owner: &impl Owner, activity: &mut Activity, identity: &str) {
+    if owner.metadata().is_standalone_with(ctx, Rule::DetailsOfTemporal132) {
+        activity.identity = identity.into();
+        activity.last_worker_identity = identity.into();
+    }
 }
 
 /// Fails the activity without a retry, because a payload from the worker is too large to store.
@@ -114,7 +123,8 @@ fn retry_or_close(
     failure: Option<Failure>,
     identity: &str,
 ) -> Decided<()> {
-    let retry_state = match transitions::retry(ctx, &mut owner, &mut activity, failure.as_ref()) {
+    record_worker(ctx, &owner, &mut activity, identity);
+    let retry_state = match owner.retry(ctx, &mut activity, failure.as_ref()) {
         Ok(()) => return owner.finish(ctx),
         Err(state) => state,
     };

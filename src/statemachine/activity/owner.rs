@@ -1,15 +1,16 @@
-//! The owner of an activity: a workflow's run, or the execution of a standalone activity. Tasks, attempts, retries,
-//! timeouts, heartbeats, pauses and options have the same rules for both. The trait contains what differs.
+//! The owner of an activity: a workflow's run, or the execution of a standalone activity. Tasks, attempts, timeouts
+//! and heartbeats have the same rules for both. The trait contains what differs.
 
 use proto::temporal::api::common::v1::{Payloads, Priority};
 use proto::temporal::api::enums::v1::RetryState;
 use proto::temporal::api::failure::v1::Failure;
 
+use super::transitions;
 use crate::op::TaskRef;
 use crate::reject::{Decided, Stop};
 use crate::state::Activity;
 use crate::tables::RunKey;
-use crate::{Context, Txn};
+use crate::{Context, Rule, Txn};
 
 /// Metadata of an activity's owner, which the activity's tasks and deadlines need.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +33,13 @@ pub struct Metadata<'o> {
     pub run_timeout: i64,
     /// The time at which the owner times out; 0 means never. Activity deadlines at or after this time are not stored.
     pub run_deadline: i64,
+}
+
+impl Metadata<'_> {
+    /// Returns whether the owner is a standalone activity and the rule holds.
+    pub fn is_standalone_with(&self, ctx: &Context<'_, '_>, rule: Rule) -> bool {
+        self.is_standalone && ctx.has(rule)
+    }
 }
 
 /// How an activity closed.
@@ -60,6 +68,16 @@ pub trait Owner: Sized {
 
     /// Returns the error for a worker that reports an activity as canceled although no cancellation was requested.
     fn cancel_not_requested(&self) -> Stop;
+
+    /// Schedules the next attempt after a failure and stores the activity's row, or returns the reason not to retry.
+    fn retry(
+        &mut self,
+        ctx: &mut Context<'_, '_>,
+        activity: &mut Activity,
+        failure: Option<&Failure>,
+    ) -> Result<(), RetryState> {
+        transitions::retry(ctx, self, activity, failure)
+    }
 
     /// Stores the row of an activity.
     fn save(&mut self, txn: &mut Txn<'_>, activity: &Activity);

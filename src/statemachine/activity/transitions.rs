@@ -72,6 +72,7 @@ pub fn undo_start(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &
     activity.request_id.clear();
     activity.identity.clear();
     if activity.pause.is_some() && ctx.has(Rule::ReturnedActivityStaysPaused) {
+        deadlines::arm(ctx, owner, activity);
         return owner.save(ctx.txn, activity);
     }
     make_ready(ctx, owner, activity);
@@ -116,7 +117,7 @@ pub fn retry(
 
 /// Advances the activity's row to the next attempt, which inherits the heartbeat details (golden:
 /// activity.heartbeat_timeout_keeps_details).
-fn next_attempt(owner: &mut impl Owner, activity: &mut Activity, failure: Option<&Failure>) {
+pub fn next_attempt(owner: &mut impl Owner, activity: &mut Activity, failure: Option<&Failure>) {
     activity.attempt += 1;
     activity.stamp = owner.next_stamp();
     activity.started_time = 0;
@@ -127,7 +128,7 @@ fn next_attempt(owner: &mut impl Owner, activity: &mut Activity, failure: Option
 
 /// Clears the reset flag, which applied only to the attempt that has ended. Also clears the heartbeat details if the
 /// reset asked for that.
-fn forget_reset(activity: &mut Activity) {
+pub fn forget_reset(activity: &mut Activity) {
     activity.reset_requested = false;
     if std::mem::take(&mut activity.reset_heartbeats) {
         forget_heartbeats(activity);
@@ -142,10 +143,16 @@ pub fn forget_heartbeats(activity: &mut Activity) {
 /// Reschedules a waiting attempt for the time `at`, on an operator's request, and stores the row. The caller has called
 /// [`release`]. As on Temporal, the activity's last failure is cleared.
 pub fn reschedule(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity, at: i64) {
+    activity.last_failure = None;
+    wait_until(ctx, owner, activity, at);
+}
+
+/// Makes a waiting attempt ready at the time `at`, or at the end of its start delay if that is later, and stores the
+/// row. The caller has called [`release`].
+pub fn wait_until(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity, at: i64) {
     let at = if has_start_delay(owner, activity) { at.max(activity.scheduled_time) } else { at };
     activity.stamp = owner.next_stamp();
     activity.attempt_scheduled_time = at;
-    activity.last_failure = None;
     forget_reset(activity);
     if at <= ctx.now {
         return make_ready(ctx, owner, activity);

@@ -94,7 +94,7 @@ fn next_start(activity: &Activity) -> i64 {
 }
 
 /// Restores the options of the Scheduled event.
-pub(super) fn restore(activity: &mut Activity) {
+pub fn restore(activity: &mut Activity) {
     if let Some(original) = activity.original_options.take() {
         activity.task_queue = original.task_queue;
         activity.schedule_to_close = original.schedule_to_close;
@@ -120,7 +120,12 @@ fn present(activity: &Activity) -> state::ActivityOptions {
 
 /// Copies the fields that the mask names. As on Temporal, unknown paths are ignored and the retry policy is not
 /// validated (golden: activity.options_can_be_updated).
-fn merge(activity: &mut Activity, given: &ActivityOptions, mask: &FieldMask, run_timeout: i64) -> Result<(), String> {
+pub fn merge(
+    activity: &mut Activity,
+    given: &ActivityOptions,
+    mask: &FieldMask,
+    run_timeout: i64,
+) -> Result<(), String> {
     let original = activity.original_options.take().unwrap_or_else(|| present(activity));
     let mut queue = TaskQueue { name: activity.task_queue.clone(), ..Default::default() };
     let mut timeouts = [

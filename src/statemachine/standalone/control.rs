@@ -1,21 +1,44 @@
-//! Pauses, unpauses and resets standalone activities, and changes their options, by the same rules as for a workflow's
-//! activities.
+//! Pauses, unpauses and resets standalone activities, by the rules of Temporal 1.32 (chasm/lib/activity/activity.go).
+//!
+//! No command disturbs a running attempt: its worker learns of a pause or a reset from its next heartbeat, and its
+//! result counts. Format 2 applies the rules for a workflow's activities instead (`activity::control`).
 
-use proto::everstep::standalone::v1::{answer, Answer, Pause, Reset, Unpause, UpdateOptions};
-use proto::temporal::api::activity::v1::ActivityOptions;
-use proto::temporal::api::workflowservice::v1::{
-    ResetActivityRequest, UnpauseActivityRequest, UpdateActivityExecutionOptionsRequest, UpdateActivityOptionsRequest,
-};
+use proto::everstep::standalone::v1::{Pause, Reset, Unpause};
+use proto::temporal::api::workflowservice::v1::{ResetActivityRequest, UnpauseActivityRequest};
 
-use super::Execution;
-use crate::activity::control;
+use super::{attempts, options, Execution};
 use crate::activity::owner::Owner;
+use crate::activity::transitions::{self, is_started};
+use crate::activity::{control, deadlines};
 use crate::op::{self, Done, NamespaceMetadata};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
-use crate::tables;
-use crate::time::{duration_if_set, nanos_or_zero, TIMEOUT_MAX};
-use crate::{Context, Fault, Reject};
+use crate::{Context, Fault, Reject, Rule};
+
+/// The state of an open activity. Refusals quote these names, as Temporal's do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Scheduled,
+    Paused,
+    Started,
+    PauseRequested,
+    ResetRequested,
+    CancelRequested,
+}
+
+impl State {
+    pub(super) fn of(activity: &Activity) -> Self {
+        match (is_started(activity), activity.pause.is_some()) {
+            // A task that was returned after its cancellation can still be unpaused, so that a worker gets it.
+            (false, true) => Self::Paused,
+            _ if activity.cancel_requested => Self::CancelRequested,
+            (false, false) => Self::Scheduled,
+            (true, _) if activity.reset_requested => Self::ResetRequested,
+            (true, true) => Self::PauseRequested,
+            (true, false) => Self::Started,
+        }
+    }
+}
 
 pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
@@ -27,108 +50,124 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind>
     };
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("pause {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, activity| {
-        control::pause_one(ctx, execution, activity, &info);
+    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+        if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
+            control::pause_one(ctx, execution, activity, &info);
+            return Ok(());
+        }
+        let state = State::of(&activity);
+        if !matches!(state, State::Scheduled | State::Started) {
+            return Err(Reject::failed_precondition(format!("activity is in non-pausable state {state:?}")).into());
+        }
+        transitions::release(ctx, execution, &mut activity);
+        activity.pause = Some(info);
+        go_on(ctx, execution, activity, ctx.now);
+        Ok(())
     })
 }
 
 pub fn unpause(ctx: &mut Context<'_, '_>, op: &Unpause) -> Decided<op::answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
-    let wanted = UnpauseActivityRequest { jitter: request.jitter, ..Default::default() };
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("unpause {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, activity| {
-        control::unpause_one(ctx, execution, activity, &wanted);
+    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+        if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
+            let wanted = UnpauseActivityRequest { jitter: request.jitter, ..Default::default() };
+            control::unpause_one(ctx, execution, activity, &wanted);
+            return Ok(());
+        }
+        let state = State::of(&activity);
+        // A pause under format 2 has stopped the timeouts of a running attempt, so it must be able to end in any state.
+        let stops_timeouts = activity.pause.is_some() && activity.deadline == 0;
+        if !matches!(state, State::Paused | State::PauseRequested) && !stops_timeouts {
+            return Err(Reject::failed_precondition(format!("activity is in non-unpausable state {state:?}")).into());
+        }
+        transitions::release(ctx, execution, &mut activity);
+        activity.pause = None;
+        let earliest = control::jittered(ctx, request.jitter.as_ref());
+        go_on(ctx, execution, activity, earliest);
+        Ok(())
     })
 }
 
+/// Resets an activity to attempt 1. For a running attempt the reset is only noted, and takes place if the attempt fails
+/// or times out.
 pub fn reset(ctx: &mut Context<'_, '_>, op: &Reset) -> Decided<op::answer::Kind> {
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
-    let wanted = ResetActivityRequest {
-        reset_heartbeat: request.reset_heartbeat,
-        keep_paused: request.keep_paused,
-        jitter: request.jitter,
-        restore_original_options: request.restore_original_options,
-        ..Default::default()
-    };
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("reset {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, activity| {
-        control::reset_one(ctx, execution, activity, &wanted);
+    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+        if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
+            let wanted = ResetActivityRequest {
+                reset_heartbeat: request.reset_heartbeat,
+                keep_paused: request.keep_paused,
+                jitter: request.jitter,
+                restore_original_options: request.restore_original_options,
+                ..Default::default()
+            };
+            control::reset_one(ctx, execution, activity, &wanted);
+            return Ok(());
+        }
+        let refuse = |what| Reject::failed_precondition(format!("cannot reset an activity with a pending {what}"));
+        match State::of(&activity) {
+            State::CancelRequested => return Err(refuse("cancellation").into()),
+            State::ResetRequested => return Err(refuse("reset").into()),
+            State::Scheduled | State::Paused | State::Started | State::PauseRequested => {}
+        }
+        transitions::release(ctx, execution, &mut activity);
+        activity.reset_requested = true;
+        activity.reset_heartbeats |= request.reset_heartbeat;
+        activity.reset_restores_options = request.restore_original_options;
+        if !request.keep_paused {
+            activity.pause = None;
+        }
+        if !is_started(&activity) {
+            if request.restore_original_options {
+                options::restore_start_delay(ctx, execution, &mut activity)?;
+            }
+            attempts::start_over(execution, &mut activity);
+        }
+        let earliest = control::jittered(ctx, request.jitter.as_ref());
+        go_on(ctx, execution, activity, earliest);
+        Ok(())
     })
+}
+
+/// Drops the pause and the pending reset of a running attempt, because its cancellation takes precedence over both.
+pub(super) fn yield_to_cancellation(ctx: &mut Context<'_, '_>, execution: &Execution, activity: &mut Activity) {
+    activity.pause = None;
+    activity.reset_requested = false;
+    activity.reset_heartbeats = false;
+    activity.reset_restores_options = false;
+    if activity.deadline == 0 {
+        // A pause under format 2 has stopped the timeouts.
+        deadlines::arm(ctx, execution, activity);
+    }
+}
+
+/// Stores an activity that a command has released and changed. A running attempt continues, and a waiting one starts no
+/// sooner than `earliest`.
+pub(super) fn go_on(ctx: &mut Context<'_, '_>, execution: &mut Execution, mut activity: Activity, earliest: i64) {
+    if !is_started(&activity) {
+        return attempts::wait(ctx, execution, &mut activity, earliest);
+    }
+    deadlines::arm(ctx, execution, &mut activity);
+    execution.save(ctx.txn, &activity);
 }
 
 /// Applies a change to an open activity, unless this request was applied before.
-fn change(
+pub(super) fn change(
     ctx: &mut Context<'_, '_>,
     namespace: Option<&NamespaceMetadata>,
     ids: (&str, &str),
     call_id: &str,
-    change: impl FnOnce(&mut Context<'_, '_>, &mut Execution, Activity),
+    change: impl FnOnce(&mut Context<'_, '_>, &mut Execution, Activity) -> Decided<()>,
 ) -> Decided<op::answer::Kind> {
     if let Some(mut execution) = Execution::of_call(ctx, namespace, ids, call_id.as_bytes())? {
         let activity = execution.open_activity(ctx)?;
-        change(ctx, &mut execution, activity);
-        finish(ctx, execution)?;
+        change(ctx, &mut execution, activity)?;
+        execution.queue = Some(execution.activity(ctx)?.task_queue);
+        execution.finish(ctx)?;
     }
     Ok(op::answer::Kind::Done(Done {}))
-}
-
-/// Stores an execution whose options may have changed.
-fn finish(ctx: &mut Context<'_, '_>, mut execution: Execution) -> Decided<()> {
-    execution.queue = Some(execution.activity(ctx)?.task_queue);
-    execution.finish(ctx)
-}
-
-pub fn update_options(ctx: &mut Context<'_, '_>, op: &UpdateOptions) -> Decided<op::answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
-    let ids = (request.activity_id.as_str(), request.run_id.as_str());
-    let call_id = format!("options {}", request.request_id);
-    if let Some(mut execution) = Execution::of_call(ctx, Some(namespace), ids, call_id.as_bytes())? {
-        let mut activity = execution.open_activity(ctx)?;
-        let wanted = UpdateActivityOptionsRequest {
-            activity_options: request.activity_options.clone(),
-            update_mask: request.update_mask.clone(),
-            restore_original: request.restore_original,
-            ..Default::default()
-        };
-        let mask = control::change_asked(&wanted, ctx.format)?;
-        if let Some(start_delay) = start_delay_asked(ctx, &execution, &activity, request)? {
-            execution.touch().start_delay = start_delay;
-            activity.scheduled_time = execution.row.schedule_time.saturating_add(start_delay);
-        }
-        control::change(ctx, &mut execution, &mut activity, &wanted, mask)?;
-        finish(ctx, execution)?;
-    }
-    let execution = Execution::load(ctx, &namespace.id, ids.0, ids.1)?;
-    let options = ActivityOptions {
-        start_delay: duration_if_set(execution.row.start_delay),
-        ..control::answered_options(&execution.activity(ctx)?, request.restore_original)
-    };
-    Ok(op::answer::Kind::Standalone(Answer { kind: Some(answer::Kind::Options(options)) }))
-}
-
-/// Returns the new start delay, if the request changes it. The delay cannot change once the first attempt has started.
-fn start_delay_asked(
-    ctx: &Context<'_, '_>,
-    execution: &Execution,
-    activity: &Activity,
-    request: &UpdateActivityExecutionOptionsRequest,
-) -> Decided<Option<i64>> {
-    let has_started = activity.first_attempt_started_time != 0;
-    if request.restore_original {
-        let original = tables::definition(ctx.txn, execution.key)?.start_delay;
-        return Ok((!has_started).then_some(original));
-    }
-    let mut paths = request.update_mask.iter().flat_map(|mask| &mask.paths);
-    if !paths.any(|path| control::snake_case(path) == "start_delay") {
-        return Ok(None);
-    }
-    if has_started {
-        let why = "cannot update start_delay: the first activity attempt has already been started";
-        return Err(Reject::failed_precondition(why).into());
-    }
-    let given = request.activity_options.as_ref().and_then(|options| options.start_delay.as_ref());
-    Ok(Some(nanos_or_zero(given).clamp(0, TIMEOUT_MAX)))
 }

@@ -8,7 +8,7 @@ use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, TerminatedFailureInfo};
 
-use super::{list_entry, Execution, REMOVAL};
+use super::{control, list_entry, Execution, REMOVAL};
 use crate::activity::owner::{End, Owner};
 use crate::activity::transitions::{self, is_started};
 use crate::op::{answer, Done};
@@ -45,6 +45,9 @@ pub fn request_cancel(ctx: &mut Context<'_, '_>, op: &RequestCancel) -> Decided<
     });
     activity.cancel_requested = true;
     if is_started(&activity) {
+        if ctx.has(Rule::ActivityCommandsOfTemporal132) {
+            control::yield_to_cancellation(ctx, &execution, &mut activity);
+        }
         execution.save(ctx.txn, &activity);
         execution.finish(ctx)?;
     } else {

@@ -4,20 +4,20 @@ use proto::everstep::standalone::v1::{Call, Execution as Row, Latest};
 use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::activity::v1::ActivityExecutionOutcome;
 use proto::temporal::api::common::v1::Payloads;
-use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
+use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, RetryState};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{CanceledFailureInfo, Failure};
 
-use super::{end, list_entry};
+use super::{attempts, end, list_entry};
 use crate::activity::lookup::is_attempt;
 use crate::activity::owner::{End, Metadata, Owner};
-use crate::activity::transitions::is_started;
+use crate::activity::transitions::{self, is_started};
 use crate::op::{NamespaceMetadata, TaskRef};
 use crate::reject::{code, Decided, Stop};
 use crate::state::Activity;
 use crate::tables::{self, RunKey};
 use crate::text::pascal_case;
-use crate::{Context, Effect, Fault, Kv, Reject, Txn};
+use crate::{Context, Effect, Fault, Kv, Reject, Rule, Txn};
 
 /// Number of recent requests that an activity id remembers, to give retries the same answer.
 const CALLS_MAX: usize = 32;
@@ -190,7 +190,9 @@ impl Owner for Execution {
             return Err(self.not_running());
         }
         let activity = self.activity(ctx)?;
-        if !task.activity_id.is_empty() || is_attempt(&activity, task) {
+        // After a reset, a later attempt can have the number and even the start time of the token's, but not its stamp.
+        let is_replaced = ctx.has(Rule::ActivityCommandsOfTemporal132) && activity.stamp != task.stamp;
+        if !task.activity_id.is_empty() || is_attempt(&activity, task) && !is_replaced {
             return Ok(activity);
         }
         Err(self.not_running())
@@ -202,6 +204,18 @@ impl Owner for Execution {
 
     fn cancel_not_requested(&self) -> Stop {
         Reject::new(code::FAILED_PRECONDITION, "invalid transition from Started").into()
+    }
+
+    fn retry(
+        &mut self,
+        ctx: &mut Context<'_, '_>,
+        activity: &mut Activity,
+        failure: Option<&Failure>,
+    ) -> Result<(), RetryState> {
+        match ctx.has(Rule::ActivityCommandsOfTemporal132) {
+            true => attempts::retry(ctx, self, activity, failure),
+            false => transitions::retry(ctx, self, activity, failure),
+        }
     }
 
     fn save(&mut self, txn: &mut Txn<'_>, activity: &Activity) {
@@ -221,6 +235,11 @@ impl Owner for Execution {
     }
 
     fn close(mut self, ctx: &mut Context<'_, '_>, activity: &Activity, end: End) -> Decided<()> {
+        let retry_state = match end {
+            End::TimedOut { .. } if activity.cancel_requested => RetryState::CancelRequested,
+            End::Failed { retry_state, .. } | End::TimedOut { retry_state, .. } => retry_state,
+            End::Completed { .. } | End::Canceled { .. } => RetryState::Unspecified,
+        };
         let (status, value) = match end {
             End::Completed { result, .. } => (Status::Completed, Value::Result(result.unwrap_or_default())),
             End::Failed { failure, .. } => (Status::Failed, Value::Failure(failure.unwrap_or_else(unexplained))),
@@ -228,6 +247,9 @@ impl Owner for Execution {
             End::Canceled { details, .. } => (Status::Canceled, Value::Failure(self.canceled(details))),
         };
         self.set_outcome(ctx, status, value)?;
+        if let Some(outcome) = self.row.outcome.as_mut().filter(|_| ctx.has(Rule::DetailsOfTemporal132)) {
+            outcome.set_retry_state(retry_state);
+        }
         self.save(ctx.txn, activity);
         self.finish(ctx)
     }

@@ -6,14 +6,19 @@
 //!                 └── retried ─┘
 //! ```
 //!
-//! An execution has no history. Its attempts use the same rules, row and ready tasks as a workflow's activities (see
+//! An execution has no history. Its attempts use the same row, ready tasks and timeouts as a workflow's activities (see
 //! [`crate::activity`]), with [`Execution`] as their `Owner`. A second row holds the status and outcome, and a third
 //! the start request's parameters. Requests without a run id apply to the activity id's latest run.
+//!
+//! Pauses and resets (`control`), changes of options (`options`) and their effect on retries (`attempts`) have rules of
+//! their own, as on Temporal.
 
+mod attempts;
 mod control;
 mod end;
 mod execution;
 mod list_entry;
+pub mod options;
 pub mod start;
 mod task;
 #[cfg(test)]
@@ -42,7 +47,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
         Some(op::Kind::Pause(op)) => control::pause(ctx, op),
         Some(op::Kind::Unpause(op)) => control::unpause(ctx, op),
         Some(op::Kind::Reset(op)) => control::reset(ctx, op),
-        Some(op::Kind::UpdateOptions(op)) => control::update_options(ctx, op),
+        Some(op::Kind::UpdateOptions(op)) => options::update(ctx, op),
         None => Err(Fault::corrupt("standalone op", "unknown kind").into()),
     }
 }

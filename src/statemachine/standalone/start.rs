@@ -1,4 +1,5 @@
-//! Starts standalone activities: deduplicates by request id and applies the policies for an id in use.
+//! Starts standalone activities: deduplicates by request id, applies the policies for an id in use, and hands the
+//! first attempt to a caller that asks for it.
 
 use proto::everstep::standalone::v1::{answer, Answer, Definition, Execution as Row, Latest, Start, Started};
 use proto::temporal::api::command::v1::ScheduleActivityTaskCommandAttributes;
@@ -10,21 +11,22 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::StartActivityExecutionRequest;
 
 use super::execution::{applied, find, is_open};
-use super::{list_entry, Execution};
+use super::{list_entry, task, Execution};
 use crate::activity::owner::Owner;
-use crate::activity::{deadlines, evolve, schedule};
+use crate::activity::{deadlines, evolve, schedule, transitions};
 use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::{Context, Fault, Reject};
+use crate::{Context, Fault, Reject, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<op::answer::Kind> {
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no namespace"))?;
     let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
     let latest = tables::latest_standalone(ctx.txn, &namespace.id, &request.activity_id)?.unwrap_or_default();
     if let Some(call) = applied(&latest, &ctx.op_id) {
-        return Ok(started(&call.run_id, call.started));
+        let eager = if call.started { eager_task(ctx, namespace, request, &call.run_id)? } else { None };
+        return Ok(eager.unwrap_or_else(|| started(&call.run_id, call.started)));
     }
     if tables::namespace_here(ctx.txn, &namespace.id)?.dropped {
         return Err(Reject::namespace_not_found(&namespace.name).into());
@@ -43,6 +45,32 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<op::answer::Kind
 fn started(run_id: &str, started: bool) -> op::answer::Kind {
     let kind = answer::Kind::Started(Started { run_id: run_id.into(), started });
     op::answer::Kind::Standalone(Answer { kind: Some(kind) })
+}
+
+/// Returns whether the first attempt goes to the caller, in the answer to its start (eager execution).
+fn is_eager(ctx: &Context<'_, '_>, request: &StartActivityExecutionRequest) -> bool {
+    let is_allowed = ctx.has(Rule::DetailsOfTemporal132) && ctx.limits.eager_activities;
+    is_allowed && request.request_eager_execution && nanos_or_zero(request.start_delay.as_ref()) <= 0
+}
+
+/// Returns the task that this request has started eagerly, if that attempt is still running.
+fn eager_task(
+    ctx: &Context<'_, '_>,
+    namespace: &NamespaceMetadata,
+    request: &StartActivityExecutionRequest,
+    run_id: &str,
+) -> Decided<Option<op::answer::Kind>> {
+    if !request.request_eager_execution {
+        return Ok(None);
+    }
+    let found = find(ctx.txn, &namespace.id, &request.activity_id, run_id)?;
+    let Some((key, row)) = found.filter(|(_, row)| row.started_eagerly && is_open(row.status())) else {
+        return Ok(None);
+    };
+    let execution = Execution::stored(ctx, key, row)?;
+    let activity = execution.activity(ctx)?;
+    let is_running = transitions::is_started(&activity) && activity.request_id == request.request_id;
+    is_running.then(|| task::started(ctx, &execution, &activity)).transpose()
 }
 
 /// Applies the id conflict and reuse policies. Returns `true` to reuse the latest run, `false` to create a new run, or
@@ -88,6 +116,7 @@ fn start_new(
         schedule_time: ctx.now,
         start_delay,
         retention: namespace.retention,
+        started_eagerly: is_eager(ctx, request),
         ..Default::default()
     };
     let mut execution = Execution::new(key, row, latest);
@@ -98,6 +127,8 @@ fn start_new(
         activity.retry_due = first_start;
         deadlines::arm(ctx, &execution, &mut activity);
         execution.save(ctx.txn, &activity);
+    } else if execution.row.started_eagerly {
+        transitions::begin(ctx, &mut execution, &mut activity, &request.identity, &request.request_id);
     } else {
         schedule::offer(ctx, &mut execution, &mut activity, &scheduled);
     }
@@ -111,7 +142,7 @@ fn start_new(
     tables::put_definition(ctx.txn, key, &definition);
     list_entry::add(ctx, &execution, &definition)?;
     execution.finish(ctx)?;
-    Ok(started(&run_id, true))
+    Ok(eager_task(ctx, namespace, request, &run_id)?.unwrap_or_else(|| started(&run_id, true)))
 }
 
 /// Returns the activity that a start request describes, with defaults filled in. The request is validated like a

@@ -1,13 +1,14 @@
 //! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
-use crate::activity::{finish, heartbeat, start};
+use crate::activity::{finish, heartbeat, start, transitions};
 use crate::op::{answer, op::Kind, Done, ReturnTask, StartTask, TaskRef};
 use crate::reject::Decided;
+use crate::state::Activity;
 use crate::tables;
 use crate::time::{duration, timestamp};
 use crate::{Context, Fault, Rule};
 
-use super::Execution;
+use super::{attempts, Execution};
 use crate::activity::owner::Owner;
 
 /// Returns the task that an op names, if the op can apply to an activity.
@@ -46,12 +47,17 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Kind) -> Decided<answer::Kind> {
 fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &StartTask) -> Decided<answer::Kind> {
     let activity = tables::activity(ctx.txn, execution.key, 0)?;
     let activity = start::hand_out(ctx, &mut execution, activity, op)?;
+    started(ctx, &execution, &activity)
+}
+
+/// Returns the task of a started attempt.
+pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &Activity) -> Decided<answer::Kind> {
     let mut scheduled = tables::definition(ctx.txn, execution.key)?.scheduled.unwrap_or_default();
     // Send the current timeouts, which may differ from the original options: the worker paces its heartbeats by them.
     scheduled.schedule_to_close_timeout = Some(duration(activity.schedule_to_close));
     scheduled.start_to_close_timeout = Some(duration(activity.start_to_close));
     scheduled.heartbeat_timeout = Some(duration(activity.heartbeat));
-    let mut started = start::answer(&execution, &activity, &scheduled);
+    let mut started = start::answer(execution, activity, &scheduled);
     if let Some(response) = started.response.as_mut() {
         response.scheduled_time = Some(timestamp(execution.row.schedule_time));
     }
@@ -62,7 +68,15 @@ fn take_back(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &ReturnTas
     let given = op.task.as_ref().ok_or_else(|| Fault::corrupt("return-task op", "no task"))?;
     let is_over = !execution.is_open() && ctx.has(Rule::ReturnedActivityStaysClosed);
     let activity = tables::activity(ctx.txn, execution.key, 0)?.filter(|_| !is_over);
+    let is_reset = activity.as_ref().is_some_and(|activity| activity.reset_requested);
     start::take_back(ctx, &mut execution, activity, given)?;
+    if is_reset && ctx.has(Rule::ActivityCommandsOfTemporal132) {
+        // The reset was waiting for the end of an attempt that no worker has received.
+        let mut activity = execution.activity(ctx)?;
+        transitions::release(ctx, &execution, &mut activity);
+        attempts::start_over(&mut execution, &mut activity);
+        attempts::wait(ctx, &mut execution, &mut activity, ctx.now);
+    }
     execution.finish(ctx)?;
     Ok(answer::Kind::Done(Done {}))
 }

@@ -6,7 +6,7 @@
 //!     reuse=3 conflict=2
 //! request-cancel a request=r run=1       `run` is the number of the run from 1; without it the latest one is meant
 //! terminate-activity a    delete-activity a    pause-activity a    unpause-activity a    reset-activity a keep-paused
-//! activity-options a queue=p start-to-close=5s start-delay=1s restore
+//! activity-options a queue=p start-to-close=5s start-delay=1s interval=2s restore    path=p adds a mask path
 //! complete-by-id a        names the activity instead of sending a token
 //! activity a              shows a run      activities    shows the list
 //! ```
@@ -119,10 +119,16 @@ fn control(verb: &str, (activity_id, run_id, request_id): (String, String, Strin
                 task_queue: Some(TaskQueue { name: words.get("queue", "").into(), ..Default::default() }),
                 start_to_close_timeout: timeout("start-to-close"),
                 start_delay: timeout("start-delay"),
+                retry_policy: Some(RetryPolicy { initial_interval: timeout("interval"), ..Default::default() }),
                 ..Default::default()
             };
-            let paths =
-                [("queue", "task_queue"), ("start-to-close", "startToCloseTimeout"), ("start-delay", "startDelay")];
+            let paths = [
+                ("queue", "task_queue.name"),
+                ("start-to-close", "startToCloseTimeout"),
+                ("start-delay", "startDelay"),
+                ("interval", "retry_policy.initial_interval"),
+                ("path", words.get("path", "")),
+            ];
             let paths = paths.iter().filter(|(key, _)| words.has(key)).map(|(_, path)| (*path).to_owned());
             let restore_original = words.has("restore");
             let request = service::UpdateActivityExecutionOptionsRequest {

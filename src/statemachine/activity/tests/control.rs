@@ -105,6 +105,22 @@ fn a_reset_first_attempt_goes_on_and_its_heartbeat_reports_the_reset() {
 }
 
 #[test]
+fn a_reset_ends_the_pause_of_a_running_activity() {
+    for (format, stays_paused) in [(crate::Format::V2, true), (crate::Format::V3, false)] {
+        let mut harness = Harness::default();
+        harness.format = format;
+        let mut world = World { harness, task: None };
+        assert_done(world.start(None));
+        world.take_task();
+        assert_done(world.answer(vec![schedule("a", &|_| {})]));
+        world.poll();
+        assert_done(world.pause("a"));
+        assert_done(world.reset(false));
+        assert_eq!((world.row().pause.is_some(), world.row().deadline == 0), (stays_paused, stays_paused));
+    }
+}
+
+#[test]
 fn resetting_a_running_retry_invalidates_its_token_and_the_attempt_times_out() {
     let mut world = World::new(vec![schedule("a", &|a| a.retry_policy = policy(SECOND, 0))]);
     let (first, _) = world.poll();
