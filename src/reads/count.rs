@@ -29,9 +29,19 @@ pub fn count(
     in_time: &dyn Fn() -> bool,
 ) -> Decided<CountWorkflowExecutionsResponse> {
     let query = Query::for_count(query, &namespace.search_attributes, list).map_err(Reject::from)?;
+    count_of(shards, (namespace, list), &query, in_time)
+}
+
+/// Like [`count`], for a checked query.
+pub(crate) fn count_of(
+    shards: &[&dyn Kv],
+    (namespace, list): (&state::Namespace, List),
+    query: &Query,
+    in_time: &dyn Fn() -> bool,
+) -> Decided<CountWorkflowExecutionsResponse> {
     let mut counts = Counts::new();
     for rows in shards {
-        let records = Records::new(*rows, list.id(&namespace.id), &query)?;
+        let records = Records::new(*rows, list.id(&namespace.id), query)?;
         match records.by_status(query.is_grouped_by_status()) {
             Some(found) => {
                 for (status, postings) in found {

@@ -14,7 +14,7 @@ use statemachine::reject::{code, Decided};
 use statemachine::tables::{List, ListId, Place, RunKey, VisibleKey};
 use statemachine::{state, Kv, Reject};
 
-use super::postings::before;
+use super::postings::{after, before, FIRST};
 use super::query::Query;
 use super::records::Records;
 use super::search_attributes::{custom_kind, decode, predefined_kind, type_name};
@@ -40,13 +40,40 @@ pub struct Page {
     pub keys: Vec<RunKey>,
     pub next: Vec<u8>,
     places: Vec<Place>,
+    /// The value of the query's `NOW()`.
+    now: Option<i64>,
+}
+
+/// Returns the token of the page that follows a position: the position's key, and the value of `NOW()` if the query has
+/// one, so that all pages of a list have the same value.
+fn token(list: &ListId, last: &Place, now: Option<i64>) -> Vec<u8> {
+    let mut token = VisibleKey::at(list, last);
+    token.extend(now.iter().flat_map(|now| now.to_be_bytes()));
+    token
+}
+
+/// Decodes a page token to the position at which the page starts, and the value of `NOW()` on the pages before it.
+pub(super) fn start_of_page(list: ListId, token: &[u8]) -> Result<(Place, Option<i64>), Reject> {
+    if token.is_empty() {
+        return Ok((FIRST, None));
+    }
+    let start = |bytes: &[u8]| {
+        let key = VisibleKey::decode(bytes).ok().filter(|key| key.list == list && key.encode() == bytes)?;
+        Some(after(&key.place()))
+    };
+    let with_time = || {
+        let (key, now) = token.split_last_chunk()?;
+        Some((start(key)?, Some(i64::from_be_bytes(*now))))
+    };
+    let decoded = start(token).map(|place| (place, None)).or_else(with_time);
+    decoded.ok_or_else(|| Reject::invalid_argument("Invalid NextPageToken."))
 }
 
 impl Page {
     /// Makes the next page begin after the entry at this position.
     pub(super) fn end_at(&mut self, list: ListId, position: usize) {
         if let [place, _, ..] = self.places.get(position..).unwrap_or_default() {
-            self.next = VisibleKey::at(&list, place);
+            self.next = token(&list, place, self.now);
         }
     }
 }
@@ -130,7 +157,7 @@ impl Merge<'_> {
             found.pop();
             last = found.last();
         }
-        let next = last.map(|place| VisibleKey::at(&list, &place)).unwrap_or_default();
+        let next = last.map(|place| token(&list, &place, self.query.now())).unwrap_or_default();
         let places: Vec<Place> = found.matches.keys().copied().collect();
         let keys = places.iter().map(RunKey::of_place).collect();
         Ok(Page {
@@ -138,6 +165,7 @@ impl Merge<'_> {
             keys,
             next,
             places,
+            now: self.query.now(),
         })
     }
 

@@ -102,7 +102,7 @@ impl Index<'_> {
                 _ => Plan::UNKNOWN,
             },
             Filter::HasPart(field, part) => self.with_part(field, part)?,
-            Filter::IsNull(_) | Filter::Not(_) | Filter::HasWord(..) => Plan::UNKNOWN,
+            Filter::IsNull(_) | Filter::Not(_) | Filter::HasPhrase(..) => Plan::UNKNOWN,
         })
     }
 

@@ -12,16 +12,17 @@ use proto::temporal::api::workflowservice::v1::{
     ListClosedWorkflowExecutionsRequest, ListOpenWorkflowExecutionsRequest,
 };
 use statemachine::reject::Decided;
-use statemachine::tables::{List, ListId, Place, VisibleKey};
+use statemachine::tables::List;
 use statemachine::time::nanos_of_timestamp;
 use statemachine::{state, Kv, Reject};
 
 pub use super::count::count;
-use super::page::Merge;
+pub(crate) use super::count::count_of;
+use super::page::{start_of_page, Merge};
 pub use super::page::{Page, PageRequest};
-use super::postings::{after, FIRST};
 use super::query::{Comparison, Field, Filter, Query, System};
 use super::search_attributes::Value;
+use crate::cluster;
 
 /// Maximum and default number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 1000;
@@ -33,7 +34,9 @@ pub fn list(
     query: &str,
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
-    let query = Query::for_list(query, &namespace.search_attributes, list).map_err(Reject::from)?;
+    let (_, now) = start_of_page(list.id(&namespace.id), page.after)?;
+    let now = now.unwrap_or_else(cluster::now);
+    let query = Query::for_list_at(query, &namespace.search_attributes, list, now).map_err(Reject::from)?;
     page_of(shards, (namespace, list), &query, page)
 }
 
@@ -102,7 +105,8 @@ fn within(system: System, filter: Option<&StartTimeFilter>) -> Result<Vec<Filter
     Ok(from.into_iter().chain(to).collect())
 }
 
-fn page_of(
+/// Returns one page of the executions that match a checked query.
+pub(crate) fn page_of(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
     query: &Query,
@@ -110,17 +114,7 @@ fn page_of(
 ) -> Decided<Page> {
     let entries = usize::try_from(page.size).ok().filter(|n| (1..=PAGE_ENTRIES_MAX).contains(n));
     let merge = Merge { namespace, list, query, entries: entries.unwrap_or(PAGE_ENTRIES_MAX), in_time: page.in_time };
-    merge.page(shards, &start_of_page(list.id(&namespace.id), page.after)?)
-}
-
-/// Decodes a page token to the position at which the page starts.
-fn start_of_page(list: ListId, token: &[u8]) -> Result<Place, Reject> {
-    if token.is_empty() {
-        return Ok(FIRST);
-    }
-    let key = VisibleKey::decode(token).ok();
-    let key = key.filter(|key| key.list == list && key.encode() == token);
-    key.map(|key| after(&key.place())).ok_or_else(|| Reject::invalid_argument("Invalid NextPageToken."))
+    merge.page(shards, &start_of_page(list.id(&namespace.id), page.after)?.0)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use proto::temporal::api::filter::v1::{StatusFilter, WorkflowExecutionFilter, Wo
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsResponse;
 use statemachine::reject::Stop;
-use statemachine::tables::RunKey;
+use statemachine::tables::{RunKey, VisibleKey};
 use statemachine::time::{timestamp, timestamp_if_set, SECOND};
 use statemachine::{MemoryKv, Txn};
 
@@ -120,6 +120,20 @@ fn pages_of_any_size_follow_one_another() {
             }
         }
     }
+}
+
+#[test]
+fn all_pages_have_the_first_pages_value_of_now() {
+    let (shards, namespace, query) = (shards(3, 7), namespace(), "StartTime > NOW() - '1m'");
+    assert!(all_pages(&shards, query, 2).concat().is_empty(), "the runs started decades ago");
+    let then = Query::for_list_at(query, &namespace.search_attributes, List::Workflows, 120 * SECOND).expect("valid");
+    let mut page = page_of(&views(&shards), (&namespace, List::Workflows), &then, &asked(2, &[])).expect("a page");
+    let mut listed = ids(&page.executions);
+    while !page.next.is_empty() {
+        page = list(&views(&shards), (&namespace, List::Workflows), query, &asked(2, &page.next)).expect("a page");
+        listed.extend(ids(&page.executions));
+    }
+    assert_eq!(listed, all_pages(&shards, "", 0).concat());
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(super) enum Expr {
         name: String,
         arguments: Vec<Expr>,
     },
-    /// Arithmetic, parsed only to be refused with Temporal's message.
+    /// Arithmetic, which is refused with Temporal's message except in `NOW() ± duration`.
     Unary {
         operator: &'static str,
         operand: Box<Expr>,

@@ -11,7 +11,7 @@ use statemachine::tables::List;
 use super::ast::{Expr, Is, Operator};
 use super::filter::{words, Comparison, Field, Filter, System};
 use super::literal::{duration_nanos, status};
-use super::Invalid;
+use super::{now, Invalid};
 use crate::reads::search_attributes::{custom_kind, predefined_kind, type_name, Value, RESERVED_PREFIX};
 
 type Checked<T> = Result<T, Invalid>;
@@ -83,14 +83,18 @@ pub(super) struct Checker<'n> {
     list: List,
     /// True if the query has a condition on the namespace division.
     pub(super) names_division: bool,
+    /// The value of `NOW()`.
+    now: i64,
+    /// True if the query contains `NOW()`.
+    pub(super) names_now: bool,
 }
 
 /// Search attribute that hides a run from all queries except those that name this attribute.
 pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
 
 impl<'n> Checker<'n> {
-    pub(super) fn new(custom: &'n BTreeMap<String, i32>, list: List) -> Self {
-        Self { custom, list, names_division: false }
+    pub(super) fn new(custom: &'n BTreeMap<String, i32>, list: List, now: i64) -> Self {
+        Self { custom, list, names_division: false, now, names_now: false }
     }
 
     pub(super) fn condition(&mut self, expr: &Expr) -> Checked<Filter> {
@@ -141,7 +145,7 @@ impl<'n> Checker<'n> {
         let operation = Operation::of(operator)
             .ok_or_else(|| Invalid::expression(format!("invalid operator '{}' in `{expr}`", operator.text())))?;
         let named = self.column(left)?;
-        let values = literals(right, &named)?;
+        let values = self.literals(right, &named)?;
         let allowed = match (named.kind(), &operation) {
             (kind, Operation::Contains) => kind == Kind::Keyword,
             (Kind::Text, Operation::Compare(Comparison::Equal | Comparison::NotEqual)) => true,
@@ -163,7 +167,7 @@ impl<'n> Checker<'n> {
         }
         match named.kind() {
             Kind::KeywordList => contains(named, &operation, right),
-            Kind::Text => has_word(named, &operation, right),
+            Kind::Text => has_phrase(named, &operation, right),
             _ => plain(named, operation, operator, right, values),
         }
     }
@@ -177,9 +181,25 @@ impl<'n> Checker<'n> {
                 type_name(named.kind())
             )));
         }
-        let (from, to) = (literal(from, &named)?, literal(to, &named)?);
+        let (from, to) = (self.literal(from, &named)?, self.literal(to, &named)?);
         require_type(&named, &from).and_then(|()| require_type(&named, &to))?;
         Ok(Filter::Between(named.field, from, to))
+    }
+
+    /// Returns the values on the right side of a comparison: one, or all of a list.
+    fn literals(&mut self, expr: &Expr, named: &Named<'_>) -> Checked<Vec<Value<'static>>> {
+        match expr {
+            Expr::Tuple(items) => items.iter().map(|item| self.literal(item, named)).collect(),
+            single => Ok(vec![self.literal(single, named)?]),
+        }
+    }
+
+    fn literal(&mut self, expr: &Expr, named: &Named<'_>) -> Checked<Value<'static>> {
+        if named.kind() == Kind::Datetime && matches!(expr, Expr::Function { .. } | Expr::Binary { .. }) {
+            self.names_now = true;
+            return now::evaluate(expr, self.now).map(Value::Time);
+        }
+        constant(expr, named)
     }
 }
 
@@ -252,15 +272,7 @@ fn resolve(custom: &BTreeMap<String, i32>, list: List, written: &str) -> Option<
     })
 }
 
-/// Returns the values on the right side of a comparison: one, or all of a list.
-fn literals(expr: &Expr, named: &Named<'_>) -> Checked<Vec<Value<'static>>> {
-    match expr {
-        Expr::Tuple(items) => items.iter().map(|item| literal(item, named)).collect(),
-        single => Ok(vec![literal(single, named)?]),
-    }
-}
-
-fn literal(expr: &Expr, named: &Named<'_>) -> Checked<Value<'static>> {
+fn constant(expr: &Expr, named: &Named<'_>) -> Checked<Value<'static>> {
     match expr {
         Expr::Text(text) => text_value(text, named),
         Expr::Number(digits) => number_value(digits, named),
@@ -376,7 +388,9 @@ fn contains(named: Named<'_>, operation: &Operation, right: &Expr) -> Checked<Fi
     Ok(negated_if(operation.is_negated(), Filter::Contains(named.field, keywords)))
 }
 
-fn has_word(named: Named<'_>, operation: &Operation, right: &Expr) -> Checked<Filter> {
+/// Converts a comparison on a Text attribute. Spaces separate alternatives, and each alternative is a phrase, so that
+/// `orders_prod` does not find `users_prod` (Temporal: sqlplugin/sqlite/query_converter.go, buildFtsQueryString).
+fn has_phrase(named: Named<'_>, operation: &Operation, right: &Expr) -> Checked<Filter> {
     let Expr::Text(text) = right else {
         return Err(Invalid::expression(format!("unexpected value type (expected string, got {right})")));
     };
@@ -385,5 +399,6 @@ fn has_word(named: Named<'_>, operation: &Operation, right: &Expr) -> Checked<Fi
             "unexpected value for Text type search attribute (no tokens found in {right})"
         )));
     }
-    Ok(negated_if(operation.is_negated(), Filter::HasWord(named.field, words(text).collect())))
+    let phrases = text.split(' ').map(|phrase| words(phrase).collect()).collect();
+    Ok(negated_if(operation.is_negated(), Filter::HasPhrase(named.field, phrases)))
 }

@@ -79,8 +79,8 @@ pub(crate) enum Filter {
     HasPart(Field, String),
     /// The keyword list contains at least one of these keywords.
     Contains(Field, Vec<String>),
-    /// The text contains at least one of these words, ignoring case.
-    HasWord(Field, Vec<String>),
+    /// The text contains at least one of these phrases, ignoring case. A phrase is a sequence of words.
+    HasPhrase(Field, Vec<Vec<String>>),
 }
 
 impl Filter {
@@ -114,8 +114,8 @@ impl Filter {
                 Some(Value::List(items)) => items.iter().any(|item| keywords.contains(item)),
                 _ => false,
             }),
-            Self::HasWord(field, words) => Some(match record.value(field) {
-                Some(Value::Text(text)) => has_word(&text, words),
+            Self::HasPhrase(field, phrases) => Some(match record.value(field) {
+                Some(Value::Text(text)) => has_phrase(&text, phrases),
                 _ => false,
             }),
         }
@@ -179,6 +179,8 @@ pub(super) fn words(text: &str) -> impl Iterator<Item = String> + '_ {
     text.split(|character: char| !character.is_alphanumeric()).filter(|word| !word.is_empty()).map(str::to_lowercase)
 }
 
-fn has_word(text: &str, wanted: &[String]) -> bool {
-    words(text).any(|word| wanted.contains(&word))
+/// Returns whether the words of one of the phrases follow each other in the text.
+fn has_phrase(text: &str, phrases: &[Vec<String>]) -> bool {
+    let text: Vec<String> = words(text).collect();
+    phrases.iter().any(|phrase| !phrase.is_empty() && text.windows(phrase.len()).any(|window| window == phrase))
 }

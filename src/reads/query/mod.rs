@@ -11,6 +11,7 @@ mod check;
 mod filter;
 mod lexer;
 pub mod literal;
+mod now;
 mod parser;
 mod record;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use proto::temporal::api::enums::v1::IndexedValueType;
 use statemachine::tables::List;
 use statemachine::Reject;
 
+use crate::cluster;
 pub(crate) use check::DIVISION;
 pub(crate) use filter::{has_part, Comparison, Field, Filter, System};
 pub(crate) use record::Record;
@@ -75,12 +77,19 @@ impl From<Invalid> for Reject {
 pub struct Query {
     filter: Filter,
     grouped: bool,
+    /// The value of `NOW()`, if the query contains it.
+    now: Option<i64>,
 }
 
 impl Query {
     /// Checks the query of a list. `custom` are the namespace's own attributes.
     pub fn for_list(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
-        let query = Self::checked(text, custom, list)?;
+        Self::for_list_at(text, custom, list, cluster::now())
+    }
+
+    /// Like [`Query::for_list`], with the given time as the value of `NOW()`.
+    pub fn for_list_at(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
+        let query = Self::checked(text, custom, list, now)?;
         if query.grouped {
             return Err(Invalid::unsupported("'GROUP BY' clause"));
         }
@@ -89,17 +98,17 @@ impl Query {
 
     /// Checks the query of a count, which may group by ExecutionStatus.
     pub fn for_count(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
-        Self::checked(text, custom, list)
+        Self::checked(text, custom, list, cluster::now())
     }
 
     /// Builds a query from conditions that must all hold. Like any other query, it hides runs that have a namespace
     /// division.
     pub(crate) fn of(mut conditions: Vec<Filter>) -> Self {
         conditions.push(undivided());
-        Self { filter: Filter::And(conditions), grouped: false }
+        Self { filter: Filter::And(conditions), grouped: false, now: None }
     }
 
-    fn checked(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
+    fn checked(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
         let statement = parser::parse(text)?;
         if statement.has_order {
             return Err(Invalid::unsupported("'ORDER BY' clause"));
@@ -110,7 +119,7 @@ impl Query {
         if statement.has_having {
             return Err(Invalid::unsupported("'HAVING' clause"));
         }
-        let mut checker = check::Checker::new(custom, list);
+        let mut checker = check::Checker::new(custom, list, now);
         let mut conditions = Vec::new();
         if let Some(condition) = &statement.condition {
             conditions.push(checker.condition(condition)?);
@@ -126,7 +135,13 @@ impl Query {
         if list == List::Workflows && !checker.names_division {
             conditions.push(undivided());
         }
-        Ok(Self { filter: Filter::And(conditions), grouped: !statement.group_by.is_empty() })
+        let (grouped, now) = (!statement.group_by.is_empty(), checker.names_now.then_some(now));
+        Ok(Self { filter: Filter::And(conditions), grouped, now })
+    }
+
+    /// Returns the value of `NOW()`, if the query contains it.
+    pub(crate) fn now(&self) -> Option<i64> {
+        self.now
     }
 
     pub fn is_grouped_by_status(&self) -> bool {

@@ -266,7 +266,7 @@ impl Parser<'_> {
         Ok(Expr::Range { negated, left: Box::new(left), from: Box::new(from), to: Box::new(to) })
     }
 
-    /// Parses arithmetic without precedence: it is refused later anyway.
+    /// Parses arithmetic without precedence: more than one operator is refused later anyway.
     fn sum(&mut self) -> Parsed<Expr> {
         let mut operands = vec![self.operand()?];
         let mut first = None;

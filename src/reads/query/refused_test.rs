@@ -18,6 +18,7 @@ fn refused(prefix: &str, cases: &[(&str, &str)]) {
 
 #[test]
 fn unsupported_expressions_are_refused() {
+    let only_now = "only NOW() and NOW() +/- 'duration' are supported";
     let column = "column name on the right side of comparison expression (did you forget to quote";
     refused(
         "operation is not supported: ",
@@ -26,7 +27,12 @@ fn unsupported_expressions_are_refused() {
             ("WorkflowId = RunId", &format!("{column} 'RunId'?)")),
             ("true", "expression of type sqlparser.BoolVal"),
             ("'a'", "expression of type *sqlparser.SQLVal"),
-            ("StartTime < now()", "nested func"),
+            ("WorkflowId < now()", "nested func"),
+            ("StartTime < today()", "function \"today()\""),
+            ("StartTime < now(1) - 1", "function \"now(1)\""),
+            ("StartTime < now() * 2", "operator \"*\" in \"now() * 2\", only + and - are supported"),
+            ("StartTime < now() - 1 - 2", &format!("expression \"now() - 1 - 2\", {only_now}")),
+            ("StartTime < 1 + now()", &format!("expression \"1 + now()\", {only_now}")),
             ("now()", "function expression"),
             ("GROUP BY ExecutionStatus", "'GROUP BY' clause"),
             ("WorkflowId = 'a' ORDER BY StartTime", "'ORDER BY' clause"),
@@ -55,6 +61,7 @@ fn wrong_expressions_are_refused() {
             ("WorkflowId = ('a', 'b')", "unexpected value type sqlparser.ValTuple"),
             ("WorkflowId IN ('a', NULL)", "unexpected value type *sqlparser.NullVal"),
             ("CustomIntField = 1 + 1", "unexpected value type *sqlparser.BinaryExpr"),
+            ("StartTime < now() - 'soon'", "invalid duration in \"now() - 'soon'\": invalid duration"),
             ("CustomIntField = 0x1F", "unable to parse 0x1F"),
             ("RunId IS TRUE", "'IS' operator can only be used with 'NULL' or 'NOT NULL'"),
             ("WorkflowId STARTS_WITH 5", "right-hand side of 'starts_with' must be a literal string (got: 5)"),

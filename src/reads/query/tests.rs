@@ -249,9 +249,31 @@ fn lists_and_texts() {
         ("CustomTextField = 'quick'", "apple apricot"),
         ("CustomTextField = 'cat dog'", "apricot"),
         ("CustomTextField = 'footed'", "apricot"),
+        ("CustomTextField = 'quick_brown'", "apple"),
+        ("CustomTextField = 'Quick.Footed'", "apricot"),
+        ("CustomTextField = 'brown-quick'", ""),
+        ("CustomTextField = 'quick-fox'", ""),
+        ("CustomTextField = 'slow_fox lazy_dog'", "apricot"),
+        ("CustomTextField = '--'", ""),
+        ("CustomTextField != 'quick_brown'", "apricot banana child"),
         ("CustomTextField != 'fox'", "apricot banana child"),
         ("CustomTextField IS NULL", "banana child"),
     ]);
+}
+
+#[test]
+fn now_is_a_time_with_an_optional_offset() {
+    for (query, same) in [
+        ("StartTime < NOW()", "StartTime < 7200000000000"),
+        ("StartTime > now() - '1h30m'", "StartTime > 1800000000000"),
+        ("CloseTime BETWEEN NOW() - 5 AND NOW() + '1d'", "CloseTime BETWEEN 7199999999995 AND 93600000000000"),
+        ("CustomDatetimeField IN (NOW(), 1)", "CustomDatetimeField IN (7200000000000, 1)"),
+        ("StartTime < NOW() + 9223372036854775807", "StartTime < 9223372036854775807"),
+    ] {
+        let at = |text| Query::for_list_at(text, &custom(), List::Workflows, 7200 * SECOND).expect(text);
+        assert_eq!(at(query).filter(), at(same).filter(), "{query}");
+        assert_eq!((at(query).now(), at(same).now()), (Some(7200 * SECOND), None));
+    }
 }
 
 #[test]
