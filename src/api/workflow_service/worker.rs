@@ -17,6 +17,8 @@ use crate::api::validate;
 use crate::reads::query::WorkerQuery;
 
 const LIST_PAGE_MAX: usize = 1000;
+/// A worker whose task queue has this prefix is a system worker (Temporal: workers/registry_impl.go, isSystemWorker).
+const SYSTEM_QUEUE_PREFIX: &str = "temporal-sys-";
 
 /// Ends the worker's polls, so that it need not wait for them, and releases its sticky queue.
 pub async fn shutdown(
@@ -57,14 +59,15 @@ pub async fn describe(
     Ok(DescribeWorkerResponse { worker_info: Some(WorkerInfo { worker_heartbeat: Some(found) }) })
 }
 
-/// Counts the workers that match a query. Unlike Temporal, Everstep has no system workers to exclude.
+/// Counts the workers that match a query.
 pub async fn count(frontend: &Frontend, call: Call<CountWorkersRequest>) -> Result<CountWorkersResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let query = WorkerQuery::parse(&call.message.query)?;
+    let with_system = call.message.include_system_workers;
     let (mut count, mut after) = (0, Some(String::new()));
     while let Some(from) = after.take() {
         let page = frontend.matching.workers(&namespace.id, &from).await;
-        count += page.workers.iter().filter(|worker| query.matches(worker)).count() as i64;
+        count += page.workers.iter().filter(|worker| is_wanted(worker, &query, with_system)).count() as i64;
         after = page.after;
     }
     Ok(CountWorkersResponse { count })
@@ -72,7 +75,8 @@ pub async fn count(frontend: &Frontend, call: Call<CountWorkersRequest>) -> Resu
 
 pub async fn list(frontend: &Frontend, call: Call<ListWorkersRequest>) -> Result<ListWorkersResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let ListWorkersRequest { page_size, next_page_token, query, .. } = call.message;
+    let ListWorkersRequest { page_size, next_page_token, query, include_system_workers: with_system, .. } =
+        call.message;
     let query = WorkerQuery::parse(&query)?;
     let tokens = frontend.tokens()?;
     let after = match next_page_token.is_empty() {
@@ -84,7 +88,7 @@ pub async fn list(frontend: &Frontend, call: Call<ListWorkersRequest>) -> Result
     let mut found = Vec::new();
     while let Some(from) = after.take().filter(|_| found.len() < size) {
         let page = frontend.matching.workers(&namespace.id, &from).await;
-        let mut matching = page.workers.into_iter().filter(|worker| query.matches(worker)).peekable();
+        let mut matching = page.workers.into_iter().filter(|worker| is_wanted(worker, &query, with_system)).peekable();
         found.extend(matching.by_ref().take(size - found.len()));
         after = match matching.peek() {
             Some(_) => found.last().map(|last: &WorkerHeartbeat| last.worker_instance_key.clone()),
@@ -106,6 +110,11 @@ pub async fn list(frontend: &Frontend, call: Call<ListWorkersRequest>) -> Result
         next_page_token,
     };
     Ok(response)
+}
+
+/// Returns whether a list or a count includes a worker. System workers are included only on request.
+fn is_wanted(worker: &WorkerHeartbeat, query: &WorkerQuery, with_system: bool) -> bool {
+    (with_system || !worker.task_queue.starts_with(SYSTEM_QUEUE_PREFIX)) && query.matches(worker)
 }
 
 fn list_info(heartbeat: &WorkerHeartbeat) -> WorkerListInfo {
