@@ -259,14 +259,14 @@ impl Job {
             return;
         }
         let (shared, beginning, position) = (self.shared.clone(), self.row.beginning, self.row.position.clone());
-        let size = self.page_size;
+        let (key, size) = (self.key, self.page_size);
         self.reading.push(
             async move {
                 let beginning = match beginning {
                     Some(beginning) => beginning,
                     None => shared.batches.begin(&shared.start).await?,
                 };
-                let page = shared.batches.page(&shared.start, beginning.until, position, size).await?;
+                let page = shared.page(key, beginning.until, position, size).await?;
                 Ok((beginning, page))
             }
             .boxed(),

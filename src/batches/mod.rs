@@ -17,6 +17,7 @@
 //! their request id, and the other operations are idempotent by nature.
 
 mod attempt;
+mod chains;
 mod job;
 mod operation;
 mod reset;
@@ -38,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Router;
 use crate::config;
 use crate::rate_limit::Pacer;
-pub use targets::{list, only_running, query};
+pub use targets::{list, named, only_running, query};
 use throttle::Throttle;
 
 /// Maximum number of jobs of a shard that are processed at the same time, the oldest first.

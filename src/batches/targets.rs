@@ -5,12 +5,13 @@
 //! top. A run can only move from the open part to the top of the closed part, which leaves three cases:
 //!
 //! * A run that closes before the job reaches it is found among the closed runs, if the operation applies to closed
-//!   runs.
+//!   runs or follows the run's chain (`chains`).
 //! * A run that closes after the job has processed it is not processed again. Only deletions and resets read closed
 //!   runs: a deleted run is gone, and a reset run has been replaced, while a reset applies only to a workflow's latest
 //!   run.
 //! * A run that starts after the job began, such as the result of a reset, is not a target. The query excludes runs
-//!   that started after `until`, the latest time on any shard when the job began.
+//!   that started after `until`, the latest time on any shard when the job began. `until` is also the value of
+//!   `NOW()` in the query.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -22,18 +23,23 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
 use statemachine::reject::{Decided, Stop};
-use statemachine::tables::{self, List};
-use statemachine::{state, Fault, Kv};
+use statemachine::tables::{self, List, RunKey};
+use statemachine::workflow::run;
+use statemachine::{state, Fault, Kv, Reject, Rule};
 use tokio::time::Instant;
 
+use super::attempt::Shared;
 use super::operation::is_for_activities;
-use super::Batches;
-use crate::cluster::{RouteError, Target};
+use super::{chains, Batches};
+use crate::cluster::{Directory, RouteError, Target};
 use crate::raft::ReadView;
+use crate::reads::query::Query;
 use crate::reads::visibility::{self, PageRequest};
 
 /// Timeout of the read barriers before a search.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of pages of closed runs that are searched for one page of targets.
+const CLOSED_PAGES_MAX: usize = 100;
 
 /// A page of targets, to which the job has not yet assigned sequence numbers.
 #[derive(Debug, Default)]
@@ -83,14 +89,13 @@ pub fn query(request: &StartBatchOperationRequest) -> String {
         Some(
             Operation::DeletionOperation(_) | Operation::ResetOperation(_) | Operation::DeleteActivitiesOperation(_),
         ) => format!("({query})"),
-        _ if list(request) == List::Activities => format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')"),
         _ => only_running(query),
     }
 }
 
-/// Narrows a query to the workflows that a signal, a cancellation or a termination affects.
+/// Narrows a query to the executions that a signal, a cancellation or a termination affects: running and paused ones.
 pub fn only_running(query: &str) -> String {
-    format!("({query}) AND ExecutionStatus = 'Running'")
+    format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')")
 }
 
 /// Returns the list that has the targets of a request.
@@ -102,12 +107,105 @@ pub fn list(request: &StartBatchOperationRequest) -> List {
 }
 
 /// Returns the executions that a request names.
-fn named(request: &StartBatchOperationRequest) -> Vec<WorkflowExecution> {
+pub fn named(request: &StartBatchOperationRequest) -> Vec<WorkflowExecution> {
     let newer = request.target_executions.iter();
     let newer = newer.map(|one| WorkflowExecution { workflow_id: one.business_id.clone(), run_id: one.run_id.clone() });
     #[expect(deprecated, reason = "clients still send the older field")]
     let older = request.executions.iter().cloned();
     older.chain(newer).collect()
+}
+
+impl Shared {
+    /// Reads the page at a position, with at most `size` targets. `key` is the job's.
+    pub(super) async fn page(&self, key: RunKey, until: i64, position: Bytes, size: usize) -> Result<Page, ReadError> {
+        let (batches, request) = (&self.batches, self.start.request.clone().unwrap_or_default());
+        let shards = batches.read_all().await?;
+        if request.visibility_query.is_empty() {
+            return batches.named_page(&shards, &self.start, &request, &position, size);
+        }
+        let directory = batches.router.directory.clone();
+        let follows_chains = chains::are_followed(&request) && directory.format().has(Rule::BatchFollowsChains);
+        let (namespace, job) = (namespace(&self.start), self.run_id.clone());
+        let search = Search { directory, shards, namespace, request, follows_chains, until, size };
+        let search = move |is_wanted: &dyn Fn() -> bool| match position.strip_prefix(chains::CLOSED_RUNS) {
+            Some(after) => search.continued((key, &job), after, is_wanted),
+            None => search.matching(&position, is_wanted),
+        };
+        batches.search(search).await
+    }
+}
+
+/// The search for one page of a query's targets.
+struct Search {
+    directory: Arc<Directory>,
+    shards: BTreeMap<u32, ReadView>,
+    namespace: state::Namespace,
+    request: StartBatchOperationRequest,
+    follows_chains: bool,
+    until: i64,
+    size: usize,
+}
+
+impl Search {
+    /// Returns the next runs that match the query.
+    fn matching(&self, after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
+        let list = (&self.namespace, list(&self.request));
+        let query = checked(&format!("{} AND StartTime <= {}", query(&self.request), self.until), list, self.until)?;
+        let page = PageRequest { size: self.size as i32, after, in_time };
+        let page = visibility::page_of(&rows_of(&self.shards), list, &query, &page)?;
+        let only_latest = matches!(self.request.operation, Some(Operation::ResetOperation(_)));
+        let mut targets = Vec::with_capacity(page.executions.len());
+        for execution in page.executions.into_iter().filter_map(|info| info.execution) {
+            let WorkflowExecution { workflow_id, run_id } = execution;
+            let (rows, namespace_id) = (self.rows(&workflow_id)?, &self.namespace.id);
+            let latest = if only_latest { tables::current(rows, namespace_id, &workflow_id)? } else { None };
+            let run = if self.follows_chains { run::find(rows, namespace_id, &workflow_id, &run_id)? } else { None };
+            if latest.is_none_or(|latest| latest.run_id == run_id) {
+                let first_run_id = run.map(|run| run.row.first_run_id).unwrap_or_default();
+                targets.push(BatchTarget { workflow_id, run_id, first_run_id, ..Default::default() });
+            }
+        }
+        if page.next.is_empty() && self.follows_chains {
+            return Ok(Page { targets, is_last: false, position: Bytes::from_static(chains::CLOSED_RUNS) });
+        }
+        Ok(Page { targets, is_last: page.next.is_empty(), position: page.next.into() })
+    }
+
+    /// Returns the next workflows that have gone on to another run since the job began.
+    fn continued(&self, (key, job): (RunKey, &str), after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
+        let list = (&self.namespace, List::Workflows);
+        let query = checked(&self.request.visibility_query, list, self.until)?;
+        let closed = checked(&chains::closed_since(self.until), list, self.until)?;
+        let in_progress = tables::batch_targets(self.rows(&self.request.job_id)?, key)?;
+        let in_progress = in_progress.into_iter().map(|target| target.first_run_id).collect();
+        let continued = chains::Continued { namespace_id: &self.namespace.id, job, query: &query, in_progress };
+        let (mut targets, mut after) = (Vec::new(), after.to_vec());
+        for _ in 0..CLOSED_PAGES_MAX {
+            let page = PageRequest { size: (self.size - targets.len()) as i32, after: &after, in_time };
+            let page = visibility::page_of(&rows_of(&self.shards), list, &closed, &page)?;
+            for info in page.executions {
+                let rows = self.rows(info.execution.as_ref().map_or("", |run| &run.workflow_id))?;
+                targets.extend(continued.target(rows, info)?);
+            }
+            after = page.next;
+            if after.is_empty() || targets.len() >= self.size {
+                break;
+            }
+        }
+        Ok(Page { targets, is_last: after.is_empty(), position: [chains::CLOSED_RUNS, &after].concat().into() })
+    }
+
+    /// Returns the rows of the shard that has a workflow or a job.
+    fn rows(&self, workflow_id: &str) -> Result<&dyn Kv, Fault> {
+        let shard = self.directory.shard_of(Target::Workflow { namespace_id: &self.namespace.id, workflow_id });
+        let rows = self.shards.get(&shard).ok_or_else(|| Fault::corrupt("slot map", format!("no shard {shard}")))?;
+        Ok(rows)
+    }
+}
+
+/// Checks a query, with `now` as the value of `NOW()`.
+fn checked(text: &str, (namespace, list): (&state::Namespace, List), now: i64) -> Result<Query, Reject> {
+    Query::for_list_at(text, &namespace.search_attributes, list, now).map_err(Reject::from)
 }
 
 impl Batches {
@@ -124,46 +222,10 @@ impl Batches {
         }
         let namespace = namespace(start);
         let search = move |is_wanted: &dyn Fn() -> bool| {
-            visibility::count(&rows_of(&shards), (&namespace, list(&request)), &query(&request), is_wanted)
+            let query = checked(&query(&request), (&namespace, list(&request)), until)?;
+            visibility::count_of(&rows_of(&shards), (&namespace, list(&request)), &query, is_wanted)
         };
         Ok(Beginning { total: self.search(search).await?.count, until })
-    }
-
-    /// Reads the page at a position, with at most `size` targets.
-    pub(super) async fn page(
-        &self,
-        start: &Arc<Start>,
-        until: i64,
-        position: Bytes,
-        size: usize,
-    ) -> Result<Page, ReadError> {
-        let request = start.request.as_ref().cloned().unwrap_or_default();
-        let shards = self.read_all().await?;
-        if request.visibility_query.is_empty() {
-            return self.named_page(&shards, start, &request, &position, size);
-        }
-        let only_latest = matches!(request.operation, Some(Operation::ResetOperation(_)));
-        let (list, query) = (list(&request), format!("{} AND StartTime <= {until}", query(&request)));
-        let (namespace, directory) = (namespace(start), self.router.directory.clone());
-        let search = move |is_wanted: &dyn Fn() -> bool| {
-            let page = PageRequest { size: size as i32, after: &position, in_time: is_wanted };
-            let page = visibility::list(&rows_of(&shards), (&namespace, list), &query, &page)?;
-            let mut targets = Vec::with_capacity(page.executions.len());
-            for execution in page.executions.into_iter().filter_map(|info| info.execution) {
-                let WorkflowExecution { workflow_id, run_id } = execution;
-                let shard =
-                    directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id: &workflow_id });
-                let latest = match shards.get(&shard).filter(|_| only_latest) {
-                    Some(rows) => tables::current(rows, &namespace.id, &workflow_id)?,
-                    None => None,
-                };
-                if latest.is_none_or(|latest| latest.run_id == run_id) {
-                    targets.push(BatchTarget { workflow_id, run_id, ..Default::default() });
-                }
-            }
-            Decided::Ok(Page { targets, is_last: page.next.is_empty(), position: page.next.into() })
-        };
-        self.search(search).await
     }
 
     /// Returns the next page of the executions that the request names. `position` is the number of executions already
@@ -191,7 +253,7 @@ impl Batches {
                 if list(request) == List::Activities {
                     let found = statemachine::standalone::find(rows, namespace_id, workflow_id, "")?;
                     target.run_id = found.map(|(_, execution)| execution.run_id).unwrap_or_default();
-                } else if let Some(run) = statemachine::workflow::run::find(rows, namespace_id, workflow_id, "")? {
+                } else if let Some(run) = run::find(rows, namespace_id, workflow_id, "")? {
                     target.run_id = run.row.run_id;
                     target.first_run_id = run.row.first_run_id;
                 }

@@ -2,11 +2,14 @@
 
 use everstep::config::Config;
 use proto::temporal::api::batch::v1::{
-    BatchOperationCancelActivities, BatchOperationDeleteActivities, BatchOperationDeletion, BatchOperationReset,
-    BatchOperationSignal, BatchOperationTermination,
+    BatchOperationCancelActivities, BatchOperationCancellation, BatchOperationDeleteActivities, BatchOperationDeletion,
+    BatchOperationReset, BatchOperationSignal, BatchOperationTermination,
 };
+use proto::temporal::api::command::v1::{command::Attributes, Command};
 use proto::temporal::api::common::v1::{reset_options, ActivityType, Execution, ResetOptions, WorkflowExecution};
-use proto::temporal::api::enums::v1::{BatchOperationState as State, EventType, ExecutionType};
+use proto::temporal::api::enums::v1::{
+    BatchOperationState as State, BatchOperationType, CommandType, EventType, ExecutionType,
+};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::*;
 use tonic::Code;
@@ -43,12 +46,17 @@ async fn describe(client: &mut Client, job_id: &str) -> DescribeBatchOperationRe
 async fn run(client: &mut Client, request: StartBatchOperationRequest) -> (i64, i64) {
     let job_id = request.job_id.clone();
     client.start_batch_operation(request).await.expect("it starts");
+    results(client, &job_id).await
+}
+
+/// Waits until a job is complete, and returns its numbers of successful and failed targets.
+async fn results(client: &mut Client, job_id: &str) -> (i64, i64) {
     until(|| {
-        let (mut client, job_id) = (client.clone(), &job_id);
+        let mut client = client.clone();
         async move { describe(&mut client, job_id).await.state() == State::Completed }
     })
     .await;
-    let ended = describe(client, &job_id).await;
+    let ended = describe(client, job_id).await;
     assert_eq!(ended.total_operation_count, ended.complete_operation_count + ended.failure_operation_count);
     (ended.complete_operation_count, ended.failure_operation_count)
 }
@@ -163,6 +171,19 @@ async fn jobs_cancel_and_delete_standalone_activities() {
     assert_eq!(count_activities(&mut client, "").await, 118);
     let refused = client.start_batch_operation(delete("wrong", ExecutionType::Workflow)).await.expect_err("refused");
     assert_eq!(refused.message(), "this operation applies to activities only");
+
+    #[expect(deprecated, reason = "clients still send the older field")]
+    let older = StartBatchOperationRequest {
+        executions: vec![WorkflowExecution { workflow_id: "a3".into(), run_id: String::new() }],
+        target_executions: Vec::new(),
+        ..delete("older", ExecutionType::Activity)
+    };
+    assert_eq!(run(&mut client, older).await, (1, 0));
+    assert_eq!(count_activities(&mut client, "").await, 117);
+    assert_eq!(describe(&mut client, "delete").await.executions, named(ExecutionType::Activity));
+    let list = ListBatchOperationsRequest { namespace: "default".into(), ..Default::default() };
+    let jobs = client.list_batch_operations(list).await.expect("a page").into_inner().operation_info;
+    assert_eq!(jobs.last().map(|job| job.operation_type()), Some(BatchOperationType::CancelActivity));
     node.shutdown().await;
 }
 
@@ -228,4 +249,96 @@ async fn bad_requests_are_refused_at_the_start() {
         assert!(refused.message().contains(expected), "{}", refused.message());
     }
     node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_termination_by_query_takes_paused_workflows() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), unthrottled).await;
+    let mut client = Client::new(channel);
+    start(&mut client, "default", "running").await;
+    start(&mut client, "default", "paused").await;
+    let (namespace, workflow_id) = ("default".into(), "paused".into());
+    let pause = PauseWorkflowExecutionRequest { namespace, workflow_id, ..Default::default() };
+    client.pause_workflow_execution(pause).await.expect("it pauses");
+    let (query, end) = ("StartTime > NOW() - '1h'", BatchOperationTermination::default());
+    assert_eq!(run(&mut client, by_query("end", query, Operation::TerminationOperation(end))).await, (2, 0));
+    assert_eq!(count(&mut client, "ExecutionStatus = 'Terminated'").await, 2);
+    let job = describe(&mut client, "end").await;
+    assert_eq!((job.operation_type(), job.query.as_str()), (BatchOperationType::TerminateWorkflow, query));
+    node.shutdown().await;
+}
+
+/// Starts a workflow on a task queue that is named after it.
+async fn start_on_own_queue(client: &mut Client, workflow_id: &str) {
+    let request = StartWorkflowExecutionRequest {
+        task_queue: queue(workflow_id),
+        request_id: String::new(),
+        ..start_request("default", workflow_id)
+    };
+    client.start_workflow_execution(request).await.expect("it starts");
+}
+
+async fn continue_as_new(client: &mut Client, workflow_id: &str) {
+    let (namespace, task_queue) = ("default".into(), queue(workflow_id));
+    let poll = PollWorkflowTaskQueueRequest { namespace, task_queue, ..Default::default() };
+    let task_token = client.poll_workflow_task_queue(poll).await.expect("a task").into_inner().task_token;
+    let command = Command {
+        command_type: CommandType::ContinueAsNewWorkflowExecution as i32,
+        attributes: Some(Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(Default::default())),
+        ..Default::default()
+    };
+    let done = RespondWorkflowTaskCompletedRequest { task_token, commands: vec![command], ..Default::default() };
+    client.respond_workflow_task_completed(done).await.expect("it continues");
+}
+
+async fn is_ended_or_asked_to(client: &mut Client, workflow_id: &str) -> bool {
+    let execution = Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() });
+    let request = DescribeWorkflowExecutionRequest { namespace: "default".into(), execution };
+    let described = client.describe_workflow_execution(request).await.expect("it exists").into_inner();
+    described.workflow_execution_info.is_some_and(|info| info.close_time.is_some())
+        || described.workflow_extended_info.is_some_and(|info| info.cancel_requested)
+}
+
+/// Runs a job that processes one workflow per second, the newest first, while other workflows go on to new runs.
+async fn follows_chains(operation: Operation) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), unthrottled).await;
+    let mut client = Client::new(channel);
+    for workflow_id in ["unmatched", "replaced-late", "late", "plain", "replaced-early", "early", "second", "first"] {
+        start_on_own_queue(&mut client, workflow_id).await;
+    }
+    let query = "ExecutionStatus = 'Running' AND WorkflowId != 'unmatched'";
+    let job = StartBatchOperationRequest { max_operations_per_second: 1.0, ..by_query("job", query, operation) };
+    client.start_batch_operation(job).await.expect("it starts");
+    until(|| {
+        let mut client = client.clone();
+        async move { is_ended_or_asked_to(&mut client, "first").await }
+    })
+    .await;
+    for workflow_id in ["early", "replaced-early", "late", "replaced-late", "unmatched"] {
+        continue_as_new(&mut client, workflow_id).await;
+        if workflow_id.starts_with("replaced") {
+            terminate(&mut client, "default", workflow_id).await;
+            start_on_own_queue(&mut client, workflow_id).await;
+        }
+    }
+    assert_eq!(results(&mut client, "job").await.1, 0);
+    for workflow_id in ["first", "second", "early", "plain", "late"] {
+        assert!(is_ended_or_asked_to(&mut client, workflow_id).await, "{workflow_id}");
+    }
+    for workflow_id in ["replaced-early", "replaced-late", "unmatched"] {
+        assert!(!is_ended_or_asked_to(&mut client, workflow_id).await, "{workflow_id}");
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_termination_follows_continue_as_new_but_spares_a_new_chain() {
+    follows_chains(Operation::TerminationOperation(BatchOperationTermination::default())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_follows_continue_as_new_but_spares_a_new_chain() {
+    follows_chains(Operation::CancellationOperation(BatchOperationCancellation::default())).await;
 }

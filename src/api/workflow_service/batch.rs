@@ -2,9 +2,10 @@
 
 use proto::everstep::batch::v1::{op, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
-use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
-    BatchOperationState as State, ExecutionType, ResetType, ResourceExhaustedCause, WorkflowExecutionStatus as Status,
+    BatchOperationState as State, BatchOperationType, ExecutionType, ResetType, ResourceExhaustedCause,
+    WorkflowExecutionStatus as Status,
 };
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as service;
@@ -118,12 +119,16 @@ pub async fn list(
 
 // ---- responses ----
 
-/// Describes a batch job. `query` and `executions` are left empty, as the golden scenarios show for Temporal 1.31.
+/// Describes a batch job.
 fn described(job: &Job, request: service::StartBatchOperationRequest) -> service::DescribeBatchOperationResponse {
     let settled = job.done + job.failed;
     let counted = job.beginning.map(|beginning| beginning.total).unwrap_or_default();
+    let kind = target_type(&request) as i32;
+    let execution =
+        |one: WorkflowExecution| Execution { r#type: kind, business_id: one.workflow_id, run_id: one.run_id };
     service::DescribeBatchOperationResponse {
-        operation_type: type_of(request.operation.as_ref()) as i32,
+        operation_type: present_name(type_of(request.operation.as_ref())) as i32,
+        executions: batches::named(&request).into_iter().map(execution).collect(),
         job_id: job.job_id.clone(),
         state: job.state,
         start_time: Some(timestamp(job.start_time)),
@@ -133,7 +138,29 @@ fn described(job: &Job, request: service::StartBatchOperationRequest) -> service
         failure_operation_count: job.failed,
         identity: request.operation.as_ref().map(identity).unwrap_or_default().to_owned(),
         reason: request.reason,
-        ..Default::default()
+        query: request.visibility_query,
+    }
+}
+
+/// Returns the name that Temporal 1.32 reports for a type of operation. Stored records have the older names.
+#[expect(deprecated, reason = "the older names are translated here")]
+fn present_name(stored: BatchOperationType) -> BatchOperationType {
+    use BatchOperationType as Type;
+    match stored {
+        Type::Terminate => Type::TerminateWorkflow,
+        Type::Cancel => Type::CancelWorkflow,
+        Type::Signal => Type::SignalWorkflow,
+        Type::Delete => Type::DeleteWorkflow,
+        Type::Reset => Type::ResetWorkflow,
+        Type::UpdateExecutionOptions => Type::UpdateWorkflowExecutionOptions,
+        other => other,
+    }
+}
+
+fn target_type(request: &service::StartBatchOperationRequest) -> ExecutionType {
+    match batches::list(request) {
+        List::Activities => ExecutionType::Activity,
+        _ => ExecutionType::Workflow,
     }
 }
 
@@ -157,20 +184,20 @@ fn identity(operation: &Operation) -> &str {
     }
 }
 
-/// Converts a batch job's visibility record to a list entry. `operation_type` is left empty, as the golden scenarios
-/// show for Temporal 1.31.
+/// Converts a batch job's visibility record to a list entry.
 fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
     let state = match info.status() {
         Status::Running => State::Running,
         Status::Completed => State::Completed,
         _ => State::Failed,
     };
+    let stored = info.r#type.and_then(|kind| BatchOperationType::from_str_name(&kind.name));
     BatchOperationInfo {
+        operation_type: present_name(stored.unwrap_or_default()) as i32,
         job_id: info.execution.unwrap_or_default().workflow_id,
         state: state as i32,
         start_time: info.start_time,
         close_time: info.close_time,
-        ..Default::default()
     }
 }
 
@@ -213,14 +240,13 @@ pub fn check_required(request: &service::StartBatchOperationRequest) -> Checked 
 }
 
 pub fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
-    let (expected, why) = match batches::list(request) {
-        List::Activities => (ExecutionType::Activity, "this operation applies to activities only"),
-        _ => (ExecutionType::Workflow, "this operation applies to workflows only"),
+    let expected = target_type(request);
+    let why = match expected {
+        ExecutionType::Activity => "this operation applies to activities only",
+        _ => "this operation applies to workflows only",
     };
+    // The older field has no type: for an operation on activities, its workflow ids are activity ids.
     for execution in named(request) {
-        if expected != ExecutionType::Workflow {
-            return Err(refuse(why));
-        }
         validate::execution(Some(execution))?;
     }
     for execution in &request.target_executions {

@@ -60,8 +60,8 @@ pub fn is_running(job: &Job) -> bool {
     job.state() == State::Running
 }
 
-/// Returns the type of an operation in the API's terms.
-#[expect(deprecated, reason = "clients know the older names")]
+/// Returns the type of an operation in the API's terms, as a job's visibility record stores it.
+#[expect(deprecated, reason = "stored records have the older names")]
 pub fn type_of(operation: Option<&Operation>) -> BatchOperationType {
     match operation {
         None
