@@ -8,15 +8,17 @@ use std::time::Duration;
 use prost::Message;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
+use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::{
     answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, Resync, SwitchFormat,
 };
+use statemachine::time_zones::database;
 use statemachine::{state, tables, Rule};
 use tokio::time::{sleep, Instant};
 use tonic::{Code, Request, Response, Status};
 
 use super::members::{self, Refusal, Rows};
-use super::{digests, Router, Target};
+use super::{digests, time_zones, Router, Target};
 use crate::audit::AuditLog;
 use crate::listener::Client;
 use crate::raft::Origin;
@@ -155,6 +157,7 @@ serve! {
         list_quarantined(ListQuarantinedRequest) -> ListQuarantinedResponse;
         read_audit(ReadAuditRequest) -> ReadAuditResponse;
         shard_digests(ShardDigestsRequest) -> ShardDigestsResponse;
+        time_zones(TimeZonesRequest) -> TimeZonesResponse;
     }
     changes {
         join_node(JoinNodeRequest) -> JoinNodeResponse;
@@ -166,6 +169,7 @@ serve! {
         refuse_entry(RefuseEntryRequest) -> ChangeResponse;
         release_quarantined(ReleaseQuarantinedRequest) -> ChangeResponse;
         resync(ResyncRequest) -> ChangeResponse;
+        update_time_zones(UpdateTimeZonesRequest) -> ChangeResponse;
         create_key(CreateKeyRequest) -> ChangeResponse;
         revoke_key(RevokeKeyRequest) -> ChangeResponse;
         limit_namespace(LimitNamespaceRequest) -> LimitNamespaceResponse;
@@ -330,6 +334,27 @@ impl AdminService {
             self.commit_in(Target::Shard(shard), Kind::Resync(Resync {})).await?;
         }
         Ok(admin::ChangeResponse::default())
+    }
+
+    async fn time_zones(&self, _request: admin::TimeZonesRequest) -> Result<admin::TimeZonesResponse, Status> {
+        time_zones::status(&self.router, Instant::now() + REQUEST_TIMEOUT).await
+    }
+
+    async fn update_time_zones(&self, request: admin::UpdateTimeZonesRequest) -> Result<admin::ChangeResponse, Status> {
+        let admin::UpdateTimeZonesRequest { version, zones, force } = request;
+        self.require("updates of time zones", Rule::TimeZonesAreData)?;
+        database::check(&version, &zones).map_err(Status::invalid_argument)?;
+        let before = time_zones::status(&self.router, Instant::now() + REQUEST_TIMEOUT).await?;
+        let (edition, note) = time_zones::edition_for(&version, force, &before).map_err(refused)?;
+        let op = TimeZoneDatabase { edition: Some(edition), zones };
+        for shard in before.shards.iter().filter(|shard| shard.edition != op.edition) {
+            self.commit_in(Target::Shard(shard.shard), Kind::TimeZones(op.clone())).await?;
+        }
+        let after = time_zones::status(&self.router, Instant::now() + REQUEST_TIMEOUT).await?;
+        if after.shards.iter().any(|shard| shard.edition != op.edition) {
+            return Err(Status::aborted("another update has replaced the time zone database meanwhile"));
+        }
+        Ok(admin::ChangeResponse { note })
     }
 
     async fn create_key(&self, request: admin::CreateKeyRequest) -> Result<admin::ChangeResponse, Status> {

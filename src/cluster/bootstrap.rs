@@ -22,7 +22,7 @@ use statemachine::{op, state, tables, Format};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::members::{self, Admission};
-use super::{origin, standstill, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
+use super::{origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
 use crate::raft::{Group, OpenError, Origin};
 use crate::storage::StoreError;
 
@@ -98,6 +98,9 @@ pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), Boo
     for group in router.groups.groups() {
         wait_for_leader(router, &group, plan).await?;
     }
+    // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
+    tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(router)).await.ok();
+    router.tasks.spawn("time zones", time_zones::keep_up_to_date(router.clone()));
     router.tasks.spawn("check for another cluster", standstill::stop_if_superseded(router.clone()));
     if router.directory.standstill().is_none() {
         return create_namespaces(router, plan).await;

@@ -13,6 +13,7 @@
 //!   health    ─► reports nodes and shards that have been unavailable for some seconds
 //!   lifecycle ─► decides when a node that Kubernetes runs joins, creates a cluster and stops
 //!   failed_entries ─► lets the replicas agree on an entry that none of them can apply
+//!   time_zones ─► brings the latest time zone database to every data shard
 //! ```
 //!
 //! This folder never decides the outcome of an op, and treats other folders' ops as opaque: the state machine's
@@ -61,6 +62,7 @@ mod status;
 mod target;
 pub mod tasks;
 mod test_partition;
+mod time_zones;
 mod verdict;
 
 pub use admin::AdminService;

@@ -34,21 +34,33 @@ fn continue_from(ctx: &mut Context<'_, '_>, position: Vec<u8>) {
 /// Scans the next page, and sets a deadline for each open run and schedule in it. Each of them resends its messages
 /// when its deadline fires, and can then have an entry's whole budget.
 pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
-    let Some(mut position) = tables::resync_position(ctx.txn)? else { return Ok(()) };
+    let Some(position) = tables::resync_position(ctx.txn)? else { return Ok(()) };
+    let kind_of = |list| match list {
+        List::Workflows => Some(DeadlineKind::ResyncRun),
+        List::Schedules => Some(DeadlineKind::ResyncSchedule),
+        List::Batches | List::Activities => None,
+    };
+    match wake_page(ctx, position, 0, kind_of)? {
+        Some(position) => continue_from(ctx, position),
+        None => tables::delete_resync_position(ctx.txn),
+    }
+    Ok(())
+}
+
+/// Scans a page of visibility rows from `position` on, and sets a deadline with `entity` for each open row of the lists
+/// for which `kind_of` returns a kind. Returns the position to continue from, or `None` after the last row.
+pub(crate) fn wake_page(
+    ctx: &mut Context<'_, '_>,
+    mut position: Vec<u8>,
+    entity: i64,
+    kind_of: fn(List) -> Option<DeadlineKind>,
+) -> Decided<Option<Vec<u8>>> {
     for _ in 0..PAGE_MAX {
-        let Some(key) = VisibleKey::first_from(ctx.txn, &position)? else {
-            tables::delete_resync_position(ctx.txn);
-            return Ok(());
-        };
-        let kind = match List::of(&key.list) {
-            List::Workflows => Some(DeadlineKind::ResyncRun),
-            List::Schedules => Some(DeadlineKind::ResyncSchedule),
-            List::Batches | List::Activities => None,
-        };
+        let Some(key) = VisibleKey::first_from(ctx.txn, &position)? else { return Ok(None) };
         // Open rows sort first in a visibility list, so the first closed row ends the scan of that list.
-        position = match kind.filter(|_| !key.closed) {
+        position = match kind_of(List::of(&key.list)).filter(|_| !key.closed) {
             Some(kind) => {
-                DeadlineKey::new(ctx.now, kind, key.run).put(ctx.txn, "");
+                DeadlineKey { entity, ..DeadlineKey::new(ctx.now, kind, key.run) }.put(ctx.txn, "");
                 [key.encode(), vec![0]].concat()
             }
             None => key.after_list(),
@@ -57,8 +69,7 @@ pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
             break;
         }
     }
-    continue_from(ctx, position);
-    Ok(())
+    Ok(Some(position))
 }
 
 /// Resends an open run's child starts, signals and cancel requests, in the order of their Initiated events.

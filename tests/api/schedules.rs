@@ -1,15 +1,20 @@
 //! Tests schedules through the API. The `schedule` family of golden scenarios records Temporal's own responses.
 
-use proto::temporal::api::common::v1::{Memo, Payload, WorkflowType};
+use std::time::Duration;
+
+use everstep::cluster::Target;
+use proto::temporal::api::common::v1::{Memo, Payload, TimeSkippingConfig, WorkflowType};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{
     IntervalSpec, Schedule, ScheduleAction, ScheduleListEntry, SchedulePatch, ScheduleSpec, TriggerImmediatelyRequest,
 };
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
-    CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, ListSchedulesRequest, PatchScheduleRequest,
-    UpdateScheduleRequest,
+    CountSchedulesRequest, CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, ListSchedulesRequest,
+    PatchScheduleRequest, UpdateScheduleRequest,
 };
+use statemachine::op::{op::Kind, Op};
+use statemachine::time_zones::examples;
 use tonic::Code;
 
 use crate::support::{node, queue, terminate, until, Client};
@@ -164,5 +169,117 @@ async fn a_page_of_schedules_with_large_memos_ends_early_and_leaves_none_out() {
     }
     found.sort();
     assert_eq!(found, ids);
+    node.shutdown().await;
+}
+
+async fn update(client: &mut Client, schedule: Schedule, memo: Option<Memo>) -> Result<(), tonic::Status> {
+    let (namespace, schedule_id, schedule) = ("default".into(), "a".into(), Some(schedule));
+    let request = UpdateScheduleRequest { namespace, schedule_id, schedule, memo, ..Default::default() };
+    client.update_schedule(request).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_name_the_attributes_of_schedules_but_not_those_of_workflows() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    for id in ["a", "b", "c"] {
+        create(&mut client, id).await;
+    }
+    update(&mut client, Schedule { spec: None, ..every(1).expect("a schedule") }, None).await.expect("it never acts");
+    trigger(&mut client, "a").await;
+    let request = DescribeScheduleRequest { namespace: "default".into(), schedule_id: "a".into() };
+    client.describe_schedule(request).await.expect("it waits for the workflow's start");
+
+    for (query, expected) in [
+        ("ScheduleRunningWorkflowCount = 1 AND ScheduleNextActionTime IS NULL", &["a"][..]),
+        ("ScheduleNextActionTime > '2020-01-01T00:00:00Z' AND TemporalSchedulePaused = false", &["b", "c"]),
+        ("ScheduleNextActionTime < '2020-01-01T00:00:00Z' OR ScheduleId = 'b'", &["b"]),
+        ("ScheduleRunningWorkflowCount > 1", &[]),
+    ] {
+        let (namespace, query) = ("default".to_owned(), query.to_owned());
+        let count = CountSchedulesRequest { namespace: namespace.clone(), query: query.clone() };
+        let count = client.count_schedules(count).await.expect("a count").into_inner().count;
+        let mut request = ListSchedulesRequest { namespace, query, maximum_page_size: 1, ..Default::default() };
+        let mut found = Vec::new();
+        loop {
+            let page = client.list_schedules(request.clone()).await.expect("a page").into_inner();
+            assert!(page.schedules.len() <= 1);
+            found.extend(page.schedules.into_iter().map(|entry| entry.schedule_id));
+            request.next_page_token = page.next_page_token;
+            if request.next_page_token.is_empty() {
+                break;
+            }
+        }
+        found.sort();
+        assert_eq!(found, expected, "{}", request.query);
+        assert_eq!(count, expected.len() as i64, "{}", request.query);
+    }
+
+    for name in ["WorkflowType", "WorkflowId", "ExecutionDuration", "TemporalScheduledById"] {
+        let query = format!("ScheduleId = 'a' OR NOT ({name} IS NULL)");
+        let request = ListSchedulesRequest { namespace: "default".into(), query, ..Default::default() };
+        let refused = client.list_schedules(request).await.expect_err("it is a system attribute");
+        let message = format!("invalid query filter for schedules: cannot filter on {name:?}");
+        assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, message.as_str()));
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_memo_and_time_skipping_are_refused() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |config| config.limits.blob_bytes = 1000).await;
+    let (mut client, schedule) = (Client::new(channel), every(3600).expect("a schedule"));
+    create(&mut client, "a").await;
+
+    let memo = Memo { fields: [("large".into(), Payload { data: vec![0; 1000].into(), ..Default::default() })].into() };
+    let refused = update(&mut client, schedule.clone(), Some(memo)).await.expect_err("it is larger than a blob");
+    assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "Blob data size exceeds limit."));
+
+    let skipping = |enabled| {
+        let time_skipping_config = Some(TimeSkippingConfig { enabled, ..Default::default() });
+        Some(SchedulePatch { time_skipping_config, ..Default::default() })
+    };
+    let patch = |patch| PatchScheduleRequest {
+        namespace: "default".into(),
+        schedule_id: "a".into(),
+        patch,
+        ..Default::default()
+    };
+    client.patch_schedule(patch(skipping(false))).await.expect("it asks for nothing");
+    let refused = client.patch_schedule(patch(skipping(true))).await.expect_err("it is refused");
+    assert_eq!(refused.code(), Code::Unimplemented);
+    let request = CreateScheduleRequest {
+        namespace: "default".into(),
+        schedule_id: "b".into(),
+        schedule: Some(schedule),
+        initial_patch: skipping(true),
+        request_id: "b".into(),
+        ..Default::default()
+    };
+    assert_eq!(client.create_schedule(request).await.expect_err("it is refused").code(), Code::Unimplemented);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_can_name_a_zone_once_the_cluster_has_it() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    create(&mut client, "a").await;
+    let spec = ScheduleSpec { cron_string: vec!["TZ=New/Town 0 9 * * *".into()], ..Default::default() };
+    let schedule = Schedule { spec: Some(spec), ..every(1).expect("a schedule") };
+    let refused = update(&mut client, schedule.clone(), None).await.expect_err("the zone is unknown");
+    assert!(refused.message().starts_with("Invalid schedule spec: unknown time zone New/Town"), "{refused}");
+
+    for shard in node.router().directory.data_shards() {
+        let op = Op { kind: Some(Kind::TimeZones(examples::op(0, "2090a", &[("New/Town", "AAA-2")]))) };
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+        node.router().propose(Target::Shard(shard), op, deadline).await.expect("it is committed");
+    }
+    update(&mut client, schedule, None).await.expect("the zone is known");
+    let next = listed(&mut client, "").await.remove(0).info.expect("it has one").future_action_times[0];
+    assert_eq!(next.seconds % 86_400, 7 * 3600);
     node.shutdown().await;
 }

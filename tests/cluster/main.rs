@@ -29,6 +29,7 @@ mod replace;
 mod scrub;
 mod sweeps;
 mod terminal;
+mod time_zones;
 mod traces;
 
 use std::sync::Arc;

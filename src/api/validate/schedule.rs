@@ -1,12 +1,16 @@
 //! Checks schedules and their changes (Temporal: service/frontend/workflow_handler.go,
 //! validateStartWorkflowArgsForSchedule).
 
+use prost::Message;
+use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy, WorkflowIdReusePolicy};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{Schedule, SchedulePatch};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
+use statemachine::reject::code;
 use statemachine::schedule::spec;
 use statemachine::workflow::options;
+use statemachine::Reject;
 
 use super::{blob, length, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
 use crate::config::Limits;
@@ -16,7 +20,8 @@ const NOTES_BYTES_MAX: usize = 1000;
 /// An example of the timestamp that a schedule appends to its workflow ids. It counts towards the id's length limit.
 const TIME_IN_ID: &str = "-2009-11-10T23:00:00Z";
 
-/// Validates a schedule, and replaces its spec with the canonical form.
+/// Validates a schedule, and replaces its spec with the canonical form. Only the schedule's shard can tell whether the
+/// time zone exists.
 pub fn definition(schedule: &mut Option<Schedule>, limits: &Limits) -> Checked {
     let schedule = schedule.get_or_insert_default();
     let canonical = spec::canonical(schedule.spec.get_or_insert_default()).map_err(refuse)?;
@@ -24,6 +29,16 @@ pub fn definition(schedule: &mut Option<Schedule>, limits: &Limits) -> Checked {
     overlap_policy(schedule.policies.as_ref().map(|policies| policies.overlap_policy).unwrap_or_default())?;
     let workflow = started_workflow(schedule);
     action(workflow.ok_or_else(|| refuse("Only StartWorkflow action is supported for schedules"))?, limits)
+}
+
+/// Validates a schedule's own memo. Together with the workflow's input, it must fit into a blob (Temporal:
+/// validateSchedulePayloadSize).
+pub fn own_memo(sent: Option<&Memo>, schedule: &mut Option<Schedule>, limits: &Limits) -> Checked {
+    let input = schedule.as_mut().and_then(started_workflow).and_then(|workflow| workflow.input.as_ref());
+    if sent.map_or(0, Message::encoded_len) + input.map_or(0, Message::encoded_len) > limits.blob_bytes {
+        return Err(refuse("Blob data size exceeds limit."));
+    }
+    memo(sent, limits)
 }
 
 /// Returns the workflow that a schedule starts.
@@ -69,6 +84,9 @@ fn overlap_policy(number: i32) -> Checked {
 
 pub fn patch(patch: Option<&SchedulePatch>) -> Checked {
     let patch = patch.ok_or_else(|| refuse("Patch is not set on request."))?;
+    if patch.time_skipping_config.as_ref().is_some_and(|config| *config != Default::default()) {
+        return Err(Reject::new(code::UNIMPLEMENTED, "time skipping is not supported"));
+    }
     if patch.pause.len() > NOTES_BYTES_MAX || patch.unpause.len() > NOTES_BYTES_MAX {
         return Err(refuse("Schedule notes exceeds limit."));
     }

@@ -10,7 +10,7 @@ use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
 use statemachine::op::NamespaceMetadata;
-use statemachine::tables::List;
+use statemachine::time_zones::Rules;
 use statemachine::{schedule, tables, Rule};
 use tokio::time::Instant;
 
@@ -20,8 +20,8 @@ use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::{search_attributes, validate};
-use crate::reads::visibility::{self, PageRequest};
-use crate::reads::{schedules, Decided};
+use crate::reads::schedules;
+use crate::reads::visibility::PageRequest;
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for schedules.
 async fn namespace<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
@@ -42,11 +42,12 @@ pub async fn create(
     let metadata = namespace_metadata(&namespace);
     check_definition(frontend, &mut request.schedule, &metadata)?;
     search_attributes::prepare(&mut request.search_attributes, &metadata)?;
-    validate::memo(request.memo.as_ref(), &frontend.config.limits)?;
+    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.config.limits)?;
     if request.initial_patch.is_some() {
         validate::schedule::patch(request.initial_patch.as_ref())?;
     }
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
+    check_zone(frontend, &namespace, &schedule_id, call.message.schedule.as_ref(), deadline).await?;
     let op = op::Kind::Create(Create { namespace: Some(metadata), request: Some(call.message) });
     match propose(frontend, &namespace, &schedule_id, op, deadline).await? {
         AnswerKind::Schedule(Answer { kind: Some(answer::Kind::Created(created)) }) => {
@@ -65,6 +66,22 @@ fn check_definition(
     validate::schedule::definition(schedule, &frontend.config.limits)?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
     Ok(workflow.map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, metadata))?)
+}
+
+/// Refuses a schedule whose time zone its shard does not know. A shard never forgets a zone, so the result still holds
+/// when the op is applied.
+async fn check_zone(
+    frontend: &Frontend,
+    namespace: &Namespace,
+    schedule_id: &str,
+    definition: Option<&Schedule>,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let spec = definition.and_then(|definition| definition.spec.as_ref());
+    let Some(spec) = spec.filter(|spec| !Rules::always_have(&spec.timezone_name)).cloned() else { return Ok(()) };
+    let rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
+    let check = move |_: &dyn Fn() -> bool| schedule::spec::check_zone(&spec, Rules::of_shard(&rows)?);
+    Ok(frontend.searches.run(deadline, check).await??)
 }
 
 async fn propose(
@@ -111,8 +128,9 @@ pub async fn update(
         // `None`, so restore it.
         request.search_attributes.get_or_insert_with(SearchAttributes::default);
     }
-    validate::memo(request.memo.as_ref(), &frontend.config.limits)?;
+    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.config.limits)?;
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
+    check_zone(frontend, &namespace, &schedule_id, call.message.schedule.as_ref(), deadline).await?;
     let op = op::Kind::Update(Update { namespace: Some(metadata), request: Some(call.message) });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
     Ok(service::UpdateScheduleResponse {})
@@ -178,10 +196,7 @@ pub async fn list(
     let max = frontend.config.frontend.list_page_max;
     let size = if maximum_page_size <= 0 { max } else { maximum_page_size.min(max) };
     let (page, schedules) = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        let request = PageRequest { size, after: &after, in_time };
-        let mut page = visibility::list(rows, (namespace, List::Schedules), &query, &request)?;
-        let schedules = schedules::list_entries(rows, &namespace.id, &mut page, now())?;
-        Decided::Ok((page, schedules))
+        schedules::Search::new(rows, namespace, &query, now())?.list(&PageRequest { size, after: &after, in_time })
     })
     .await?;
     let next_page_token = seal_token(frontend, &namespace, &page)?;
@@ -195,15 +210,10 @@ pub async fn count(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let query = call.message.query;
-    let counted = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        visibility::count(rows, (namespace, List::Schedules), &query, in_time)
+    let count = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
+        schedules::Search::new(rows, namespace, &query, now())?.count(in_time)
     })
     .await?;
-    let group = |group: service::count_workflow_executions_response::AggregationGroup| {
-        service::count_schedules_response::AggregationGroup { group_values: group.group_values, count: group.count }
-    };
-    Ok(service::CountSchedulesResponse {
-        count: counted.count,
-        groups: counted.groups.into_iter().map(group).collect(),
-    })
+    // Counts can only be grouped by ExecutionStatus, which a query for schedules may not name.
+    Ok(service::CountSchedulesResponse { count, groups: Vec::new() })
 }

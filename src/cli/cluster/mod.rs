@@ -23,6 +23,8 @@ mod change;
 mod recover;
 mod scrub;
 mod status;
+mod time_zones;
+mod zoneinfo;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,6 +83,12 @@ enum Command {
     ///
     /// Run this command after a shard has lost acknowledged log entries. `recover` runs it automatically.
     Resync(change::Resync),
+    /// Show the version of the time zone database that schedules and cron workflows follow, or update it. Exits with
+    /// code 2 while the shards have different databases.
+    ///
+    /// A cluster adopts the database of a newer Everstep version by itself. Use `--update` if a country changes its
+    /// rules before that.
+    TimeZones(time_zones::TimeZones),
     /// Skip a log entry that a majority of a shard's voters cannot apply, without waiting for unreachable nodes. Can
     /// lose data.
     ///
@@ -120,6 +128,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
             return Ok(exit_code(problems(&status).is_empty()));
         }
         Command::Scrub(scrub) => return scrub.run(output).await.map(exit_code),
+        Command::TimeZones(zones) => return zones.run(output).await.map(exit_code),
         Command::Audit(audit) => return audit.run().await.map(|()| ExitCode::SUCCESS),
         Command::Join(join) => join.run(output).await,
         Command::Remove(remove) => remove.run(output).await,

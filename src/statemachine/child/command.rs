@@ -107,7 +107,7 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -
     }
     if !sent.cron_schedule.is_empty() {
         ctx.txn.budget.spend_steps(cron::STEPS_MAX)?;
-        cron::check(&sent.cron_schedule, ctx.format)
+        cron::check_in(ctx, &sent.cron_schedule)?
             .map_err(|why| bad(format!("invalid CronSchedule on {COMMAND}: {why}. {which}")))?;
     }
     check_priority(sent.priority.as_ref()).map_err(bad)

@@ -99,7 +99,7 @@ pub(super) fn create_run(
 ) -> Decided<()> {
     let namespace = message.namespace.clone().unwrap_or_default();
     let request = request(message, request_id);
-    let (mut new, _) = start::from_request(ctx, &namespace, &request, run_id);
+    let (mut new, _) = start::from_request(ctx, &namespace, &request, run_id)?;
     let started = &mut new.started;
     // A child's Started event always has a run timeout, even if it is 0.
     started.workflow_run_timeout = Some(duration(nanos_or_zero(started.workflow_run_timeout.as_ref())));

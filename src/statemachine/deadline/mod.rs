@@ -9,6 +9,7 @@ use crate::op::{answer, Tick, TickAnswer};
 use crate::quarantine::{self, About, Subject, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
+use crate::time_zones::replan;
 use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow};
 use crate::{Context, Fault, Kv};
 
@@ -74,7 +75,9 @@ fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()>
         DeadlineKind::Release => quarantine::release::resume(ctx, key, name),
         DeadlineKind::Dropped => namespace::remove_left_out(ctx, key),
         DeadlineKind::ResyncRun => resync::ask_for_run(ctx, key),
+        DeadlineKind::ResyncSchedule if key.entity == replan::ENTITY => schedule::replan(ctx, key.run),
         DeadlineKind::ResyncSchedule => schedule::ask_again(ctx, key.run),
+        DeadlineKind::Resync if key.entity == replan::ENTITY => replan::resume(ctx),
         DeadlineKind::Resync => resync::resume(ctx),
     }
 }

@@ -1,10 +1,14 @@
-//! Cron schedules of workflows before `Rule::CronAsInTemporal`. The parser accepts less than Temporal's, a day field that
-//! begins with `*` places no condition on the day, and the search can skip the first pass of a repeated hour.
+//! Cron schedules of workflows in formats 1 and 2, which search the built-in time zone database day by day.
+//!
+//! Before `Rule::CronAsInTemporal`, the parser accepts less than Temporal's, a day field that begins with `*` places no
+//! condition on the day, and the search can skip the first pass of a repeated hour.
 
-use chrono::{DateTime, Duration, NaiveDate, Utc};
+use chrono::{DateTime, Duration, LocalResult, NaiveDate, TimeZone, Utc};
+use chrono_tz::Tz;
 
 use crate::time::SECOND;
-use crate::workflow::cron::{split_zone, Cron, Fields};
+use crate::workflow::cron::{split_zone, Cron, Fields, DAYS_MAX};
+use crate::{Format, Rule};
 
 /// Returns `None` if the text is not a valid schedule.
 pub fn parse(text: &str) -> Option<Cron> {
@@ -12,7 +16,7 @@ pub fn parse(text: &str) -> Option<Cron> {
         return None;
     }
     let (_, times) = split_zone(text.trim())?;
-    match Cron::parse(text, parse_interval)? {
+    match Cron::parse(times, parse_interval)? {
         every @ Cron::Every(_) => is_interval(times.strip_prefix("@every ")?.trim()).then_some(every),
         Cron::Fields(mut fields) => {
             let parts: Vec<&str> = times.split_whitespace().collect();
@@ -34,11 +38,51 @@ fn is_interval(text: &str) -> bool {
     !text.contains(['+', '-', 'u', 'µ', 'μ', 'n']) && parse_interval(text).is_some_and(|nanos| nanos >= SECOND)
 }
 
+/// Returns the first time after `now` before `Rule::RepeatedTimeRunsOnce`. Both are nanoseconds since the epoch.
+pub fn next(fields: &Fields, zone: Tz, now: i64, format: Format) -> Option<i64> {
+    let now = DateTime::<Utc>::from_timestamp(now.div_euclid(SECOND), 0)?;
+    let mut date = now.with_timezone(&zone).date_naive();
+    for _ in 0..DAYS_MAX {
+        if fields.has_day(date) {
+            let times = times_on(fields, zone, date);
+            let found = match format.has(Rule::CronAsInTemporal) {
+                true => first_in_both_passes(times, now),
+                false => first_by_local_clock(times, now),
+            };
+            if let Some(found) = found {
+                return Some(found.timestamp() * SECOND);
+            }
+        }
+        date = date.succ_opt()?;
+    }
+    None
+}
+
+/// The times at which the local clock shows a minute: none, one or two.
+type Minute = LocalResult<DateTime<Utc>>;
+
+/// Returns the matching minutes of a day. Local times that a clock change skips don't match.
+fn times_on(fields: &Fields, zone: Tz, date: NaiveDate) -> impl Iterator<Item = Minute> + Clone + '_ {
+    let hours = (0..24).filter(|hour| fields.hours >> hour & 1 == 1);
+    let minutes = hours
+        .flat_map(|hour| (0..60).filter(|minute| fields.minutes >> minute & 1 == 1).map(move |minute| (hour, minute)));
+    minutes
+        .filter_map(move |(hour, minute)| Some(zone.from_local_datetime(&date.and_hms_opt(hour, minute, 0)?)))
+        .map(|time| time.map(|time| time.with_timezone(&Utc)))
+}
+
+/// Returns the first matching minute of a day after `now`.
+fn first_in_both_passes(times: impl Iterator<Item = Minute> + Clone, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    // When clocks are set back, an hour occurs twice. The times are sorted within each occurrence but not across both,
+    // so each occurrence is searched separately.
+    let first_pass = times.clone().filter_map(LocalResult::earliest).find(|time| *time > now);
+    let second_pass = times.filter_map(LocalResult::latest).find(|time| *time > now);
+    first_pass.into_iter().chain(second_pass).min()
+}
+
 /// Returns the first matching minute of a day, by the local clock, that is after `now`.
-pub fn first_on(fields: &Fields, date: NaiveDate, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-    let mut times =
-        fields.times_on(date).filter_map(|time| time.earliest().filter(|first| *first > now).or(time.latest()));
-    times.find(|time| *time > now)
+fn first_by_local_clock(times: impl Iterator<Item = Minute>, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    times.filter_map(|time| time.earliest().filter(|first| *first > now).or(time.latest())).find(|time| *time > now)
 }
 
 /// Parses the interval after `@every` before `Rule::CronIntervalIsExact`. Floating point makes some intervals a second too short.

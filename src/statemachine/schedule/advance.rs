@@ -19,9 +19,9 @@ pub fn advance(ctx: &mut Context<'_, '_>, mut schedule: Schedule) -> Decided<()>
     if schedule.is_deleted() {
         return schedule.remove(ctx);
     }
-    let searched = due::take(ctx, &mut schedule).max(due::take_backfills(ctx, &mut schedule));
+    let searched = due::take(ctx, &mut schedule)?.max(due::take_backfills(ctx, &mut schedule)?);
     start_waiting(ctx, &mut schedule)?;
-    let wake = due::next_wake(ctx, &mut schedule, searched);
+    let wake = due::next_wake(ctx, &mut schedule, searched)?;
     let is_over = wake.is_none() && !schedule.is_paused() && !schedule.has_work();
     let expires = schedule.row.last_event_time.saturating_add(RETENTION);
     if is_over && expires <= ctx.now {

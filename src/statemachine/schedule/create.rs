@@ -10,7 +10,7 @@ use crate::op::{answer, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{duration, nanos_of, DAY, SECOND};
-use crate::{Context, Fault, Reject};
+use crate::{Context, Fault, Reject, Rule};
 
 const FIRST_CONFLICT_TOKEN: i64 = 1;
 const CATCHUP_WINDOW_DEFAULT: i64 = 365 * DAY;
@@ -41,7 +41,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Create) -> Decided<answer::Kind> {
         namespace: Some(NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }),
         schedule_id: request.schedule_id.clone(),
         create_request_id: request.request_id.clone(),
-        schedule: Some(with_defaults(request.schedule.clone())),
+        schedule: Some(with_defaults(ctx, request.schedule.clone())),
         memo: request.memo.clone(),
         search_attributes: request.search_attributes.clone(),
         conflict_token: FIRST_CONFLICT_TOKEN,
@@ -73,7 +73,7 @@ fn already_registered(schedule_id: &str) -> Reject {
 }
 
 /// Returns a schedule's definition with defaults filled in, because Temporal's DescribeSchedule shows default policies.
-pub fn with_defaults(definition: Option<Definition>) -> Definition {
+pub fn with_defaults(ctx: &Context<'_, '_>, definition: Option<Definition>) -> Definition {
     let mut definition = definition.unwrap_or_default();
     definition.spec.get_or_insert_default();
     definition.action.get_or_insert_default();
@@ -82,7 +82,8 @@ pub fn with_defaults(definition: Option<Definition>) -> Definition {
     if policies.overlap_policy() == ScheduleOverlapPolicy::Unspecified {
         policies.set_overlap_policy(ScheduleOverlapPolicy::Skip);
     }
-    let window = policies.catchup_window.as_ref().map_or(CATCHUP_WINDOW_DEFAULT, nanos_of);
+    let is_given = |window: &i64| *window > 0 || !ctx.has(Rule::CatchupWindowDefault);
+    let window = policies.catchup_window.as_ref().map(nanos_of).filter(is_given).unwrap_or(CATCHUP_WINDOW_DEFAULT);
     policies.catchup_window = Some(duration(window.max(CATCHUP_WINDOW_MIN)));
     definition
 }

@@ -14,7 +14,8 @@ use super::spec::{Next, Time};
 use super::{Schedule, WAITING_MAX};
 use crate::budget::{Budget, Cost};
 use crate::time::{nanos_or_zero, MILLISECOND, SECOND};
-use crate::{Context, Rule, ScheduleEvent};
+use crate::time_zones::Rules;
+use crate::{Context, Fault, Kv, Rule, ScheduleEvent};
 
 /// Maximum number of schedule times that one op turns into actions.
 const TIMES_MAX: usize = 1000;
@@ -39,11 +40,12 @@ pub enum Searched {
 }
 
 /// Queues the actions that are due. Actions overdue by more than the catch-up window are only counted as missed.
-pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
+pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Result<Searched, Fault> {
     if schedule.row.next_due > ctx.now || !schedule.may_act() {
-        return Searched::Enough;
+        return Ok(Searched::Enough);
     }
-    let search = Search::new(ctx, schedule);
+    let search = Search::new(ctx, schedule)?;
+    let records_offset = ctx.has(Rule::TimeZonesAreData) && schedule.has_named_zone();
     let window = nanos_or_zero(schedule.policies().catchup_window.as_ref());
     let mut room = room(schedule, Policy::Unspecified).unwrap_or(TIMES_MAX);
     for _ in 0..TIMES_MAX {
@@ -52,9 +54,12 @@ pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
         }
         let time = match search.next(&ctx.txn.budget, schedule.row.handled, NEVER) {
             Next::Time(time) if time.due <= ctx.now => time,
-            next => return note_next(schedule, next, ctx.now),
+            next => return Ok(note_next(schedule, next, ctx.now)),
         };
         schedule.set_handled(time.nominal);
+        if records_offset {
+            schedule.row.last_taken = search.local_time(time.nominal).or(schedule.row.last_taken);
+        }
         if ctx.now - time.due > window {
             schedule.row.missed_catchup_window += 1;
             schedule.count(ctx, ScheduleEvent::MissedCatchupWindow);
@@ -63,10 +68,10 @@ pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
             room -= 1;
         }
         if search.is_spent(&ctx.txn.budget) {
-            return Searched::OutOfBudget;
+            return Ok(Searched::OutOfBudget);
         }
     }
-    Searched::Enough
+    Ok(Searched::Enough)
 }
 
 /// Records when the schedule must next search for its times. A search that ran out of budget in the future resumes only
@@ -87,11 +92,11 @@ fn note_next(schedule: &mut Schedule, next: Next, now: i64) -> Searched {
 }
 
 /// Queues actions from the oldest backfills, as far as the waiting list's capacity and the backfill rate allow.
-pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Searched {
+pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Result<Searched, Fault> {
     if schedule.row.backfills.is_empty() {
-        return Searched::Enough;
+        return Ok(Searched::Enough);
     }
-    let search = Search::new(ctx, schedule);
+    let search = Search::of_backfills(ctx, schedule)?;
     for _ in 0..TIMES_MAX {
         let Some(backfill) = schedule.row.backfills.first().copied() else { break };
         ctx.txn.budget.spend(Cost { steps: (schedule.row.waiting.len() / WAITING_COUNTED_PER_STEP) as u64, bytes: 0 });
@@ -116,10 +121,10 @@ pub fn take_backfills(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Sea
             _ => _ = schedule.row.backfills.remove(0),
         }
         if search.is_spent(&ctx.txn.budget) {
-            return Searched::OutOfBudget;
+            return Ok(Searched::OutOfBudget);
         }
     }
-    Searched::Enough
+    Ok(Searched::Enough)
 }
 
 /// Returns how many more actions with this overlap policy can be queued, or `None` if the policy sets no limit.
@@ -164,30 +169,31 @@ pub fn starts_left(schedule: &Schedule) -> usize {
 
 /// Returns when the schedule must wake next: at once if work is left, otherwise at its next due time. Returns `None` if
 /// it has nothing to do, or if `STARTING_MAX` workflows are starting; their reports then wake the schedule.
-pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: Searched) -> Option<i64> {
+pub fn next_wake(ctx: &Context<'_, '_>, schedule: &mut Schedule, mut searched: Searched) -> Result<Option<i64>, Fault> {
     if starts_left(schedule) == 0 {
-        return None;
+        return Ok(None);
     }
     let soon =
         |searched| if searched == Searched::OutOfBudget { ctx.now.saturating_add(SEARCH_PAUSE) } else { ctx.now };
     let backfill = schedule.row.backfills.first().filter(|backfill| has_room_for_backfill(schedule, backfill));
     let backfill = backfill.map(|backfill| next_backfill_time(schedule, backfill).max(soon(searched)));
     if backfill == Some(soon(searched)) || !schedule.may_act() {
-        return backfill;
+        return Ok(backfill);
     }
     if schedule.row.next_due == 0 && searched == Searched::Enough {
-        let next = Search::new(ctx, schedule).next(&ctx.txn.budget, schedule.row.handled, NEVER);
+        let next = Search::new(ctx, schedule)?.next(&ctx.txn.budget, schedule.row.handled, NEVER);
         searched = note_next(schedule, next, ctx.now);
     }
     let own = (schedule.row.next_due != NEVER).then(|| schedule.row.next_due.max(soon(searched)));
-    own.into_iter().chain(backfill).min()
+    Ok(own.into_iter().chain(backfill).min())
 }
 
 /// Skips a schedule's past times, so that it acts only from now on. Used after a pause or a change of its
 /// specification.
-pub fn resume(ctx: &Context<'_, '_>, schedule: &mut Schedule) {
-    let handled = resumed(schedule, &Search::new(ctx, schedule), &ctx.txn.budget, ctx.now);
+pub fn resume(ctx: &Context<'_, '_>, schedule: &mut Schedule) -> Result<(), Fault> {
+    let handled = resumed(schedule, &Search::new(ctx, schedule)?, &ctx.txn.budget, ctx.now);
     schedule.set_handled(handled);
+    Ok(())
 }
 
 /// Returns the `handled` watermark for a schedule that resumes at `now`. A past nominal time stays unhandled if jitter
@@ -220,9 +226,11 @@ fn last_until(search: &Search, budget: &Budget, now: i64, jitter: i64) -> Option
 }
 
 /// Returns the schedule's next `max` action times, or fewer if the search takes more than about `steps` budget steps.
-pub fn upcoming(schedule: &Schedule, now: i64, max: usize, steps: u64) -> Vec<i64> {
+/// `rows` are those of the schedule's shard.
+pub fn upcoming(rows: &dyn Kv, schedule: &Schedule, now: i64, max: usize, steps: u64) -> Result<Vec<i64>, Fault> {
     let budget = Budget::new(Cost { steps: steps.saturating_mul(search::BUDGET_PART), ..Cost::UNLIMITED });
-    let search = Search::within(&budget, schedule);
+    let rules = Rules::of_shard(rows)?;
+    let search = Search::within(&budget, schedule, rules)?.without_repeats(schedule, rules);
     let state = schedule.row.schedule.as_ref().and_then(|schedule| schedule.state.clone()).unwrap_or_default();
     let ScheduleState { limited_actions, remaining_actions, .. } = state;
     let max = if limited_actions { max.min(usize::try_from(remaining_actions).unwrap_or_default()) } else { max };
@@ -232,5 +240,5 @@ pub fn upcoming(schedule: &Schedule, now: i64, max: usize, steps: u64) -> Vec<i6
         after = time.nominal;
         Some(time.due)
     };
-    std::iter::from_fn(next).take(max).collect()
+    Ok(std::iter::from_fn(next).take(max).collect())
 }

@@ -14,6 +14,7 @@ use super::{RECENT_MAX, WAITING_MAX};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, VisibleKey};
 use crate::time::timestamp;
+use crate::time_zones::{Rules, Zone};
 use crate::visibility::attributes::type_name;
 use crate::{outbox, visibility, Context, Effect, Fault, Kv, Reject, ScheduleEvent};
 
@@ -89,10 +90,16 @@ impl Schedule {
         self.row.schedule.as_ref().and_then(|schedule| schedule.spec.clone()).unwrap_or_default()
     }
 
-    /// Returns the times of the specification, or `None` if this binary does not know its time zone.
-    pub fn times(&self) -> Option<Times> {
+    /// Returns the times of the specification, or `None` if the shard does not know its time zone.
+    pub fn times(&self, rules: Rules<'_>) -> Result<Option<Times>, Fault> {
         let seed = format!("{}-{}", self.namespace_id(), self.row.schedule_id);
-        Times::new(&self.spec(), &seed).ok()
+        Times::new(&self.spec(), &seed, rules)
+    }
+
+    /// Returns whether the schedule's times depend on the shard's time zone database.
+    pub fn has_named_zone(&self) -> bool {
+        let spec = self.row.schedule.as_ref().and_then(|schedule| schedule.spec.as_ref());
+        spec.is_some_and(|spec| spec.timezone_data.is_empty() && !Zone::means_utc(&spec.timezone_name))
     }
 
     pub fn policies(&self) -> SchedulePolicies {

@@ -37,7 +37,7 @@ use crate::tables::{DeadlineKey, RunKey};
 use crate::{Context, Reject, Rule};
 
 pub use due::upcoming;
-pub use entity::{is_open, is_starting, Schedule, PAUSED};
+pub use entity::{is_open, is_starting, payload, Schedule, PAUSED};
 
 /// Maximum number of a schedule's waiting actions. Further actions are dropped and counted.
 pub const WAITING_MAX: usize = 1000;
@@ -88,6 +88,13 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
 /// Asks for new reports about a schedule's open workflows, because shards have lost log entries.
 pub fn ask_again(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     Schedule::stored(ctx.txn, key)?.map_or(Ok(()), |schedule| action::ask_again(ctx, &schedule))
+}
+
+/// Computes a schedule's next time again, because the rules of time zones have changed.
+pub fn replan(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
+    let Some(mut schedule) = Schedule::stored(ctx.txn, key)?.filter(Schedule::has_named_zone) else { return Ok(()) };
+    schedule.row.next_due = 0;
+    advance::advance(ctx, schedule)
 }
 
 /// Deletes a schedule's rows, because its namespace is deleted.

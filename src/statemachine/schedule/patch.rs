@@ -16,7 +16,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Patch) -> Decided<answer::Kind> {
     if schedule.seen_before(&ctx.op_id, &request.request_id) {
         return Ok(answer::Kind::Done(Done {}));
     }
-    due::take(ctx, &mut schedule);
+    due::take(ctx, &mut schedule)?;
     apply(ctx, &mut schedule, &request.patch.clone().unwrap_or_default())?;
     advance::advance(ctx, schedule)?;
     Ok(answer::Kind::Done(Done {}))
@@ -51,7 +51,7 @@ pub fn apply(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, patch: &Schedul
 
 fn set_paused(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, paused: bool, notes: &str) -> Decided<()> {
     if schedule.is_paused() && !paused {
-        due::resume(ctx, schedule);
+        due::resume(ctx, schedule)?;
     }
     notes.clone_into(&mut schedule.state().notes);
     schedule.state().paused = paused;

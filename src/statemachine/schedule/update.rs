@@ -19,9 +19,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
     {
         return Err(Reject::failed_precondition("mismatched conflict token").into());
     }
-    due::take(ctx, &mut schedule);
+    due::take(ctx, &mut schedule)?;
     let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
-    schedule.row.schedule = Some(create::with_defaults(request.schedule.clone()));
+    schedule.row.schedule = Some(create::with_defaults(ctx, request.schedule.clone()));
     if request.search_attributes.is_some() {
         schedule.row.search_attributes.clone_from(&request.search_attributes);
     }
@@ -31,8 +31,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
     if schedule.is_paused() && !was_paused {
         due::end_backfills(ctx, &mut schedule);
     }
-    if !acted || schedule.spec() != spec {
-        due::resume(ctx, &mut schedule);
+    let has_new_spec = schedule.spec() != spec;
+    if has_new_spec {
+        schedule.row.last_taken = None;
+    }
+    if !acted || has_new_spec {
+        due::resume(ctx, &mut schedule)?;
     }
     schedule.row.update_time = ctx.now;
     schedule.row.last_event_time = ctx.now;

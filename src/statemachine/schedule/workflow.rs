@@ -62,7 +62,7 @@ fn create(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<String> {
         Admitted::Same(run) | Admitted::Existing(run) => Ok(run.row.first_run_id),
         Admitted::New { .. } => {
             let run_id = ctx.new_id();
-            let (new, backoff) = start::from_request(ctx, namespace, request, &run_id);
+            let (new, backoff) = start::from_request(ctx, namespace, request, &run_id)?;
             let mut run = start::create(ctx, run_id.clone(), new)?;
             run.row.schedule_action.clone_from(&message.action);
             start::first_task(ctx, &mut run, backoff)?;

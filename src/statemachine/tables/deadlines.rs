@@ -46,9 +46,11 @@ pub enum DeadlineKind {
     Dropped = 16,
     /// A run asks other shards again for the results that it waits for. Entity: the first initiated event to ask about.
     ResyncRun = 17,
-    /// A schedule asks for new reports about its open workflows. Entity: 0.
+    /// A schedule catches up with its shard. Entity 0: it asks for new reports about its open workflows. Entity 1: it
+    /// computes its next time with new rules of time zones.
     ResyncSchedule = 18,
-    /// A resync continues its scan for open runs and schedules. Entity: 0.
+    /// A scan for open runs and schedules continues. Entity 0: that of a resync. Entity 1: that after a change of the
+    /// rules of time zones.
     Resync = 19,
 }
 

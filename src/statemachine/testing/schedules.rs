@@ -6,6 +6,8 @@
 //! schedule update s every=60s token=1      schedule trigger s policy=ALLOW_ALL        schedule backfill s from=-60s to=0s
 //! schedule pause s why      schedule unpause s why      schedule delete s      schedule show s
 //! schedule trigger s pause=why after=60s      changes two things with one call, which comes before the tick
+//! schedule create s cron=0_9_*_*_* zone=Europe/Berlin
+//! time-zones 2026a Europe/Berlin=CET-1        stores a time zone database, with each zone's rule in POSIX form
 //! ```
 //! Times are relative to the current time. A schedule starts the workflow `w` of type `T` on the queue `q`.
 
@@ -23,15 +25,20 @@ use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, PatchSche
 
 use super::script::{seconds, Script, Words};
 use crate::op::op::Kind as OpKind;
-use crate::schedule::{upcoming, Schedule};
+use crate::schedule::{spec, upcoming, Schedule};
 use crate::tables;
 use crate::time::{duration, timestamp};
+use crate::time_zones::examples;
 
 /// Number of actions that `schedule show` prints.
 const SHOWN_MAX: usize = 4;
 
-/// Runs a script line. Returns false if its verb is not `schedule`.
+/// Runs a script line. Returns false if its verb is neither `schedule` nor `time-zones`.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
+    if verb == "time-zones" {
+        script.propose(OpKind::TimeZones(examples::op(0, words.pairs[0].0, &words.pairs[1..])));
+        return true;
+    }
     if verb != "schedule" {
         return false;
     }
@@ -92,15 +99,15 @@ fn definition(words: &Words<'_>) -> Definition {
         input: Some(Payloads { payloads: vec![Payload { data: "1".into(), ..Default::default() }] }),
         ..Default::default()
     };
+    let spec = ScheduleSpec {
+        interval: Vec::from_iter(time("every").map(|interval| IntervalSpec { interval: Some(interval), phase: None })),
+        cron_string: Vec::from_iter(words.has("cron").then(|| words.get("cron", "").replace('_', " "))),
+        timezone_name: words.get("zone", "").into(),
+        jitter: time("jitter"),
+        ..Default::default()
+    };
     Definition {
-        spec: Some(ScheduleSpec {
-            interval: time("every")
-                .map(|interval| IntervalSpec { interval: Some(interval), phase: None })
-                .into_iter()
-                .collect(),
-            jitter: time("jitter"),
-            ..Default::default()
-        }),
+        spec: Some(spec::canonical(&spec).expect("a valid specification")),
         action: Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) }),
         policies: Some(SchedulePolicies {
             overlap_policy: policy(words),
@@ -150,7 +157,8 @@ fn show(script: &mut Script, schedule_id: &str) {
     let Ok(mut schedule) = Schedule::load(kv, &script.harness.namespace.id, schedule_id) else {
         return script.say("not found");
     };
-    let next: Vec<_> = upcoming(&schedule, now, 3, 1_000_000)
+    let next: Vec<_> = upcoming(kv, &schedule, now, 3, 1_000_000)
+        .expect("no fault")
         .into_iter()
         .map(|due| format!("{:+}s", (due - now) as f64 / 1e9))
         .collect();

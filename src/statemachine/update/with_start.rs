@@ -116,7 +116,7 @@ fn start_and_update(
     update: &Request,
     run_id: String,
 ) -> Decided<UpdateWithStartAnswer> {
-    let (new, backoff) = start::from_request(ctx, namespace, request, &run_id);
+    let (new, backoff) = start::from_request(ctx, namespace, request, &run_id)?;
     let mut run = start::create(ctx, run_id, new)?;
     let (answer, _) = admit::admit(ctx, &mut run, update)?;
     run.mark_created_by(&ctx.op_id);

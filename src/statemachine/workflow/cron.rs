@@ -1,18 +1,27 @@
 //! Cron schedules of workflows: five fields, names, `@daily` and the like, `@every 5m`, and a `CRON_TZ=` or `TZ=`
 //! prefix, as Temporal parses them (robfig/cron v3). A day matches if either of its two day fields matches, unless one
-//! of them is `*`. When clocks are set back, times in the repeated hour occur twice.
+//! of them is `*`. Clock changes have the same effect as on the calendars of schedules.
 
-use chrono::{DateTime, Datelike, LocalResult, NaiveDate, TimeZone, Utc};
-use chrono_tz::Tz;
+use chrono::{DateTime, Datelike, NaiveDate};
 
+use crate::budget::Budget;
+use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{duration, legacy, Format, Rule};
+use crate::time_zones::{Rules, Zone, REACH};
+use crate::{duration, legacy, Context, Fault, Format, Reject, Rule};
 
 /// Number of days searched for a schedule's next time. A schedule with no match in five years (such as 30 February) has
 /// no next time.
-const DAYS_MAX: usize = 5 * 366;
-/// The most budget steps that it takes to parse a cron schedule and find its next time.
+pub(crate) const DAYS_MAX: usize = 5 * 366;
+/// Budget steps for parsing a cron schedule. The search for its next time counts its own steps.
 pub const STEPS_MAX: usize = 500;
+const DAYS_PER_STEP: i64 = 4;
+const MINUTE: i64 = 60;
+const HOUR: i64 = 60 * MINUTE;
+const DAY: i64 = 24 * HOUR;
+/// Temporal's messages for a schedule that cannot be parsed, and for one that never matches.
+const INVALID: &str = "invalid CronSchedule.";
+const NEVER: &str = "invalid CronSchedule, no time can be found to satisfy the schedule";
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
@@ -23,48 +32,90 @@ pub enum Cron {
     Fields(Box<Fields>),
 }
 
-/// Validates a non-empty cron schedule. Error messages match Temporal's.
+/// Validates a non-empty cron schedule without reading a shard. A zone name that a shard may have stored passes here,
+/// and [`first_wait`] checks it.
 pub fn check(schedule: &str, format: Format) -> Result<(), &'static str> {
-    let first = next(schedule, 0, 0, format).ok_or("invalid CronSchedule.")?;
-    first.map(drop).ok_or("invalid CronSchedule, no time can be found to satisfy the schedule")
+    let schedule = match split_zone(schedule.trim()) {
+        Some((name, times)) if format.has(Rule::TimeZonesAreData) && !Rules::always_have(name) => {
+            &format!("TZ=UTC {times}")
+        }
+        _ => schedule,
+    };
+    verdict(next(schedule, 0, 0, Rules::built_in(format), &Budget::default()).map_err(|_| INVALID)?)
 }
 
-/// Returns the nanoseconds from `now` to the next time of a schedule.
-pub fn wait(schedule: &str, start: i64, now: i64, format: Format) -> Option<i64> {
-    Some(next(schedule, start, now, format)??.saturating_sub(now))
+/// Validates a non-empty cron schedule with the shard's time zones.
+pub fn check_in(ctx: &Context<'_, '_>, schedule: &str) -> Result<Result<(), &'static str>, Fault> {
+    Ok(verdict(next(schedule, 0, 0, Rules::of_entry(ctx), &ctx.txn.budget)?))
 }
 
-/// Returns a cron schedule's first time after `now`: `None` if the schedule is invalid, `Some(None)` if it has no such
-/// time.
-fn next(schedule: &str, start: i64, now: i64, format: Format) -> Option<Option<i64>> {
-    let parse_interval =
-        if format.has(Rule::CronIntervalIsExact) { parse_interval } else { legacy::cron::parse_interval };
-    match format.has(Rule::CronAsInTemporal) {
-        true => Some(Cron::parse(schedule, parse_interval)?.next(start, now, Fields::first_on)),
-        false => Some(legacy::cron::parse(schedule)?.next(start, now, legacy::cron::first_on)),
+fn verdict(first: Option<Option<i64>>) -> Result<(), &'static str> {
+    first.ok_or(INVALID)?.map(drop).ok_or(NEVER)
+}
+
+/// Returns the nanoseconds until the first time of a new workflow's schedule. Refuses an unknown time zone.
+pub fn first_wait(ctx: &Context<'_, '_>, schedule: &str) -> Decided<i64> {
+    match next(schedule, ctx.now, ctx.now, Rules::of_entry(ctx), &ctx.txn.budget)? {
+        None if ctx.has(Rule::TimeZonesAreData) => Err(Reject::invalid_argument(INVALID).into()),
+        first => Ok(first.flatten().map_or(0, |first| first.saturating_sub(ctx.now))),
     }
 }
 
-/// Finds the first matching minute of a day after a time.
-type FirstOn = fn(&Fields, NaiveDate, DateTime<Utc>) -> Option<DateTime<Utc>>;
+/// Returns the nanoseconds until the next time of a schedule, for a run that started at `start`.
+pub fn next_wait(ctx: &Context<'_, '_>, schedule: &str, start: i64) -> Result<Option<i64>, Fault> {
+    if schedule.is_empty() {
+        return Ok(None);
+    }
+    wait(schedule, start, ctx.now, Rules::of_entry(ctx), &ctx.txn.budget)
+}
+
+/// Returns the nanoseconds from `now` to the next time of a schedule.
+pub fn wait(schedule: &str, start: i64, now: i64, rules: Rules<'_>, budget: &Budget) -> Result<Option<i64>, Fault> {
+    Ok(next(schedule, start, now, rules, budget)?.flatten().map(|next| next.saturating_sub(now)))
+}
+
+/// Returns a cron schedule's first time after `now`, for a run that started at `start`: `None` if the schedule is
+/// invalid, `Some(None)` if it has no such time. Times are nanoseconds since the epoch.
+fn next(schedule: &str, start: i64, now: i64, rules: Rules<'_>, budget: &Budget) -> Result<Option<Option<i64>>, Fault> {
+    let format = rules.format;
+    let parse_interval =
+        if format.has(Rule::CronIntervalIsExact) { parse_interval } else { legacy::cron::parse_interval };
+    let Some((name, times)) = split_zone(schedule.trim()) else { return Ok(None) };
+    let cron = match format.has(Rule::CronAsInTemporal) {
+        true => Cron::parse(times, parse_interval),
+        false => legacy::cron::parse(schedule),
+    };
+    let (Some(cron), Some(zone)) = (cron, rules.zone(name)?) else { return Ok(None) };
+    budget.spend_steps(zone.parse_steps() as usize)?;
+    Ok(Some(match (cron, zone) {
+        (Cron::Every(interval), _) => {
+            let passed = now.saturating_sub(start).max(0) / interval + 1;
+            Some(start.saturating_add(passed.saturating_mul(interval)))
+        }
+        (Cron::Fields(fields), Zone::BuiltIn(zone)) if !format.has(Rule::RepeatedTimeRunsOnce) => {
+            legacy::cron::next(&fields, zone, now, format)
+        }
+        (Cron::Fields(fields), zone) => {
+            fields.first(&zone, now.div_euclid(SECOND) + 1, budget)?.map(|second| second.saturating_mul(SECOND))
+        }
+    }))
+}
 
 /// The five cron fields, each as a bit set of its matching values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fields {
-    minutes: u64,
-    hours: u64,
+    pub(crate) minutes: u64,
+    pub(crate) hours: u64,
     days: u64,
     months: u64,
     weekdays: u64,
     pub(crate) any_day: bool,
     pub(crate) any_weekday: bool,
-    zone: Tz,
 }
 
 impl Cron {
-    /// Returns `None` if the text is not a valid schedule.
+    /// Parses what follows the time zone. Returns `None` if the text is not a valid schedule.
     pub(crate) fn parse(text: &str, parse_interval: fn(&str) -> Option<i64>) -> Option<Self> {
-        let (zone, text) = split_zone(text.trim())?;
         if let Some(interval) = text.strip_prefix("@every ") {
             return Some(Self::Every(parse_interval(interval.trim())?.max(SECOND) / SECOND * SECOND));
         }
@@ -86,65 +137,63 @@ impl Cron {
             weekdays: field(weekdays, (0, 6), &DAYS)?,
             any_day: matches_any_day(days),
             any_weekday: matches_any_day(weekdays),
-            zone,
         })))
-    }
-
-    /// Returns the first time after `now`, in whole seconds, for a run that started at `start`. Both are ns since the
-    /// epoch.
-    fn next(&self, start: i64, now: i64, first_on: FirstOn) -> Option<i64> {
-        match self {
-            Self::Every(interval) => {
-                let passed = now.saturating_sub(start).max(0) / interval + 1;
-                Some(start.saturating_add(passed.saturating_mul(*interval)))
-            }
-            Self::Fields(fields) => fields.next(now, first_on),
-        }
     }
 }
 
 impl Fields {
-    fn next(&self, now: i64, first_on: FirstOn) -> Option<i64> {
-        let now = DateTime::<Utc>::from_timestamp(now.div_euclid(SECOND), 0)?;
-        let local = now.with_timezone(&self.zone);
-        let mut date = local.date_naive();
-        for _ in 0..DAYS_MAX {
-            if self.has_day(date) {
-                if let Some(found) = first_on(self, date, now) {
-                    return Some(found.timestamp() * SECOND);
+    /// Returns the first matching second at or after `from`. The fields match local times, so the search proceeds in
+    /// spans during which the zone's UTC offset is constant.
+    fn first(&self, zone: &Zone, mut from: i64, budget: &Budget) -> Result<Option<i64>, Fault> {
+        let last_day = from.div_euclid(DAY) + DAYS_MAX as i64;
+        loop {
+            let span = zone.span(from);
+            let local = self.first_local(from + span.offset, last_day);
+            let days = local.map_or(last_day, |local| local.div_euclid(DAY)) - from.div_euclid(DAY);
+            budget.spend_steps(2 * zone.span_steps() as usize + (days.max(0) / DAYS_PER_STEP) as usize)?;
+            let Some(local) = local else { return Ok(None) };
+            from = match local - span.offset {
+                // A job that also runs an hour earlier keeps running through the repeated hour.
+                second if second < span.end && zone.defers_to_second_pass(second) && !self.has(local - HOUR) => {
+                    second + 1
                 }
-            }
-            date = date.succ_opt()?;
+                second if second < span.end => return Ok(Some(second)),
+                _ if span.changes => span.end,
+                // The UTC offset may change before `later`, but by less than `REACH`, so no match is missed.
+                later => span.end.max(later - REACH),
+            };
         }
-        None
     }
 
-    fn has_day(&self, date: NaiveDate) -> bool {
+    /// Returns the first matching local time at or after `from`, up to the day with the number `last_day`.
+    fn first_local(&self, from: i64, last_day: i64) -> Option<i64> {
+        let mut days = (from.div_euclid(DAY)..=last_day).map(|day| day * DAY).filter(|day| self.has_day_of(*day));
+        days.find_map(|day| {
+            let hours = (0..24).filter(|hour| self.hours >> hour & 1 == 1).map(|hour| day + hour * HOUR);
+            hours.filter(|hour| hour + HOUR > from).find_map(|hour| {
+                let minutes = (0..60).filter(|minute| self.minutes >> minute & 1 == 1);
+                minutes.map(|minute| hour + minute * MINUTE).find(|local| *local >= from)
+            })
+        })
+    }
+
+    /// Returns whether the fields match the minute of a local time.
+    fn has(&self, local: i64) -> bool {
+        let time = local.rem_euclid(DAY);
+        self.hours >> (time / HOUR) & 1 == 1
+            && self.minutes >> (time % HOUR / MINUTE) & 1 == 1
+            && self.has_day_of(local)
+    }
+
+    fn has_day_of(&self, local: i64) -> bool {
+        DateTime::from_timestamp(local, 0).is_some_and(|time| self.has_day(time.date_naive()))
+    }
+
+    pub(crate) fn has_day(&self, date: NaiveDate) -> bool {
         let day = self.days >> date.day() & 1 == 1;
         let weekday = self.weekdays >> date.weekday().num_days_from_sunday() & 1 == 1;
         let month = self.months >> date.month() & 1 == 1;
         month && if self.any_day || self.any_weekday { day && weekday } else { day || weekday }
-    }
-
-    /// Returns the matching minutes of a day. Local times that a clock change skips don't match.
-    pub(crate) fn times_on(&self, date: NaiveDate) -> impl Iterator<Item = LocalResult<DateTime<Utc>>> + Clone + '_ {
-        let hours = (0..24).filter(|hour| self.hours >> hour & 1 == 1);
-        let minutes = hours.flat_map(|hour| {
-            (0..60).filter(|minute| self.minutes >> minute & 1 == 1).map(move |minute| (hour, minute))
-        });
-        minutes
-            .filter_map(move |(hour, minute)| Some(self.zone.from_local_datetime(&date.and_hms_opt(hour, minute, 0)?)))
-            .map(|time| time.map(|time| time.with_timezone(&Utc)))
-    }
-
-    /// Returns the first matching minute of a day after `now`.
-    fn first_on(&self, date: NaiveDate, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-        let times = self.times_on(date);
-        // When clocks are set back, an hour occurs twice. The times are sorted within each occurrence but not across
-        // both, so each occurrence is searched separately.
-        let first_pass = times.clone().filter_map(LocalResult::earliest).find(|time| *time > now);
-        let second_pass = times.filter_map(LocalResult::latest).find(|time| *time > now);
-        first_pass.into_iter().chain(second_pass).min()
     }
 }
 
@@ -156,18 +205,12 @@ fn matches_any_day(field: &str) -> bool {
     })
 }
 
-pub(crate) fn split_zone(text: &str) -> Option<(Tz, &str)> {
-    for prefix in ["CRON_TZ=", "TZ="] {
-        if let Some(rest) = text.strip_prefix(prefix) {
-            let (name, rest) = rest.split_once(' ')?;
-            let zone = match name {
-                "" | "Local" => Tz::UTC,
-                name => name.parse().ok()?,
-            };
-            return Some((zone, rest.trim()));
-        }
+/// Splits a schedule into the name of its time zone, which is empty for UTC, and the rest.
+pub(crate) fn split_zone(text: &str) -> Option<(&str, &str)> {
+    match text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
+        Some(named) => named.split_once(' ').map(|(name, rest)| (name, rest.trim())),
+        None => Some(("", text)),
     }
-    Some((Tz::UTC, text))
 }
 
 /// Parses a field: a list of `*`, values and ranges, each with an optional step.
@@ -211,15 +254,24 @@ fn parse_interval(text: &str) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
+    use chrono::Utc;
+
     use super::*;
 
+    /// Returns the next time, on which formats 2 and 3 must agree.
     fn next(text: &str, now: &str) -> String {
-        next_in(Format::V2, text, now)
+        let next = next_in(Format::V3, text, now);
+        assert_eq!(next_in(Format::V2, text, now), next, "{text} after {now}");
+        next
+    }
+
+    fn wait(text: &str, start: i64, now: i64, format: Format) -> Option<i64> {
+        super::wait(text, start, now, Rules::built_in(format), &Budget::default()).expect("no fault")
     }
 
     fn next_in(format: Format, text: &str, now: &str) -> String {
         let now = DateTime::parse_from_rfc3339(now).expect("a time").timestamp() * SECOND;
-        let next = super::next(text, now, now, format).expect("a schedule").expect("a next time");
+        let next = now + wait(text, now, now, format).expect("a next time");
         DateTime::<Utc>::from_timestamp(next / SECOND, 0).expect("a time").to_rfc3339()
     }
 
@@ -264,9 +316,41 @@ mod tests {
         ] {
             assert_eq!(next(berlin, now), expected, "after {now}");
         }
-        let half_past_two = "CRON_TZ=Europe/Berlin 30 2 * * *";
-        assert_eq!(next(half_past_two, "2027-10-31T00:30:00Z"), "2027-10-31T01:30:00+00:00", "both times count");
         assert_eq!(next_in(Format::V1, berlin, "2027-10-31T00:10:20Z"), "2027-10-31T01:00:00+00:00");
+    }
+
+    #[test]
+    fn a_nightly_job_east_of_utc_runs_only_in_the_second_pass_from_the_third_format_on() {
+        let berlin = "CRON_TZ=Europe/Berlin 30 2 * * *";
+        assert_eq!(next_in(Format::V3, berlin, "2027-10-30T12:00:00Z"), "2027-10-31T01:30:00+00:00");
+        assert_eq!(next_in(Format::V2, berlin, "2027-10-30T12:00:00Z"), "2027-10-31T00:30:00+00:00");
+        assert_eq!(next(berlin, "2027-10-31T00:30:00Z"), "2027-10-31T01:30:00+00:00");
+        assert_eq!(next(berlin, "2027-10-31T01:30:00Z"), "2027-11-01T01:30:00+00:00");
+        let new_york = "CRON_TZ=America/New_York 30 1 * * *";
+        assert_eq!(next(new_york, "2027-11-06T12:00:00Z"), "2027-11-07T05:30:00+00:00");
+        assert_eq!(next(new_york, "2027-11-07T05:30:00Z"), "2027-11-07T06:30:00+00:00");
+    }
+
+    #[test]
+    fn the_searches_of_both_formats_agree_around_clock_changes() {
+        let days =
+            [("America/New_York", "2024-03-09"), ("America/Havana", "2024-11-02"), ("Pacific/Apia", "2011-12-29")];
+        for (zone, day) in days {
+            for (times, hour) in ["*/20 * * * *", "30 0-2 * * *", "0 0 * * 0", "15 2 10 3 *"].iter().zip([0, 0, 6, 9]) {
+                let text = format!("TZ={zone} {times}");
+                let mut now = format!("{day}T0{hour}:00:00Z");
+                for _ in 0..if hour == 0 { 150 } else { 10 } {
+                    now = next(&text, &now);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_zone_name_is_left_to_the_shard_from_the_third_format_on() {
+        assert_eq!(Format::ALL.map(|format| check("TZ=New/Town @daily", format)), [Err(INVALID), Err(INVALID), Ok(())]);
+        assert_eq!(check("TZ=New/Town 0 0 30 2 *", Format::V3), Err(NEVER));
+        assert_eq!(check("TZ=New/Town TZ=UTC @daily", Format::V3), Err(INVALID));
     }
 
     #[test]

@@ -94,7 +94,7 @@ fn cron_wait(ctx: &Context<'_, '_>, run: &Run) -> Decided<Option<i64>> {
     if !schedule.is_empty() {
         ctx.txn.budget.spend_steps(cron::STEPS_MAX + schedule.len())?;
     }
-    Ok(cron::wait(schedule, run.row.execution_time, ctx.now, ctx.format))
+    Ok(cron::next_wait(ctx, schedule, run.row.execution_time)?)
 }
 
 fn expires_within(run: &Run, now: i64, wait: i64) -> bool {

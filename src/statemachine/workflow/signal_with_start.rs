@@ -85,7 +85,7 @@ fn start_and_signal(
     request: &SignalWithStartWorkflowExecutionRequest,
     run_id: String,
 ) -> Decided<answer::Kind> {
-    let (new, backoff) = start::from_request(ctx, namespace, &start_request(request), &run_id);
+    let (new, backoff) = start::from_request(ctx, namespace, &start_request(request), &run_id)?;
     let mut run = start::create(ctx, run_id, new)?;
     run.mark_created_by(&ctx.op_id);
     let extras = Extras { links: request.links.clone(), ..Default::default() };

@@ -66,7 +66,7 @@ fn start_new(
     request: &StartWorkflowExecutionRequest,
     run_id: String,
 ) -> Decided<answer::Kind> {
-    let (mut new, backoff) = from_request(ctx, namespace, request, &run_id);
+    let (mut new, backoff) = from_request(ctx, namespace, request, &run_id)?;
     let eager = request.request_eager_execution && backoff == 0;
     new.started.eager_execution_accepted = eager;
     let mut run = create(ctx, run_id, new)?;
@@ -281,14 +281,14 @@ pub fn from_request(
     namespace: &NamespaceMetadata,
     request: &StartWorkflowExecutionRequest,
     run_id: &str,
-) -> (NewRun, i64) {
+) -> Decided<(NewRun, i64)> {
     let execution_timeout = nanos_or_zero(request.workflow_execution_timeout.as_ref()).min(TIMEOUT_MAX);
     let run_timeout = capped(nanos_or_zero(request.workflow_run_timeout.as_ref()), execution_timeout);
     let task_timeout = task_timeout(nanos_or_zero(request.workflow_task_timeout.as_ref()), run_timeout);
     let mut backoff = nanos_or_zero(request.workflow_start_delay.as_ref());
     let mut initiator = ContinueAsNewInitiator::Unspecified;
     if !request.cron_schedule.is_empty() {
-        backoff = cron::wait(&request.cron_schedule, ctx.now, ctx.now, ctx.format).unwrap_or_default();
+        backoff = cron::first_wait(ctx, &request.cron_schedule)?;
         initiator = ContinueAsNewInitiator::CronSchedule;
     }
     let add = if ctx.has(Rule::ExpirationSaturates) { i64::saturating_add } else { i64::wrapping_add };
@@ -325,7 +325,7 @@ pub fn from_request(
     let extras =
         Extras { user_metadata: request.user_metadata.clone(), links: request.links.clone(), ..Default::default() };
     let new = NewRun { namespace: namespace.clone(), request_id: request.request_id.clone(), started, extras };
-    (new, backoff)
+    Ok((new, backoff))
 }
 
 /// Returns the run timeout. It defaults to the execution timeout and never exceeds it.

@@ -12,6 +12,7 @@ use statemachine::state::ReadyTask;
 use statemachine::tables::{self, DeadlineKey, ReadyKey, RunKey, Table};
 use statemachine::testing::harness::START;
 use statemachine::time::{DAY, HOUR, MINUTE, SECOND, TIMEOUT_MAX};
+use statemachine::time_zones::examples;
 use statemachine::Rule;
 
 use super::known;
@@ -142,7 +143,8 @@ pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// Quarantines or releases a subject, or starts a resync, in which runs send their unanswered messages again.
+/// Quarantines or releases a subject, starts a resync, in which runs send their unanswered messages again, or changes
+/// the rules of a time zone.
 pub fn recover(world: &mut World, choices: &mut Choices<'_>) {
     if !world.format.has(Rule::Quarantine) {
         return;
@@ -150,6 +152,9 @@ pub fn recover(world: &mut World, choices: &mut Choices<'_>) {
     let quarantined = tables::quarantines(&world.data.kv, None, 8).expect("no fault");
     if choices.one_in(4) {
         world.propose(Kind::Resync(Resync {}));
+    } else if choices.one_in(8) {
+        let rule = choices.of(&["AAA-14", "AAA12", "AAA-1BBB,M10.1.0,M4.1.0", "no rule"]);
+        world.propose(Kind::TimeZones(examples::op(choices.below(8) as u64, "2026a", &[("Europe/Berlin", rule)])));
     } else if let Some(row) = choices.any(&quarantined).filter(|_| !choices.one_in(4)) {
         world.propose(Kind::Release(Release { subject: row.subject.clone(), discard_messages: choices.one_in(4) }));
     } else {

@@ -3,9 +3,13 @@
 use chrono::{DateTime, Datelike, NaiveDateTime, Timelike};
 use chrono_tz::Tz;
 use proto::temporal::api::schedule::v1::{CalendarSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+use statemachine::budget::{Budget, Cost};
+use statemachine::limits::Limits;
+use statemachine::op::op::Kind;
 use statemachine::schedule::spec::{canonical, Next, Times};
-use statemachine::testing::harness::START;
+use statemachine::testing::harness::{Harness, START};
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, DAY, HOUR, SECOND};
+use statemachine::time_zones::{examples, Rules};
 use statemachine::workflow::cron;
 use statemachine::Format;
 
@@ -24,16 +28,16 @@ pub fn cron(input: &[u8]) {
     let accepted = Format::ALL.map(|format| cron::check(&text, format) != Err("invalid CronSchedule."));
     assert!(accepted.is_sorted(), "accepted in the formats: {accepted:?}");
     for now in MOMENTS {
-        assert!(cron::wait(&text, 0, now, Format::OLDEST).is_none_or(|wait| wait > 0));
-        let Some(wait) = cron::wait(&text, 0, now, Format::NEWEST) else { continue };
+        assert!(cron_wait(&text, now, Format::OLDEST).is_none_or(|wait| wait > 0));
+        let Some(wait) = cron_wait(&text, now, Format::NEWEST) else { continue };
         assert!(wait > 0);
-        assert_eq!(cron::wait(&text, 0, now + wait / 2, Format::NEWEST), Some(wait - wait / 2), "a time was skipped");
+        assert_eq!(cron_wait(&text, now + wait / 2, Format::NEWEST), Some(wait - wait / 2), "a time was skipped");
         // Schedules differ from cron workflows if both day fields are restricted, and they count intervals from the
         // epoch.
         let fields: Vec<_> = text.split_whitespace().collect();
         let spec = canonical(&ScheduleSpec { cron_string: vec![text.to_string()], ..Default::default() });
         if let (Ok(spec), [.., _, _, _, _, "*"]) = (spec, fields.as_slice()) {
-            let next = Times::new(&spec, "").expect("it is canonical").search(now, &mut |_| true);
+            let next = times(&spec).expect("the cron workflow has the same zone").search(now, &mut |_| true);
             assert!(
                 matches!(next, Next::Time(time) if time.nominal == now + wait),
                 "{next:?} instead of {}",
@@ -41,6 +45,15 @@ pub fn cron(input: &[u8]) {
             );
         }
     }
+}
+
+/// Returns the wait of a cron workflow, with the built-in time zones.
+pub fn cron_wait(text: &str, now: i64, format: Format) -> Option<i64> {
+    cron::wait(text, 0, now, Rules::built_in(format), &Budget::default()).expect("no fault")
+}
+
+fn times(spec: &ScheduleSpec) -> Option<Times> {
+    Times::new(spec, "seed", Rules::built_in(Format::NEWEST)).expect("no fault")
 }
 
 /// Input: a cron string, and the seven fields of a calendar that is excluded.
@@ -64,12 +77,28 @@ pub fn time_zone(input: &[u8]) {
     let spec = ScheduleSpec { cron_string: vec!["30 2 * * *".into()], ..Default::default() };
     let head = ZONE_DATA.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
     for data in [input.to_vec(), [head, input, b"\n"].concat()] {
+        check_stored(&data);
         check(&ScheduleSpec { timezone_data: data.into(), ..spec.clone() });
     }
     // Zone names need a prefix, so that few inputs are names: an unknown name is compared with all zones, which is
     // slow.
     if let Some(name) = texts::<1>(input)[0].strip_prefix("name=") {
+        Rules::built_in(Format::NEWEST).unknown(name).expect("no fault");
         check(&ScheduleSpec { timezone_name: name.into(), ..spec });
+    }
+}
+
+/// Proposes a file as a shard's time zone. If the shard accepts it, a cron workflow finds its next time within a log
+/// entry's budget.
+fn check_stored(tzif: &[u8]) {
+    let (mut harness, mut op) = (Harness::default(), examples::op(0, "2026a", &[("Town", "")]));
+    op.zones[0].tzif = tzif.to_vec().into();
+    harness.propose(Kind::TimeZones(op));
+    for now in MOMENTS {
+        let (rules, budget) =
+            (Rules::new(&harness.kv, Format::NEWEST), Budget::new(Cost::of_entry(&Limits::default())));
+        let wait = cron::wait("TZ=Town 30 2 * * *", 0, now, rules, &budget).expect("it is within the budget");
+        assert!(wait.is_none_or(|wait| wait > 0));
     }
 }
 
@@ -79,7 +108,7 @@ fn check(spec: &ScheduleSpec) {
     let Ok(spec) = canonical(spec) else { return };
     show("temporal.api.schedule.v1.ScheduleSpec", &spec);
     assert_eq!(canonical(&spec).as_ref(), Ok(&spec));
-    let times = Times::new(&spec, "seed").expect("it is canonical");
+    let Some(times) = times(&spec) else { return };
     for after in MOMENTS {
         let time = match search(&times, after, CANDIDATES_MAX) {
             Next::Time(time) => time,

@@ -6,9 +6,9 @@ use everstep::web::input;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use statemachine::schedule::spec::canonical;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, SECOND};
-use statemachine::workflow::cron;
 use statemachine::{rfc3339, Format};
 
+use super::schedules::cron_wait;
 use crate::input::text;
 
 /// Settings, forms, schedules and queries accept different spellings of a duration, but agree on the value.
@@ -32,7 +32,7 @@ pub fn duration(input: &[u8]) {
     assert!(exact.iter().all(|nanos| *nanos == exact[0]), "{exact:?}");
     for format in Format::ALL {
         // A workflow's cron interval counts whole seconds, and older formats compute it with floating point.
-        if let Some((wait, nanos)) = cron::wait(&every, 0, 0, format).zip(exact.first()) {
+        if let Some((wait, nanos)) = cron_wait(&every, 0, format).zip(exact.first()) {
             assert!(wait.abs_diff(SECOND.max(*nanos)) <= SECOND as u64 + 1_000_000, "{wait} and {nanos}");
         }
     }

@@ -6,8 +6,8 @@ use prost::Message;
 use proto::temporal::api::schedule::v1::{CalendarSpec, ScheduleSpec, StructuredCalendarSpec};
 
 use super::field::{self, ranges_mut, FIELDS};
-use super::zone::Zone;
 use super::{cron, interval};
+use crate::time_zones::Zone;
 
 /// Maximum size of a specification: enough for about 5000 calendars.
 const BYTES_MAX: usize = 256 * 1024;
@@ -28,7 +28,9 @@ pub fn canonical(spec: &ScheduleSpec) -> Result<ScheduleSpec, String> {
     add_cron_strings(&mut spec)?;
     spec.structured_calendar.iter_mut().chain(&mut spec.exclude_structured_calendar).try_for_each(complete)?;
     spec.interval.iter().try_for_each(interval::check)?;
-    Zone::new(&spec.timezone_name, &spec.timezone_data)?;
+    if !spec.timezone_data.is_empty() && Zone::from_tzif(&spec.timezone_data).is_none() {
+        return Err("malformed time zone information".into());
+    }
     Ok(spec)
 }
 

@@ -7,20 +7,22 @@
 
 use std::cell::Cell;
 
+use proto::everstep::schedule::v1::LocalTime;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
 use super::calendar::Calendar;
 use super::interval::Interval;
 use super::jitter::Jitter;
-use super::time_of_day::{TimeOfDay, MINUTE};
-use super::zone::{Span, Zone, REACH};
+use super::time_of_day::{TimeOfDay, HOUR, MINUTE};
 use super::Time;
 use crate::time::{nanos_of_timestamp, SECOND};
+use crate::time_zones::{Rules, Span, Zone, REACH};
+use crate::{Fault, Rule};
 
-/// Costs in steps of an entry's budget: of finding one calendar's next time, of finding the time zone's offset, and of
-/// preparing one calendar range. A candidate time costs one step per `PARTS_PER_STEP` calendars and intervals.
+/// Costs in steps of an entry's budget: of finding one calendar's next time, of preparing a search, and of preparing one
+/// calendar range. A candidate time costs one step per `PARTS_PER_STEP` calendars and intervals.
 const CALENDAR_STEPS: u64 = 12;
-const SPAN_STEPS: u64 = 20;
+const PREPARE_STEPS: u64 = 20;
 const RANGE_STEPS: u64 = 1;
 const PARTS_PER_STEP: usize = 3;
 /// Maximum number of candidates to try when searching for the following nominal time, which caps the jitter.
@@ -59,6 +61,11 @@ pub struct Times {
     /// The times of day of all calendars and intervals.
     times_of_day: TimeOfDay,
     zone: Zone,
+    /// Whether `Rule::RepeatedTimeRunsOnce` holds.
+    runs_once: bool,
+    /// A time that was taken under rules by which the local clock was further ahead, and the last second at which the
+    /// clock now shows a local time that had passed by then.
+    repeats: Option<(LocalTime, i64)>,
     jitter: Jitter,
     /// First and last second since the epoch in which the schedule may act.
     start: i64,
@@ -69,8 +76,14 @@ pub struct Times {
 
 impl Times {
     /// Prepares the search in a specification that [`canonical`](super::canonical) returned. `seed` determines the
-    /// jitter and must be the same for all times of a schedule: "namespace id-schedule id".
-    pub fn new(canonical: &ScheduleSpec, seed: &str) -> Result<Self, String> {
+    /// jitter and must be the same for all times of a schedule: "namespace id-schedule id". Returns `None` if the time
+    /// zone is unknown.
+    pub fn new(canonical: &ScheduleSpec, seed: &str, rules: Rules<'_>) -> Result<Option<Self>, Fault> {
+        let zone = match canonical.timezone_data.is_empty() {
+            true => rules.zone(&canonical.timezone_name)?,
+            false => Zone::from_tzif(&canonical.timezone_data),
+        };
+        let Some(zone) = zone else { return Ok(None) };
         let calendars: Vec<_> = canonical.structured_calendar.iter().map(Calendar::new).collect();
         let intervals: Vec<_> = canonical.interval.iter().map(Interval::new).collect();
         let times_of_day = calendars.iter().map(|calendar| calendar.time);
@@ -79,19 +92,40 @@ impl Times {
         let fields =
             all.flat_map(|c| [&c.second, &c.minute, &c.hour, &c.day_of_month, &c.month, &c.day_of_week, &c.year]);
         let ranges: usize = fields.map(Vec::len).sum();
-        Ok(Self {
+        Ok(Some(Self {
             times_of_day: times_of_day
                 .chain(intervals.iter().map(Interval::times_of_day))
                 .fold(TimeOfDay::default(), TimeOfDay::widen),
             calendars: calendars.into_iter().map(|calendar| Searched { calendar, latest: Cell::default() }).collect(),
-            steps: Cell::new(SPAN_STEPS + ranges as u64 * RANGE_STEPS + canonical.timezone_data.len() as u64 / 16),
+            steps: Cell::new(PREPARE_STEPS + ranges as u64 * RANGE_STEPS + zone.parse_steps()),
             intervals,
             exclusions: canonical.exclude_structured_calendar.iter().map(Calendar::new).collect(),
-            zone: Zone::new(&canonical.timezone_name, &canonical.timezone_data)?,
+            zone,
+            runs_once: rules.format.has(Rule::RepeatedTimeRunsOnce),
+            repeats: None,
             jitter: Jitter::new(canonical, seed),
             start: start.map_or(i64::MIN, |time| nanos_of_timestamp(time).saturating_sub(1).div_euclid(SECOND) + 1),
             end: end.map_or(i64::MAX, nanos_of_timestamp).div_euclid(SECOND),
-        })
+        }))
+    }
+
+    /// Makes searches skip the local times up to `taken` if new rules of the time zone have moved them to a later
+    /// second. Otherwise a daily job would run a second time on the day on which it last ran.
+    pub(crate) fn skip_repeats_of(&mut self, taken: LocalTime) {
+        let moved_by = taken.offset - self.zone.offset(taken.second);
+        self.repeats = (moved_by > 0).then_some((taken, taken.second + moved_by));
+    }
+
+    /// Returns a second with its UTC offset, if it is a time of a calendar.
+    pub(crate) fn local_time(&self, second: i64) -> Option<LocalTime> {
+        let offset = self.zone.offset(second);
+        self.has_local(second + offset).then_some(LocalTime { second, offset })
+    }
+
+    /// Returns whether a calendar contains a local time.
+    pub(crate) fn has_local(&self, local: i64) -> bool {
+        self.count((self.calendars.len() / PARTS_PER_STEP) as u64);
+        self.calendars.iter().any(|searched| searched.calendar.contains(local))
     }
 
     /// Returns the budget steps spent since the last call, and resets the count.
@@ -142,12 +176,12 @@ impl Times {
     }
 
     fn span(&self, from: i64) -> Span {
-        self.count(SPAN_STEPS);
+        self.count(self.zone.span_steps());
         self.zone.span(from)
     }
 
     /// Returns the first second at or after `from` that matches and is not excluded. A local time that the clock skips
-    /// never matches, and a repeated local time matches twice.
+    /// never matches, and a repeated local time matches twice unless [`Times::is_duplicate`] says otherwise.
     fn first(&self, mut from: i64, exclusions: &[Calendar], may_continue: &mut dyn FnMut(i64) -> bool) -> Found {
         let mut span = self.span(from);
         loop {
@@ -161,8 +195,9 @@ impl Times {
             from = match self.first_at(from, span.offset) {
                 Some(second) if second < span.end => match self.end_of_exclusion(second, span, exclusions) {
                     Some(after) => after,
-                    None if second <= self.end => return Found::Second(second),
-                    None => return Found::Never,
+                    None if second > self.end => return Found::Never,
+                    None if self.is_duplicate(second, span.offset) => second + 1,
+                    None => return Found::Second(second),
                 },
                 _ if span.changes => span.end,
                 // Skip ahead. The UTC offset may change before `later`, but by less than `REACH`, so no match is
@@ -174,6 +209,22 @@ impl Times {
                 return Found::NoneBefore(from);
             }
         }
+    }
+
+    /// Returns whether a matching second must be skipped, because its local time also stands for another second, at
+    /// which the schedule acts. Intervals ignore the local clock, so their times are never skipped.
+    fn is_duplicate(&self, second: i64, offset: i64) -> bool {
+        // A job that would also have run at this second under the earlier rules keeps running.
+        let was_taken = self.repeats.is_some_and(|(taken, until)| {
+            (taken.second..=until).contains(&second) && !self.has_local(second + taken.offset)
+        });
+        // A job that also runs an hour earlier keeps running through the repeated hour.
+        let comes_again = || {
+            self.count(self.zone.span_steps());
+            self.zone.defers_to_second_pass(second) && !self.has_local(second + offset - HOUR)
+        };
+        (was_taken || self.runs_once && offset > 0 && comes_again())
+            && self.intervals.iter().all(|interval| interval.first(second) != second)
     }
 
     /// If `second` is excluded, returns the next second worth trying; otherwise `None`.

@@ -10,6 +10,7 @@ use proto::temporal::api::schedule::v1::{CalendarSpec, IntervalSpec, Range, Sche
 use super::field::ranges_mut;
 use super::*;
 use crate::time::{duration, SECOND};
+use crate::Format;
 
 fn cron(text: &str) -> ScheduleSpec {
     ScheduleSpec { cron_string: vec![text.into()], ..Default::default() }
@@ -67,7 +68,12 @@ impl Times {
 }
 
 fn times_of(spec: &ScheduleSpec) -> Times {
-    Times::new(&canonical(spec).expect("it is valid"), "namespace-schedule").expect("it is canonical")
+    times_in(Format::NEWEST, spec)
+}
+
+fn times_in(format: Format, spec: &ScheduleSpec) -> Times {
+    let times = Times::new(&canonical(spec).expect("it is valid"), "namespace-schedule", Rules::built_in(format));
+    times.expect("no fault").expect("its zone is known")
 }
 
 /// Returns the times after `start` up to `end`, as ListScheduleMatchingTimes does.

@@ -2,9 +2,14 @@
 //! `bad_specs_are_refused`.
 
 use super::*;
+use crate::reject::Stop;
 
 fn refusal(spec: &ScheduleSpec) -> String {
-    let error = canonical(spec).expect_err("it is refused");
+    let error = match canonical(spec).map(|spec| check_zone(&spec, Rules::built_in(Format::NEWEST))) {
+        Err(error) => error,
+        Ok(Err(Stop::Reject(reject))) => reject.message().into(),
+        Ok(other) => panic!("it is not refused: {other:?}"),
+    };
     error.strip_prefix("Invalid schedule spec: ").expect("it has Temporal's beginning").into()
 }
 

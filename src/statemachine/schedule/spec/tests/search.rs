@@ -1,10 +1,11 @@
 //! Tests the search for schedule times with random specifications and texts, and at its limits.
 
-use chrono::{Datelike, Timelike};
+use chrono::{Datelike, LocalResult, Offset, TimeDelta, TimeZone, Timelike};
 use chrono_tz::Tz;
 
 use super::*;
 use crate::time::{timestamp, DAY, HOUR, MINUTE};
+use crate::time_zones::examples::tzif;
 
 /// Numbers that look random (an xorshift generator).
 struct Random(u64);
@@ -67,27 +68,33 @@ fn random_spec(random: &mut Random, seconds: &str) -> ScheduleSpec {
 /// field.
 fn matches(spec: &ScheduleSpec, zone: Tz, second: i64) -> bool {
     let local = DateTime::from_timestamp(second, 0).expect("a time").with_timezone(&zone);
-    let (date, weekday) = (local.date_naive(), local.weekday().num_days_from_sunday());
+    let comes_again = match zone.from_local_datetime(&local.naive_local()) {
+        LocalResult::Ambiguous(_, again) => again > local && again.offset().fix().local_minus_utc() >= 0,
+        _ => false,
+    };
+    let local = local.naive_local();
     let in_ranges = |ranges: &[Range], value: u32| {
         ranges.iter().any(|range| {
             (range.start..=range.end).contains(&(value as i32)) && (value as i32 - range.start) % range.step == 0
         })
     };
-    let in_calendar = |calendar: &StructuredCalendarSpec| {
+    let in_calendar = |calendar: &StructuredCalendarSpec, local: NaiveDateTime| {
         in_ranges(&calendar.second, local.second())
             && in_ranges(&calendar.minute, local.minute())
             && in_ranges(&calendar.hour, local.hour())
-            && in_ranges(&calendar.day_of_month, date.day())
-            && in_ranges(&calendar.month, date.month())
-            && in_ranges(&calendar.day_of_week, weekday)
+            && in_ranges(&calendar.day_of_month, local.day())
+            && in_ranges(&calendar.month, local.month())
+            && in_ranges(&calendar.day_of_week, local.weekday().num_days_from_sunday())
     };
     let in_interval = |interval: &IntervalSpec| {
         let seconds =
             |duration: &Option<prost_types::Duration>| duration.as_ref().map_or(0, |duration| duration.seconds);
         (second - seconds(&interval.phase)) % seconds(&interval.interval) == 0
     };
-    (spec.structured_calendar.iter().any(in_calendar) || spec.interval.iter().any(in_interval))
-        && !spec.exclude_structured_calendar.iter().any(in_calendar)
+    let in_any = |calendars: &[StructuredCalendarSpec], local| calendars.iter().any(|one| in_calendar(one, local));
+    let calendars = &spec.structured_calendar;
+    let is_due = in_any(calendars, local) && (!comes_again || in_any(calendars, local - TimeDelta::hours(1)));
+    (is_due || spec.interval.iter().any(in_interval)) && !in_any(&spec.exclude_structured_calendar, local)
 }
 
 #[test]
@@ -125,12 +132,28 @@ fn the_search_finds_the_same_times_as_a_linear_scan() {
 }
 
 #[test]
-fn repeated_times_match_twice_east_of_utc_too() {
-    let spec = cron("TZ=Europe/Berlin 30 2 * * *");
-    let times = matching(&spec, "2024-10-26", "2024-10-28T12:00");
-    assert_eq!(times, ["2024-10-26T00:30", "2024-10-27T00:30", "2024-10-27T01:30", "2024-10-28T01:30"]);
-    let once_a_year = cron("TZ=Europe/Berlin 30 2 27 10 *");
-    assert_eq!(matching(&once_a_year, "2024-01-01", "2025-01-01"), ["2024-10-27T00:30", "2024-10-27T01:30"]);
+fn a_nightly_time_east_of_utc_matches_only_in_the_second_pass() {
+    for (text, day, expected) in [
+        ("TZ=Europe/Berlin 30 2 * * *", "2024-10-26", "2024-10-27T01:30"),
+        ("TZ=Europe/Berlin 0 2 27 10 *", "2024-10-26", "2024-10-27T01:00"),
+        ("TZ=Europe/Berlin 30 1 * * *", "2024-10-26", "2024-10-26T23:30"),
+        ("TZ=Europe/London 0 1 * * *", "2024-10-26", "2024-10-27T01:00"),
+        ("TZ=Australia/Lord_Howe 45 1 * * *", "2024-04-06", "2024-04-06T15:15"),
+    ] {
+        let end = brief(at(day) + 36 * HOUR);
+        assert_eq!(matching(&cron(text), &format!("{day}T12:00"), &end), [expected], "{text}");
+    }
+    let before = times_in(Format::V2, &cron("TZ=Europe/Berlin 30 2 * * *")).next(at("2024-10-27"));
+    assert_eq!(before.map(|time| brief(time.nominal)).as_deref(), Some("2024-10-27T00:30"), "format 2 has both passes");
+}
+
+#[test]
+fn hourly_times_keep_matching_through_the_repeated_hour() {
+    let hourly = ScheduleSpec { timezone_name: "Europe/Berlin".into(), ..every(HOUR, 30 * MINUTE) };
+    for spec in [cron("TZ=Europe/Berlin 30 * * * *"), cron("TZ=Europe/Berlin 30 0-5 * * *"), hourly] {
+        let times = matching(&spec, "2024-10-26T23:00", "2024-10-27T03:00");
+        assert_eq!(times, ["2024-10-26T23:30", "2024-10-27T00:30", "2024-10-27T01:30", "2024-10-27T02:30"], "{spec:?}");
+    }
 }
 
 #[test]
@@ -186,15 +209,6 @@ fn jitter_never_changes() {
     assert_eq!(delays, [418, 455, 509, 556]);
 }
 
-/// A zone's definition that has only a rule in POSIX form.
-fn tzif(rule: &str) -> Vec<u8> {
-    let header =
-        |counts: [u8; 6]| [b"TZif2".as_slice(), &[0; 15], &counts.map(|count| [0, 0, 0, count]).concat()].concat();
-    let utc = b"\0\0\0\0\0\0UTC\0";
-    [&header([0, 0, 0, 0, 1, 4]), utc.as_slice(), &header([0, 0, 0, 0, 1, 4]), utc, b"\n", rule.as_bytes(), b"\n"]
-        .concat()
-}
-
 #[test]
 fn a_zone_may_be_defined_by_its_data() {
     let data = tzif("CET-1CEST,M3.5.0,M10.5.0/3");
@@ -248,8 +262,8 @@ fn random_cron_and_calendar_texts_do_not_panic() {
         let calendar = CalendarSpec { hour, ..Default::default() };
         for spec in [cron(&text), ScheduleSpec { calendar: vec![calendar], ..Default::default() }] {
             let Ok(spec) = canonical(&spec) else { continue };
-            let times = Times::new(&spec, "").expect("it is canonical");
-            valid += usize::from(times.next(at("2024-01-01")).is_some());
+            let times = Times::new(&spec, "", Rules::built_in(Format::NEWEST)).expect("no fault");
+            valid += usize::from(times.and_then(|times| times.next(at("2024-01-01"))).is_some());
         }
     }
     assert!(valid > 100, "only {valid} texts were valid");
@@ -268,8 +282,7 @@ fn random_zone_data_does_not_panic() {
         data.truncate(data.len() - random.pick(&[0, 0, 0, 1, 20]));
         let spec = ScheduleSpec { timezone_data: data.into(), ..cron("30 2 * * *") };
         if let Ok(spec) = canonical(&spec) {
-            let times = Times::new(&spec, "").expect("it is canonical");
-            assert!(times.next(at("2024-01-01")).is_some());
+            assert!(times_of(&spec).next(at("2024-01-01")).is_some());
         }
     }
 }
