@@ -360,7 +360,8 @@ impl Backend {
         let caller = CallbackCaller::new(&config.callbacks);
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
-        let context = LeaderContext { router: router.clone(), matching: matching.clone(), caller, batches };
+        let config = Arc::new(config.clone());
+        let context = LeaderContext { router: router.clone(), matching: matching.clone(), caller, batches, config };
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
         Ok(Self { groups, peers, router, matching, dispatcher, homes, tasks })
     }

@@ -14,6 +14,8 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
 /// Names of the request fields that are copied into an audit entry.
 const FIELDS: &[&str] = &[
     "activity_id",
+    "build_id",
+    "deployment_name",
     "id",
     "identity",
     "job_id",
@@ -42,7 +44,8 @@ const FIELDS: &[&str] = &[
 /// Longer values are truncated in the audit log. Any id that the API accepts fits.
 const VALUE_BYTES_MAX: usize = 1000;
 /// Names of the nested message fields that are also searched for `FIELDS`.
-const MESSAGES: &[&str] = &["execution", "key", "limits", "operations", "start_workflow", "workflow_execution"];
+const MESSAGES: &[&str] =
+    &["deployment_version", "execution", "key", "limits", "operations", "start_workflow", "workflow_execution"];
 
 pub(super) fn of<T: Message + Name>(request: &T) -> BTreeMap<String, String> {
     of_encoded(DESCRIPTORS.get_message_by_name(&T::full_name()), &request.encode_to_vec())

@@ -139,11 +139,12 @@ pub const KEYS: &[Key] = &[
     key("frontend.enableVersioningWorkflowAPIs", Later("worker versioning")),
     key("worker.buildIdScavengerEnabled", Later("worker versioning")),
     key("worker.removableBuildIdDurationSinceDefault", Later("worker versioning")),
-    key("matching.maxDeployments", Later("worker deployments")),
-    key("matching.maxVersionsInDeployment", Later("worker deployments")),
-    key("matching.maxTaskQueuesInDeploymentVersion", Later("worker deployments")),
-    key("matching.wv.VersionDrainageStatusVisibilityGracePeriod", Later("worker deployments")),
-    key("matching.wv.VersionDrainageStatusRefreshInterval", Later("worker deployments")),
+    key("matching.maxDeployments", Sets("deployments.per_namespace")),
+    key("matching.maxVersionsInDeployment", Sets("deployments.versions")),
+    key("matching.maxTaskQueuesInDeploymentVersion", Sets("deployments.queues_per_version")),
+    key("matching.wv.VersionDrainageStatusVisibilityGracePeriod", Sets("deployments.drainage_grace_period")),
+    key("matching.wv.VersionDrainageStatusRefreshInterval", Sets("deployments.drainage_interval")),
+    key("matching.PollerHistoryTTL", Sets("deployments.poller_ttl")),
 ];
 
 const fn key(name: &'static str, rule: Rule) -> Key {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
 use statemachine::{Fault, Kv, TaskType};
 use tokio::time::sleep;
@@ -61,8 +62,9 @@ fn add_shard(rows: &dyn Kv, waiting: &mut BTreeMap<Queue, Waiting>) -> Result<()
         let kind = match first.queue.task_type {
             TaskType::Workflow => "Workflow",
             TaskType::Activity => "Activity",
+            TaskType::Nexus => "Nexus",
         };
-        let entry = waiting.entry((row.namespace, first.queue.name.clone(), kind)).or_default();
+        let entry = waiting.entry((row.namespace, task_queue_of(&first.queue.name).into(), kind)).or_default();
         ReadyKey::count(rows, &first.queue, &mut |_, ready_time| {
             entry.tasks += 1;
             entry.oldest = if entry.oldest == 0 { ready_time } else { entry.oldest.min(ready_time) };

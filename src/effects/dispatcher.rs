@@ -112,7 +112,7 @@ impl EffectDispatcher {
             Effect::ActivityTimedOut { namespace, kind } if leader.is_some() => {
                 telemetry::activity_timed_out(&namespace, kind);
             }
-            Effect::RunEnded { .. } | Effect::ActivityTimedOut { .. } => {}
+            Effect::RunEnded { .. } | Effect::ActivityTimedOut { .. } | Effect::RoutingChanged => {}
             Effect::ClusterChanged => {
                 self.parts.directory.row_versions.cluster_changed();
                 self.parts.directory.row_versions.namespaces_changed();
@@ -161,6 +161,10 @@ impl EffectSink for EffectDispatcher {
         let leaders = self.shard_leaders.lock();
         let leader = leaders.get(&shard);
         for effect in effects {
+            // A snapshot of the system shard, which ClusterChanged announces, may bring new routing too.
+            if matches!(effect, Effect::RoutingChanged | Effect::ClusterChanged) {
+                leaders.iter().for_each(|(led, leader)| leader.routing(*led == shard));
+            }
             self.dispatch(shard, effect, leader);
         }
     }

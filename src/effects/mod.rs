@@ -10,6 +10,7 @@
 //!                        CallbackReady    ─► callbacks   ─► HTTP request, then propose SettleCallback
 //!                        BatchReady       ─► `src/batches` ─► propose the operation for each target
 //!                        NamespaceChanged ─► sweep       ─► propose changes of its runs (system shard)
+//!                        RoutingChanged   ─► deployments ─► propose copies of the routing, and moves of ready tasks
 //!                        without effects:    queries     ─► wait for a run's next workflow task
 //!                                            postings    ─► propose index entries for runs older than the list index
 //! ```
@@ -21,6 +22,7 @@
 mod backlog;
 pub mod callbacks;
 mod deadlines;
+pub mod deployments;
 mod dispatcher;
 pub mod json;
 mod outbox;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
+use statemachine::deployment::version::task_queue_of;
 use statemachine::QueueKey;
 
 use crate::cluster::tasks::Tasks;
@@ -33,9 +34,9 @@ impl QueueHomes {
     }
 }
 
-/// Returns the FNV-1a hash of the queue's key.
+/// Returns the FNV-1a hash of the queue's key. All versions of a task queue have one home, which shares out its rate limit.
 fn hash(queue: &QueueKey) -> u64 {
-    let bytes = queue.namespace_id.bytes().chain([queue.task_type as u8]).chain(queue.name.bytes());
+    let bytes = queue.namespace_id.bytes().chain([queue.task_type as u8]).chain(task_queue_of(&queue.name).bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 

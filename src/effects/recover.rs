@@ -9,6 +9,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::callbacks::call_back;
 use super::deadlines::{keep_deadlines, Alarm};
+use super::deployments::{check_drainage, copy_routing, reroute_tasks};
 use super::outbox::deliver;
 use super::postings::make_postings;
 use super::ready_tasks::offer_ready_tasks;
@@ -16,6 +17,7 @@ use super::sweep::sweep;
 use super::CallbackCaller;
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{Router, SYSTEM_SHARD};
+use crate::config::Config;
 use crate::matching::{Matching, Task};
 
 /// Maximum number of ready tasks queued between the apply thread and matching. The scan of the ready table finds the
@@ -30,6 +32,8 @@ pub(super) struct ShardLeader {
     callbacks: Arc<Notify>,
     batches: Arc<Notify>,
     namespaces: Arc<Notify>,
+    routing: Arc<Notify>,
+    own_routing: Arc<Notify>,
     _stop: DropGuard,
 }
 
@@ -43,6 +47,8 @@ pub struct LedShard {
     callbacks: Arc<Notify>,
     batches: Arc<Notify>,
     namespaces: Arc<Notify>,
+    routing: Arc<Notify>,
+    own_routing: Arc<Notify>,
     stop: CancellationToken,
 }
 
@@ -59,6 +65,8 @@ impl ShardLeader {
             callbacks: Arc::default(),
             batches: Arc::default(),
             namespaces: Arc::default(),
+            routing: Arc::default(),
+            own_routing: Arc::default(),
             stop: tasks.stopping().child_token(),
         };
         let leader = Self {
@@ -68,6 +76,8 @@ impl ShardLeader {
             callbacks: led.callbacks.clone(),
             batches: led.batches.clone(),
             namespaces: led.namespaces.clone(),
+            routing: led.routing.clone(),
+            own_routing: led.own_routing.clone(),
             _stop: led.stop.clone().drop_guard(),
         };
         (leader, led)
@@ -97,6 +107,14 @@ impl ShardLeader {
         self.namespaces.notify_one();
     }
 
+    /// Wakes the work that follows a change of a deployment's routing, on the system shard or in this shard's own copy.
+    pub(super) fn routing(&self, is_own: bool) {
+        self.routing.notify_one();
+        if is_own {
+            self.own_routing.notify_one();
+        }
+    }
+
     pub(super) fn ready(&self, task: Task) {
         // If the channel is full, a scan of the ready table finds the task later. The channel closes only when the node
         // stops.
@@ -115,6 +133,7 @@ pub struct LeaderContext {
     pub matching: Matching,
     pub caller: Arc<CallbackCaller>,
     pub batches: BatchProcessor,
+    pub config: Arc<Config>,
 }
 
 /// Starts the background tasks of every shard that this node begins to lead. Runs until dropped.
@@ -136,7 +155,7 @@ impl LedShard {
     /// Starts deadlines, dispatch of ready tasks, outbox and callbacks. The system shard also sweeps namespaces; data
     /// shards process batch operations and backfill the list index.
     fn start(self, tasks: &Tasks, context: &LeaderContext) {
-        let Self { shard, alarm, ready, outbox, callbacks, batches, namespaces, stop } = self;
+        let Self { shard, alarm, ready, outbox, callbacks, batches, namespaces, routing, own_routing, stop } = self;
         tasks.spawn_until("ready tasks", &stop, offer_ready_tasks(shard, context.clone(), ready));
         let router = context.router.clone();
         tasks.restart_until("deadlines", &stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
@@ -149,7 +168,16 @@ impl LedShard {
         let (router, process) = (context.router.clone(), context.batches.clone());
         if shard == SYSTEM_SHARD {
             tasks.restart_until("sweeps of namespaces", &stop, move || sweep(router.clone(), namespaces.clone()));
+            let (router, settings) = (context.router.clone(), context.config.deployments.clone());
+            tasks.restart_until("drainage of versions", &stop, move || {
+                check_drainage(router.clone(), settings.clone(), routing.clone())
+            });
         } else {
+            let (copier, mover) = (router.clone(), router.clone());
+            tasks.restart_until("copies of routing", &stop, move || {
+                copy_routing(shard, copier.clone(), routing.clone())
+            });
+            tasks.restart_until("rerouting", &stop, move || reroute_tasks(shard, mover.clone(), own_routing.clone()));
             tasks.restart_until("batch operations", &stop, move || process(shard, batches.clone()));
             tasks.restart_until("index of lists", &stop, move || make_postings(shard, router.clone()));
         }

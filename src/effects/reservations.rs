@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::everstep::peer::v1::{MatchingQueue, RunRef, TaskHints};
+use statemachine::deployment::route::{self, Routes};
 use statemachine::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
 
-use crate::cluster::{Directory, Reservations, Target};
+use crate::cluster::{Directory, Reservations, Target, SYSTEM_SHARD};
 use crate::matching::{Matching, Reservation, Task};
 
 /// Maximum number of due deadlines that are examined to reserve pollers for one Tick.
@@ -33,7 +34,17 @@ impl PollerReservations {
 
     fn reserve_one(&self, namespace_id: &str, task_type: TaskType, queue: String) -> Option<op::Reservation> {
         let key = QueueKey { namespace_id: namespace_id.into(), task_type, name: queue };
-        self.matching.reserve(&key).map(to_proposal)
+        self.matching
+            .reserve(&key)
+            .or_else(|| self.matching.reserve(&self.current_versions_queue(&key)?))
+            .map(to_proposal)
+    }
+
+    /// Returns the queue of the task queue's current version, which gets most of its new tasks.
+    fn current_versions_queue(&self, key: &QueueKey) -> Option<QueueKey> {
+        let rows = self.directory.local(SYSTEM_SHARD)?;
+        let routing = route::Stored(&rows).routing(&key.namespace_id, key.task_type, &key.name).ok()?;
+        Some(key.for_version(Some(routing.current()?.current_deployment_version.as_ref()?)))
     }
 
     /// Reserves a busy worker's next poll, together with the queue's oldest backlog task that belongs to this shard.

@@ -106,10 +106,13 @@ impl Core {
         self.homes_settled_at = now + span::HOME_SETTLE_TIME;
     }
 
-    /// Applies a queue's configuration. If the fairness weights have changed, the backlog is rebuilt with the new
+    /// Applies a task queue's configuration to its queues of all versions. If the fairness weights have changed, the backlog is rebuilt with the new
     /// weights.
     pub(super) fn configure(&mut self, now: i64, key: QueueKey, settings: Settings) {
-        if let Some(queue) = self.queues.get_mut(&key) {
+        let of_versions = self.queues.keys().filter(|other| other.without_version().as_ref() == Some(&key));
+        let keys: Vec<QueueKey> = of_versions.cloned().chain([key.clone()]).collect();
+        for key in &keys {
+            let Some(queue) = self.queues.get_mut(key) else { continue };
             if queue.rate_limits.has_other_weights(&settings) {
                 queue.forget_lanes();
             }
@@ -118,9 +121,9 @@ impl Core {
         if settings.is_default() {
             self.settings.remove(&key);
         } else if self.settings.len() < self.limits.queues || self.settings.contains_key(&key) {
-            self.settings.insert(key.clone(), settings);
+            self.settings.insert(key, settings);
         }
-        self.revisit(now, &key);
+        keys.iter().for_each(|key| self.revisit(now, key));
     }
 
     // ---- pollers ----
@@ -412,6 +415,7 @@ impl Core {
         for poller in moved {
             self.end(now, poller, Delivery::Moved);
         }
+        self.share_rate_limits(now);
         waiting.sort_unstable();
         for key in waiting {
             self.revisit(now, &key);
@@ -452,7 +456,7 @@ impl Core {
         self.queues.entry(key.clone()).or_insert_with(|| {
             self.queues_by_namespace.add(&key.namespace_id);
             let mut queue = Queue::new(now);
-            if let Some(settings) = self.settings.get(key) {
+            if let Some(settings) = self.settings.get(key.without_version().as_ref().unwrap_or(key)) {
                 queue.rate_limits.configure(now, settings.clone());
             }
             queue

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 pub use proto::everstep::peer::v1::describe_queue_response::{Level as QueueLevel, Poller as PollerInfo};
 use statemachine::QueueKey;
@@ -11,6 +12,9 @@ use super::calls::{Call, Reply, CALL_TIMEOUT};
 use super::core::Core;
 use super::service::Matching;
 use super::wire;
+
+/// Maximum number of queues that one request describes concurrently.
+const DESCRIBED_AT_ONCE: usize = 16;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct QueueInfo {
@@ -71,11 +75,24 @@ impl Core {
 impl Matching {
     /// Describes the queue, merging the descriptions from all nodes that respond.
     pub async fn describe(&self, queue: &QueueKey) -> QueueInfo {
+        self.describe_together(std::slice::from_ref(queue)).await
+    }
+
+    /// Describes several queues as one, such as a task queue's queues of all versions.
+    pub async fn describe_together(&self, queues: &[QueueKey]) -> QueueInfo {
+        let mut views = Vec::new();
+        for some in queues.chunks(DESCRIBED_AT_ONCE) {
+            views.extend(join_all(some.iter().map(|queue| self.views(queue))).await.into_iter().flatten());
+        }
+        merge(views.into_iter())
+    }
+
+    async fn views(&self, queue: &QueueKey) -> Vec<peer::DescribeQueueResponse> {
         let request = peer::DescribeQueueRequest { queue: Some(wire::queue(queue)), polls_only: false };
         let (here, others) =
             tokio::join!(self.describe_here(queue, false), self.call_others(Call::DescribeQueue(request)));
         let view = |reply| if let Reply::DescribeQueue(response) = reply { Some(*response) } else { None };
-        merge([here].into_iter().chain(others.into_iter().filter_map(view)))
+        [here].into_iter().chain(others.into_iter().filter_map(view)).collect()
     }
 
     pub(super) async fn describe_here(&self, queue: &QueueKey, polls_only: bool) -> peer::DescribeQueueResponse {

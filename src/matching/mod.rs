@@ -56,6 +56,7 @@ mod task_guards;
 mod tests;
 mod topology;
 mod types;
+mod versions;
 mod wire;
 mod workers;
 

@@ -50,6 +50,10 @@ pub(super) struct RateLimits {
     requested: Option<f64>,
     queue: Option<TokenBucket<i64>>,
     keys: HashMap<String, TokenBucket<i64>>,
+    /// Number of other versions' queues that get an equal share of the limits.
+    other_versions: u32,
+    /// Set if a task was dispatched since the shares were last set.
+    was_used: bool,
 }
 
 impl RateLimits {
@@ -73,9 +77,24 @@ impl RateLimits {
         self.requested
     }
 
+    pub(super) fn was_used(&self) -> bool {
+        self.was_used
+    }
+
+    pub(super) fn share_with(&mut self, now: i64, other_versions: u32) {
+        self.was_used = false;
+        if std::mem::replace(&mut self.other_versions, other_versions) != other_versions {
+            self.update_bucket(now);
+        }
+    }
+
+    fn share(&self) -> f64 {
+        1.0 / f64::from(self.other_versions + 1)
+    }
+
     fn update_bucket(&mut self, now: i64) {
         let requested = self.requested.filter(|rate| *rate < RATE_UNLIMITED);
-        match (self.settings.rate.or(requested), &mut self.queue) {
+        match (self.settings.rate.or(requested).map(|rate| rate * self.share()), &mut self.queue) {
             (Some(rate), Some(bucket)) => bucket.set_limit_from(now, Limit::per_second(rate)),
             (Some(rate), none) => *none = Some(TokenBucket::full(now, Limit::per_second(rate))),
             (None, queue) => *queue = None,
@@ -107,6 +126,7 @@ impl RateLimits {
     /// Charges a task to the rate limits. `count` is 1 for a dispatch, and -1 to refund a task that turned out not to
     /// exist.
     pub(super) fn count(&mut self, now: i64, task: &Task, count: f64) {
+        self.was_used = true;
         self.queue.iter_mut().for_each(|bucket| bucket.take(count));
         if task.query.is_none() {
             self.key(now, &task.fairness_key, task.fairness_weight).into_iter().for_each(|bucket| bucket.take(count));
@@ -114,7 +134,7 @@ impl RateLimits {
     }
 
     fn key(&mut self, now: i64, key: &str, weight: f32) -> Option<&mut TokenBucket<i64>> {
-        let rate = self.settings.key_rate? * f64::from(weight);
+        let rate = self.settings.key_rate? * f64::from(weight) * self.share();
         if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(key) {
             self.keys.clear();
         }

@@ -12,6 +12,7 @@ use proto::temporal::api::workflow::v1::{
     WorkflowExecutionConfig, WorkflowExecutionExtendedInfo, WorkflowExecutionInfo, WorkflowExecutionPauseInfo,
 };
 use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use statemachine::deployment::version::dotted;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{duration, duration_if_set, timestamp, timestamp_if_set, SECOND};
@@ -197,6 +198,7 @@ fn pending_child(child: state::Child) -> PendingChildExecutionInfo {
 }
 
 /// Describes a pending activity (Temporal 1.31: service/history/workflow/activity.go, GetPendingActivityInfo).
+#[expect(deprecated, reason = "clients still read the version as a string")]
 fn pending_activity(activity: &state::Activity, now: i64) -> PendingActivityInfo {
     let details = activity.heartbeat_details.clone();
     let mut info = PendingActivityInfo {
@@ -216,6 +218,7 @@ fn pending_activity(activity: &state::Activity, now: i64) -> PendingActivityInfo
         last_attempt_complete_time: timestamp_if_set(activity.last_attempt_complete_time),
         paused: activity.pause.is_some(),
         last_deployment_version: activity.last_deployment_version.clone(),
+        last_worker_deployment_version: activity.last_deployment_version.as_ref().map(dotted).unwrap_or_default(),
         priority: activity.priority.clone(),
         pause_info: activity.pause.as_ref().map(pause_info),
         activity_options: Some(options(activity)),

@@ -10,7 +10,9 @@ use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnsw
 use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
-use crate::{activity, batch, callback, deadline, namespace, outbox, schedule, standalone, system, tables, update};
+use crate::{
+    activity, batch, callback, deadline, deployment, namespace, outbox, schedule, standalone, system, tables, update,
+};
 use crate::{quarantine, resync, time_zones, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
@@ -78,7 +80,10 @@ fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal) -> Result<Outcome, F
 /// Decides an op, unless the workflow or other entity that it addresses is quarantined. Fails with `Fault::OverBudget`
 /// if the op has exceeded the entry's budget.
 fn decide_within_budget(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
-    let answer = quarantine::guard(ctx, kind, |ctx| decide(ctx, kind))?;
+    let answer = quarantine::guard(ctx, kind, |ctx| {
+        let decided = decide(ctx, kind);
+        ctx.deferred_fault.take().map_or(decided, |fault| Err(fault.into()))
+    })?;
     ctx.txn.budget.check()?;
     Ok(answer)
 }
@@ -168,6 +173,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Release(_) => Some(Rule::Quarantine),
         Kind::Resync(_) => Some(Rule::Resync),
         Kind::TimeZones(_) => Some(Rule::TimeZonesAreData),
+        Kind::Deployment(_) => Some(Rule::WorkerDeployments),
         _ => None,
     }
 }
@@ -227,6 +233,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::Release(op) => quarantine::release::decide(ctx, op),
         Kind::Resync(_) => Ok(resync::begin(ctx)),
         Kind::TimeZones(op) => time_zones::decide(ctx, op),
+        Kind::Deployment(op) => deployment::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

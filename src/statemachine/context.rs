@@ -2,7 +2,7 @@
 
 use crate::limits::Limits;
 use crate::time::MILLISECOND;
-use crate::{op, txn, Format, QueueKey, Reject, Rule, Txn};
+use crate::{op, txn, Fault, Format, QueueKey, Reject, Rule, Txn};
 
 /// The state of a proposal while it is being applied.
 pub struct Context<'a, 'b> {
@@ -25,6 +25,10 @@ pub struct Context<'a, 'b> {
     pub repeat: bool,
     /// Caches whether anything in the shard is quarantined; `None` until the first lookup.
     pub(crate) any_quarantined: Option<bool>,
+    /// A namespace that this entry has found to have no worker deployments.
+    pub(crate) unversioned_namespace: std::cell::OnceCell<String>,
+    /// See [`Context::defer`].
+    pub(crate) deferred_fault: Option<Fault>,
     ids: Ids,
 }
 
@@ -50,6 +54,8 @@ impl<'a, 'b> Context<'a, 'b> {
             over_limit: None,
             repeat: false,
             any_quarantined: None,
+            unversioned_namespace: Default::default(),
+            deferred_fault: None,
             ids: Ids::new(seed),
         }
     }
@@ -63,6 +69,17 @@ impl<'a, 'b> Context<'a, 'b> {
     pub fn items_max(&self, wanted: usize) -> usize {
         const STEPS_PER_ITEM: u64 = 256;
         wanted.min((self.txn.budget.size().steps / STEPS_PER_ITEM).max(1).try_into().unwrap_or(usize::MAX))
+    }
+
+    /// Unwraps the result of a read in code that cannot fail. After a Fault, the op goes on with a default value, and
+    /// fails with that Fault when it ends. An exceeded budget is not kept, because the next check finds it again.
+    pub fn defer<T: Default>(&mut self, read: Result<T, Fault>) -> T {
+        read.unwrap_or_else(|fault| {
+            if !matches!(fault, Fault::OverBudget) {
+                self.deferred_fault.get_or_insert(fault);
+            }
+            T::default()
+        })
     }
 
     pub fn mark(&self) -> Mark {

@@ -13,6 +13,8 @@ use crate::op::{ReservationAnswer, TaskRef};
 pub enum TaskType {
     Workflow = 1,
     Activity = 2,
+    /// Nexus tasks exist only in matching, never in a ready table.
+    Nexus = 3,
 }
 
 impl TaskType {
@@ -20,6 +22,7 @@ impl TaskType {
         match number {
             1 => Some(Self::Workflow),
             2 => Some(Self::Activity),
+            3 => Some(Self::Nexus),
             _ => None,
         }
     }
@@ -86,6 +89,8 @@ pub enum Effect {
     QueueConfigChanged {
         queue: QueueKey,
     },
+    /// The routing of a worker deployment changed: on the system shard, or in a data shard's copy.
+    RoutingChanged,
     /// A namespace was registered or changed.
     NamespaceChanged {
         id: String,

@@ -30,6 +30,7 @@ pub mod callback;
 pub mod child;
 pub mod context;
 pub mod deadline;
+pub mod deployment;
 pub mod duration;
 pub mod effect;
 pub mod external;

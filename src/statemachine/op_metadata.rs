@@ -78,6 +78,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
     match kind {
         K::Schedule(op) => schedule::purpose(op),
         K::Standalone(op) => standalone_purpose(op),
+        K::Deployment(_) => Purpose::Running,
         K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
         | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,
         K::ChangeSearchAttributes(_) | K::RequestCancelWorkflow(_) | K::ResetSticky(_) | K::StartTask(_)

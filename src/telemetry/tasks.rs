@@ -11,6 +11,7 @@ pub fn polled(namespace: &str, task_type: TaskType, outcome: Poll, waited: Durat
     let (operation, kind) = match task_type {
         TaskType::Workflow => ("PollWorkflowTaskQueue", "Workflow"),
         TaskType::Activity => ("PollActivityTaskQueue", "Activity"),
+        TaskType::Nexus => ("PollNexusTaskQueue", "Nexus"),
     };
     let labels = [
         metrics::Label::from_static_parts("operation", operation),

@@ -10,6 +10,7 @@ use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use statemachine::reject::code;
 use statemachine::schedule::spec;
 use statemachine::workflow::options;
+use statemachine::Format;
 use statemachine::Reject;
 
 use super::{blob, length, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
@@ -22,13 +23,13 @@ const TIME_IN_ID: &str = "-2009-11-10T23:00:00Z";
 
 /// Validates a schedule, and replaces its spec with the canonical form. Only the schedule's shard can tell whether the
 /// time zone exists.
-pub fn definition(schedule: &mut Option<Schedule>, limits: &Limits) -> Checked {
+pub fn definition(schedule: &mut Option<Schedule>, limits: &Limits, format: Format) -> Checked {
     let schedule = schedule.get_or_insert_default();
     let canonical = spec::canonical(schedule.spec.get_or_insert_default()).map_err(refuse)?;
     schedule.spec = Some(canonical);
     overlap_policy(schedule.policies.as_ref().map(|policies| policies.overlap_policy).unwrap_or_default())?;
     let workflow = started_workflow(schedule);
-    action(workflow.ok_or_else(|| refuse("Only StartWorkflow action is supported for schedules"))?, limits)
+    action(workflow.ok_or_else(|| refuse("Only StartWorkflow action is supported for schedules"))?, limits, format)
 }
 
 /// Validates a schedule's own memo. Together with the workflow's input, it must fit into a blob (Temporal:
@@ -48,7 +49,7 @@ pub fn started_workflow(schedule: &mut Schedule) -> Option<&mut NewWorkflowExecu
     }
 }
 
-fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits) -> Checked {
+fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits, format: Format) -> Checked {
     length("WorkflowId", &format!("{}{TIME_IN_ID}", workflow.workflow_id))?;
     let workflow_type = workflow.workflow_type.as_ref().map(|kind| kind.name.as_str());
     required("WorkflowType", workflow_type.unwrap_or_default())?;
@@ -72,7 +73,7 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits) -> Checked {
     blob(workflow.header.as_ref(), limits)?;
     memo(workflow.memo.as_ref(), limits)?;
     let queue = workflow.task_queue.as_ref().map(|queue| queue.name.as_str()).unwrap_or_default();
-    options::check_version(workflow.versioning_override.as_ref(), queue)
+    options::check_override(workflow.versioning_override.as_ref(), queue, format)
 }
 
 fn overlap_policy(number: i32) -> Checked {
@@ -118,7 +119,7 @@ mod tests {
         let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(workflow)) });
         let mut schedule = Schedule { action, ..Default::default() };
         change(&mut schedule);
-        let checked = definition(&mut Some(schedule), &Limits::default());
+        let checked = definition(&mut Some(schedule), &Limits::default(), Format::NEWEST);
         checked.map_or_else(|reject| reject.message().to_owned(), |()| "ok".into())
     }
 

@@ -53,7 +53,7 @@ pub fn start(
     blob(request.last_completion_result.as_ref(), limits)?;
     blob(request.continued_failure.as_ref(), limits)?;
     memo(request.memo.as_ref(), limits)?;
-    pinned(request.versioning_override.as_ref(), request.task_queue.as_ref())
+    pinned(request.versioning_override.as_ref(), request.task_queue.as_ref(), format)
 }
 
 pub fn signal_with_start(
@@ -82,7 +82,7 @@ pub fn signal_with_start(
     blob(request.signal_input.as_ref(), limits)?;
     blob(request.header.as_ref(), limits)?;
     memo(request.memo.as_ref(), limits)?;
-    pinned(request.versioning_override.as_ref(), request.task_queue.as_ref())
+    pinned(request.versioning_override.as_ref(), request.task_queue.as_ref(), format)
 }
 
 /// Refuses time skipping. Temporal 1.31.2 does not know the field and ignores it.
@@ -93,8 +93,8 @@ fn no_time_skipping(sent: Option<&TimeSkippingConfig>) -> Checked {
     Ok(())
 }
 
-fn pinned(wanted: Option<&VersioningOverride>, queue: Option<&TaskQueue>) -> Checked {
-    options::check_version(wanted, queue.map(|queue| queue.name.as_str()).unwrap_or_default())
+fn pinned(wanted: Option<&VersioningOverride>, queue: Option<&TaskQueue>, format: Format) -> Checked {
+    options::check_override(wanted, queue.map(|queue| queue.name.as_str()).unwrap_or_default(), format)
 }
 
 fn start_delay(cron: &str, delay: &mut Option<Duration>) -> Checked {
@@ -160,11 +160,11 @@ mod tests {
     }
 
     #[test]
-    fn pinning_to_an_unknown_version_is_refused() {
+    fn an_incomplete_override_is_refused() {
         let version = WorkerDeploymentVersion { deployment_name: "d".into(), build_id: "1".into() };
         let pin = PinnedOverride { version: Some(version), ..Default::default() };
         let wanted = VersioningOverride { r#override: Some(Override::Pinned(pin)), ..Default::default() };
-        let text = "Pinned version 'd:1' is not present in task queue 'q' of type 'Workflow'";
+        let text = "must specify pinned override behavior if override is pinned.";
         assert_eq!(refusal(|r| r.versioning_override = Some(wanted)), text);
         let upgrade = VersioningOverride { r#override: Some(Override::AutoUpgrade(true)), ..Default::default() };
         assert_eq!(refusal(|r| r.versioning_override = Some(upgrade)), "ok");

@@ -6,6 +6,7 @@ pub mod activity_control;
 mod assemble;
 pub mod batch;
 mod control;
+mod deployment;
 mod describe;
 mod history;
 pub mod inspect;
@@ -163,6 +164,29 @@ serve! { workflow_service_server::WorkflowService {
         -> UpdateTaskQueueConfigResponse = task_queue_config::update;
     list_task_queue_partitions(ListTaskQueuePartitionsRequest)
         -> ListTaskQueuePartitionsResponse = task_queue::list_partitions;
+
+    create_worker_deployment(CreateWorkerDeploymentRequest)
+        -> CreateWorkerDeploymentResponse = deployment::change::create;
+    create_worker_deployment_version(CreateWorkerDeploymentVersionRequest)
+        -> CreateWorkerDeploymentVersionResponse = deployment::change::create_version;
+    set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest)
+        -> SetWorkerDeploymentCurrentVersionResponse = deployment::change::set_current;
+    set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest)
+        -> SetWorkerDeploymentRampingVersionResponse = deployment::change::set_ramping;
+    set_worker_deployment_manager(SetWorkerDeploymentManagerRequest)
+        -> SetWorkerDeploymentManagerResponse = deployment::change::set_manager;
+    update_worker_deployment_version_metadata(UpdateWorkerDeploymentVersionMetadataRequest)
+        -> UpdateWorkerDeploymentVersionMetadataResponse = deployment::change::update_metadata;
+    delete_worker_deployment_version(DeleteWorkerDeploymentVersionRequest)
+        -> DeleteWorkerDeploymentVersionResponse = deployment::change::delete_version;
+    delete_worker_deployment(DeleteWorkerDeploymentRequest)
+        -> DeleteWorkerDeploymentResponse = deployment::change::delete;
+    describe_worker_deployment(DescribeWorkerDeploymentRequest)
+        -> DescribeWorkerDeploymentResponse = deployment::describe::describe;
+    describe_worker_deployment_version(DescribeWorkerDeploymentVersionRequest)
+        -> DescribeWorkerDeploymentVersionResponse = deployment::describe::describe_version;
+    list_worker_deployments(ListWorkerDeploymentsRequest)
+        -> ListWorkerDeploymentsResponse = deployment::describe::list;
 
     shutdown_worker(ShutdownWorkerRequest) -> ShutdownWorkerResponse = worker::shutdown;
     record_worker_heartbeat(RecordWorkerHeartbeatRequest) -> RecordWorkerHeartbeatResponse = worker::record_heartbeat;

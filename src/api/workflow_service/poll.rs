@@ -24,7 +24,7 @@ use statemachine::{QueueKey, Reject, TaskType};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::assemble;
+use super::{assemble, deployment};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{accepted, is_bad_binary, name_of, Done, Frontend, Namespace};
@@ -188,12 +188,13 @@ impl Answer for PollActivityTaskQueueResponse {
 async fn wait<T: Answer>(
     frontend: &Frontend,
     namespace: &Namespace,
-    request: PollRequest,
+    mut request: PollRequest,
     times: &Times,
     grant: Option<&Grant>,
 ) -> Result<T, ApiError> {
     let begun = Instant::now();
     let _waiting = frontend.quotas.enter(namespace, T::LONG_POLL)?;
+    direct_to_version(frontend, &mut request).await?;
     loop {
         let (more_pollers, backlog);
         let mut result = traces::step("wait for a task", Vec::new, frontend.matching.poll(request.clone())).await?;
@@ -220,6 +221,24 @@ async fn wait<T: Answer>(
             return Ok(answer);
         }
     }
+}
+
+/// Makes a versioned worker's poll wait in its version's queue, and registers the task queue with that version.
+async fn direct_to_version(frontend: &Frontend, request: &mut PollRequest) -> Result<(), ApiError> {
+    // A sticky poll's check for urgent tasks must not reach a version's queue by its internal name.
+    if !request.normal_queue.is_empty() {
+        validate::task_queue(&mut Some(TaskQueue { name: request.normal_queue.clone(), ..Default::default() }))?;
+    }
+    let Some(version) = deployment::version_of_worker(frontend, request.poller.deployment.as_ref())? else {
+        return Ok(());
+    };
+    if !request.sticky {
+        deployment::register(frontend, &request.queue, &version).await?;
+        request.queue = request.queue.for_version(Some(&version));
+    } else if !request.normal_queue.is_empty() {
+        request.normal_queue = statemachine::deployment::version::queue_name(&request.normal_queue, Some(&version));
+    }
+    Ok(())
 }
 
 /// Returns a matched task to its queue for another worker. An unstarted task requeues itself when it is dropped; a

@@ -16,6 +16,7 @@ use proto::temporal::api::query::v1::{QueryRejected, WorkflowQuery};
 use proto::temporal::api::workflowservice::v1::{
     QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
 };
+use statemachine::deployment::{route, Version};
 use statemachine::reject::code;
 use statemachine::{state, QueueKey, Reject, TaskType};
 use tokio::time::{timeout_at, Instant};
@@ -50,6 +51,7 @@ pub async fn query(
     loop {
         let rows = frontend.read(&namespace.id, &execution.workflow_id, deadline).await?;
         let (_, run) = reads::describe::resolve(&rows, &namespace.id, &execution.workflow_id, &run_id)?;
+        let version = route::of_workflow(&route::Stored(&rows), &run)?;
         drop(rows);
         if let Some(status) = rejected_status(&run, condition) {
             let query_rejected = Some(QueryRejected { status: status as i32 });
@@ -67,7 +69,7 @@ pub async fn query(
         }
         require_ready(&run)?;
         if is_idle(&run) {
-            return query_directly(frontend, &namespace, &run, query, deadline).await;
+            return query_directly(frontend, &namespace, &run, version, query, deadline).await;
         }
         // Keep querying this run, even if a newer run of the workflow starts meanwhile.
         run_id.clone_from(&run.run_id);
@@ -140,6 +142,7 @@ async fn query_directly(
     frontend: &Frontend,
     namespace: &Namespace,
     run: &state::Run,
+    version: Option<Version>,
     query: WorkflowQuery,
     deadline: Instant,
 ) -> Result<QueryWorkflowResponse, ApiError> {
@@ -160,11 +163,11 @@ async fn query_directly(
         next_event_id: run.next_event_id,
         ..Default::default()
     };
-    let sticky = run.sticky.as_ref().map(|sticky| {
+    let sticky = run.sticky.as_ref().filter(|sticky| sticky.version == version).map(|sticky| {
         let timeout = Duration::from_nanos(sticky.schedule_to_start.max(0) as u64);
         (queue(&sticky.queue), timeout)
     });
-    let request = QueryRequest { sticky, normal: queue(&run.task_queue), task, deadline };
+    let request = QueryRequest { sticky, normal: queue(&run.task_queue).for_version(version.as_ref()), task, deadline };
     match frontend.matching.query(request).await {
         Ok(answer) => {
             let failed = answer.completed_type() != QueryResultType::Answered;

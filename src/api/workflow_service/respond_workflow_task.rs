@@ -12,12 +12,13 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse, RespondWorkflowTaskFailedRequest,
     RespondWorkflowTaskFailedResponse,
 };
+use statemachine::deployment::{version, Version};
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceMetadata, TaskRef};
-use statemachine::{budget, state, QueueKey, Reject, TaskType};
+use statemachine::{budget, state, QueueKey, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
-use super::assemble;
+use super::{assemble, deployment};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
@@ -40,11 +41,13 @@ pub async fn completed(
     let task = frontend.task(&namespace, TokenKind::WorkflowTask, &token)?;
     validate::length("Identity", &call.message.identity)?;
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
+    check_versioning(frontend, &call.message)?;
     let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.config.limits);
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
     let other_namespaces = other_namespaces(frontend, &call, &namespace).await?;
-    decline_eager_activities(frontend, &namespace, &mut call.message.commands);
+    let worker = version::of_worker(frontend.router.directory.format(), call.message.deployment_options.as_ref());
+    decline_eager_activities(frontend, &namespace, worker.as_ref(), &mut call.message.commands);
     #[expect(deprecated, reason = "older workers send checksums")]
     let bad_binary = is_bad_binary(&namespace, &call.message.binary_checksum);
     let op = CompleteWorkflowTask {
@@ -91,9 +94,24 @@ pub async fn completed(
     })
 }
 
+fn check_versioning(frontend: &Frontend, request: &RespondWorkflowTaskCompletedRequest) -> Result<(), Reject> {
+    let version = deployment::version_of_worker(frontend, request.deployment_options.as_ref())?;
+    let has_deployments = frontend.router.directory.format().has(Rule::WorkerDeployments);
+    if has_deployments && version.is_none() && request.versioning_behavior != 0 {
+        let text = "versioning behavior cannot be specified without deployment options being set with versioned mode";
+        return Err(Reject::invalid_argument(text));
+    }
+    Ok(())
+}
+
 /// Turns off eager execution for activities whose task queue has a rate limit or a backlog that is falling behind, so
 /// that they neither bypass the limit nor overtake waiting tasks.
-fn decline_eager_activities(frontend: &Frontend, namespace: &state::Namespace, commands: &mut [Command]) {
+fn decline_eager_activities(
+    frontend: &Frontend,
+    namespace: &state::Namespace,
+    worker: Option<&Version>,
+    commands: &mut [Command],
+) {
     for command in commands {
         let Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) = &mut command.attributes else {
             continue;
@@ -101,7 +119,7 @@ fn decline_eager_activities(frontend: &Frontend, namespace: &state::Namespace, c
         if activity.request_eager_execution {
             let name = activity.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
             let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Activity, name };
-            activity.request_eager_execution = frontend.matching.allows_eager(&queue);
+            activity.request_eager_execution = frontend.matching.allows_eager(&queue.for_version(worker));
         }
     }
 }

@@ -63,7 +63,7 @@ fn check_definition(
     schedule: &mut Option<Schedule>,
     metadata: &NamespaceMetadata,
 ) -> Result<(), ApiError> {
-    validate::schedule::definition(schedule, &frontend.config.limits)?;
+    validate::schedule::definition(schedule, &frontend.config.limits, frontend.router.directory.format())?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
     Ok(workflow.map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, metadata))?)
 }

@@ -11,9 +11,12 @@ use proto::temporal::api::workflowservice::v1::{
     describe_task_queue_response::EffectiveRateLimit, DescribeTaskQueueRequest, DescribeTaskQueueResponse,
     ListTaskQueuePartitionsRequest, ListTaskQueuePartitionsResponse,
 };
-use statemachine::time::{duration, timestamp};
+use statemachine::deployment::routing::QueueRouting;
+use statemachine::deployment::version::{dotted, UNVERSIONED};
+use statemachine::time::{duration, nanos_of_timestamp, timestamp};
 use statemachine::{tables, QueueKey, TaskType};
 
+use super::deployment;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
@@ -21,8 +24,6 @@ use crate::api::validate;
 use crate::cluster::Target;
 use crate::matching::{QueueInfo, QueueLevel, RATE_UNLIMITED};
 
-/// Version shown for workers without one.
-const UNVERSIONED: &str = "__unversioned__";
 /// Priority level shown for an empty queue.
 const PRIORITY_DEFAULT: i32 = 3;
 
@@ -44,8 +45,8 @@ pub async fn describe(
     }
     let deadline = call.until(CALL_TIMEOUT);
     let request = call.message;
-    let key = queue_key(&namespace.id, &name, request.task_queue_type).filter(|_| !other_partition);
-    let info = queue_info(frontend, key.as_ref()).await;
+    let key = (!other_partition).then(|| queue_key(&namespace.id, &name, request.task_queue_type));
+    let (info, routing) = queue_info(frontend, key.as_ref()).await?;
     let config = match &key {
         Some(key) => config(frontend, key, deadline).await?,
         None => None,
@@ -55,12 +56,7 @@ pub async fn describe(
         pollers: info.pollers.iter().map(poller).collect(),
         stats: request.report_stats.then(|| stats(&info.levels.total())),
         stats_by_priority_key: if request.report_stats { stats_by_priority(&info) } else { BTreeMap::new() },
-        versioning_info: Some(TaskQueueVersioningInfo {
-            current_version: UNVERSIONED.into(),
-            // Go's zero time, as Temporal sends it.
-            update_time: Some(timestamp(0)),
-            ..Default::default()
-        }),
+        versioning_info: Some(versioning_info(&routing)),
         effective_rate_limit: Some(rate_limit(&info, config.as_ref())),
         config: config.filter(|_| request.report_config),
         task_queue_status: request
@@ -71,20 +67,32 @@ pub async fn describe(
     Ok(response)
 }
 
-/// Returns the queue's key, or `None` for Nexus queues, which do not exist here.
-fn queue_key(namespace_id: &str, name: &str, task_queue_type: i32) -> Option<QueueKey> {
-    let task_type = match TaskQueueType::try_from(task_queue_type) {
-        Ok(TaskQueueType::Activity) => TaskType::Activity,
-        Ok(TaskQueueType::Nexus) => return None,
-        Ok(TaskQueueType::Workflow | TaskQueueType::Unspecified) | Err(_) => TaskType::Workflow,
-    };
-    Some(QueueKey { namespace_id: namespace_id.into(), task_type, name: name.into() })
+fn queue_key(namespace_id: &str, name: &str, task_queue_type: i32) -> QueueKey {
+    let task_type = TaskType::from_number(task_queue_type).unwrap_or(TaskType::Workflow);
+    QueueKey { namespace_id: namespace_id.into(), task_type, name: name.into() }
 }
 
-async fn queue_info(frontend: &Frontend, key: Option<&QueueKey>) -> QueueInfo {
-    match key {
-        Some(key) => frontend.matching.describe(key).await,
-        None => QueueInfo::default(),
+/// Describes a task queue over all its versions.
+async fn queue_info(frontend: &Frontend, key: Option<&QueueKey>) -> Result<(QueueInfo, QueueRouting), ApiError> {
+    let Some(key) = key else { return Ok(Default::default()) };
+    let routing = deployment::routing_of(frontend, key)?;
+    let queues: Vec<_> =
+        routing.versions().map(|version| key.for_version(Some(&version))).chain([key.clone()]).collect();
+    Ok((frontend.matching.describe_together(&queues).await, routing))
+}
+
+#[expect(deprecated, reason = "clients still read versions as strings")]
+fn versioning_info(routing: &QueueRouting) -> TaskQueueVersioningInfo {
+    let (current, ramping) =
+        (routing.current().cloned().unwrap_or_default(), routing.ramping().cloned().unwrap_or_default());
+    let changes = [current.current_version_changed_time, ramping.ramping_version_percentage_changed_time];
+    TaskQueueVersioningInfo {
+        current_version: current.current_deployment_version.as_ref().map_or(UNVERSIONED.into(), dotted),
+        current_deployment_version: current.current_deployment_version,
+        ramping_version: ramping.ramping_version,
+        ramping_deployment_version: ramping.ramping_deployment_version,
+        ramping_version_percentage: ramping.ramping_version_percentage,
+        update_time: Some(timestamp(changes.iter().flatten().map(nanos_of_timestamp).max().unwrap_or_default())),
     }
 }
 
@@ -112,7 +120,7 @@ async fn enhanced(
     let types = if asked.is_empty() { &all[..2] } else { asked.as_slice() };
     let mut types_info = BTreeMap::new();
     for &task_type in types.iter().filter(|kind| all.contains(kind)) {
-        let info = queue_info(frontend, queue_key(namespace_id, name, task_type).as_ref()).await;
+        let (info, _) = queue_info(frontend, Some(&queue_key(namespace_id, name, task_type))).await?;
         let pollers = if request.report_pollers { info.pollers.iter().map(poller).collect() } else { Vec::new() };
         let stats = request.report_stats.then(|| stats(&info.levels.total()));
         types_info.insert(task_type, TaskQueueTypeInfo { pollers, stats });
@@ -141,7 +149,7 @@ fn poller(info: &crate::matching::PollerInfo) -> PollerInfo {
     }
 }
 
-fn stats(level: &QueueLevel) -> TaskQueueStats {
+pub(super) fn stats(level: &QueueLevel) -> TaskQueueStats {
     let age = if level.oldest > 0 { (crate::cluster::now() - level.oldest).max(0) } else { 0 };
     TaskQueueStats {
         approximate_backlog_count: level.tasks,
@@ -152,7 +160,7 @@ fn stats(level: &QueueLevel) -> TaskQueueStats {
     }
 }
 
-fn stats_by_priority(info: &QueueInfo) -> BTreeMap<i32, TaskQueueStats> {
+pub(super) fn stats_by_priority(info: &QueueInfo) -> BTreeMap<i32, TaskQueueStats> {
     if info.levels.0.is_empty() {
         return BTreeMap::from([(PRIORITY_DEFAULT, stats(&QueueLevel::default()))]);
     }

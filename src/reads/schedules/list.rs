@@ -176,7 +176,7 @@ fn fields(filter: &Filter) -> Vec<&Field> {
         | Filter::StartsWith(field, _)
         | Filter::HasPart(field, _)
         | Filter::Contains(field, _)
-        | Filter::HasWord(field, _) => vec![field],
+        | Filter::HasPhrase(field, _) => vec![field],
     }
 }
 

@@ -34,6 +34,10 @@ impl Owner for Run {
         }
     }
 
+    fn pinned_version(&self) -> Option<&crate::deployment::Version> {
+        crate::deployment::route::pinned(&self.row)
+    }
+
     fn next_stamp(&mut self) -> u64 {
         Run::next_stamp(self)
     }

@@ -48,6 +48,7 @@ use crate::{tables, task_queue, Context};
 pub struct EagerTarget {
     pub identity: String,
     pub request_id: String,
+    pub version: Option<crate::deployment::Version>,
 }
 
 /// Removes the activities of a paused run from the ready table. Their deadlines stay.
@@ -56,8 +57,8 @@ pub fn withhold_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
         return Ok(());
     }
     for mut activity in tables::activities(ctx.txn, run.key)? {
-        if std::mem::take(&mut activity.queued) {
-            task_queue::ready_key_of_activity(run, &activity).delete(ctx.txn);
+        if activity.queued {
+            task_queue::unqueue_activity(ctx, run, &mut activity);
             tables::put_activity(ctx.txn, run.key, &activity);
         }
     }

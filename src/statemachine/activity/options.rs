@@ -100,6 +100,9 @@ pub fn queue(given: Option<&TaskQueue>) -> Result<TaskQueue, String> {
 /// when a client starts a workflow.
 pub fn check_names_of_run(ctx: &Context<'_, '_>, queue: Option<&TaskQueue>, cron_schedule: &str) -> Result<(), String> {
     let queue = queue.map_or("", |queue| queue.name.as_str());
+    if ctx.has(Rule::WorkerDeployments) && queue.starts_with(RESERVED_QUEUE_PREFIX) {
+        return Err(format!("task queue name cannot start with reserved prefix {RESERVED_QUEUE_PREFIX}"));
+    }
     let too_long = [("TaskQueue", queue), ("CronSchedule", cron_schedule)]
         .into_iter()
         .find(|(_, text)| text.len() > ID_LENGTH_MAX);

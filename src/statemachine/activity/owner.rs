@@ -54,6 +54,11 @@ pub enum End {
 pub trait Owner: Sized {
     fn metadata(&self) -> Metadata<'_>;
 
+    /// Returns the worker deployment version that the owner is pinned to.
+    fn pinned_version(&self) -> Option<&crate::deployment::Version> {
+        None
+    }
+
     fn next_stamp(&mut self) -> u64;
 
     /// Returns whether the request with this op id was already applied, and remembers the id if not.

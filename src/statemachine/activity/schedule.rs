@@ -38,8 +38,12 @@ pub fn decide(
         return Err(Fault::corrupt("activity row", "missing right after its event").into());
     };
     let takes_along = attributes.request_eager_execution && ctx.limits.eager_activities && run.row.pause.is_none();
-    match eager.filter(|_| takes_along) {
+    if takes_along {
+        task_queue::route_activity(ctx, run, &mut activity);
+    }
+    match eager.filter(|worker| takes_along && worker.version == activity.queued_for) {
         Some(worker) => {
+            activity.last_deployment_version.clone_from(&worker.version);
             transitions::begin(ctx, run, &mut activity, &worker.identity, &worker.request_id);
             let mut started = start::answer(run, &activity, &scheduled);
             start::remove_retry_policy(&mut started);
@@ -60,10 +64,12 @@ pub fn offer(
     activity: &mut Activity,
     scheduled: &ActivityTaskScheduledEventAttributes,
 ) {
+    task_queue::route_activity(ctx, owner, activity);
     let queue = task_queue::ready_key_of_activity(owner, activity).queue;
     let held = if owner.metadata().is_paused { None } else { ctx.take_reservation(&queue) };
     let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
     let poller = held.poller.unwrap_or_default();
+    activity.last_deployment_version.clone_from(&activity.queued_for);
     transitions::begin(ctx, owner, activity, &poller.identity, &poller.request_id);
     let started = start::answer(owner, activity, scheduled);
     ctx.reserved.push(ReservationAnswer { id: held.id, activity_task: Some(started), ..Default::default() });

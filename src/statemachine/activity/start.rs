@@ -7,18 +7,31 @@ use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
 use super::{options, transitions};
+use crate::deployment::{route, transition, version, Version};
 use crate::op::{self, answer, StartTask, TaskRef};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::time::timestamp;
 use crate::workflow::Run;
-use crate::{tables, task_queue, Context, Fault, Kv, TaskType};
+use crate::{tables, task_queue, Context, Fault, Kv, Reject, TaskType};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind> {
     let wanted = op.task.as_ref().ok_or_else(|| Fault::corrupt("start-task op", "no task"))?;
     let mut run = Run::load_open(ctx, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;
     let activity = tables::activity(ctx.txn, run.key, wanted.scheduled_event_id)?;
+    let worker = worker_version(ctx, op);
+    if let Some(ready) = activity.as_ref().filter(|activity| activity.queued && activity.queued_for == worker) {
+        if transition::holds_activity(ctx, &mut run, worker.as_ref())? {
+            let mut held = ready.clone();
+            // The end of the transition makes the activity ready again.
+            task_queue::unqueue_activity(ctx, &run, &mut held);
+            tables::put_activity(ctx.txn, run.key, &held);
+            run.finish(ctx)?;
+            let why = "the workflow is moving to another worker deployment version";
+            return Ok(answer::Kind::Reject(*Reject::not_found(why).0));
+        }
+    }
     let activity = hand_out(ctx, &mut run, activity, op)?;
     let scheduled = scheduled_event(ctx.txn, run.key, activity.scheduled_event_id)?;
     Ok(answer::Kind::ActivityTaskStarted(answer(&run, &activity, &scheduled)))
@@ -38,12 +51,18 @@ pub fn hand_out(
     let mut activity = activity.filter(is_wanted).ok_or_else(|| owner.not_running())?;
     let poller = op.poller.clone().unwrap_or_default();
     if !is_given(&activity, &poller.request_id) {
-        if !activity.queued {
+        let worker = worker_version(ctx, op);
+        if !activity.queued || worker != route::of_activity(&*ctx, owner, &activity)? {
             return Err(owner.not_running());
         }
+        activity.last_deployment_version = worker;
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
     }
     Ok(activity)
+}
+
+fn worker_version(ctx: &Context<'_, '_>, op: &StartTask) -> Option<Version> {
+    version::of_worker(ctx.format, op.poller.as_ref()?.deployment.as_ref())
 }
 
 pub fn return_task(ctx: &mut Context<'_, '_>, given: &TaskRef) -> Decided<answer::Kind> {

@@ -46,6 +46,7 @@ pub fn decide(
         initiated: Some(initiated),
         user_metadata,
         parent_priority: run.row.priority.clone(),
+        versioning: crate::deployment::inherit::for_child(&run.row, &namespace.id),
         ..Default::default()
     };
     let id = outbox::send(ctx, &namespace.id, &sent.workflow_id, Kind::StartChild(message))?;

@@ -5,10 +5,12 @@ use proto::temporal::api::common::v1::{Priority, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
     StartChildWorkflowExecutionFailedCause as Cause, WorkflowIdConflictPolicy as Conflict,
 };
+use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as Initiated;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::{again, ask, end};
 use crate::activity::options::merged_priority;
+use crate::deployment::{inherit, overrides};
 use crate::op::op::Kind;
 use crate::op::{ChildRef, ReportChildStart, ScheduleFirstTask, Sender, StartChild};
 use crate::reject::{code, Decided, Stop};
@@ -38,6 +40,9 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
     let mut failed = 0;
     match start::admit(ctx, namespace, &initiated.workflow_id, &request_id, &policies) {
         Ok(Admitted::Same(run)) => child.run_id = run.row.run_id,
+        Ok(Admitted::New { .. }) if has_bad_override(ctx, &namespace.id, initiated)? => {
+            failed = Cause::InvalidVersioningOverride as i32;
+        }
         Ok(Admitted::New { replaces }) => {
             let run_id = ctx.new_id();
             if let Some(old) = replaces {
@@ -55,6 +60,14 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
     }
     child.first_run_id.clone_from(&child.run_id);
     report(ctx, parent, child, failed)
+}
+
+fn has_bad_override(ctx: &Context<'_, '_>, namespace_id: &str, initiated: &Initiated) -> Decided<bool> {
+    let given = initiated.versioning_override.as_ref().filter(|_| ctx.has(Rule::WorkerDeployments));
+    match overrides::check(ctx, given, namespace_id, initiated.task_queue.as_ref().map_or("", |queue| &queue.name)) {
+        Err(Stop::Reject(_)) => Ok(true),
+        checked => checked.map(|()| false),
+    }
 }
 
 /// Discards a `StartChild` message and reports the child as terminated, because none of Temporal's causes for a failed
@@ -109,6 +122,9 @@ pub(super) fn create_run(
         Some(WorkflowExecution { workflow_id: parent.workflow_id.clone(), run_id: parent.run_id.clone() });
     started.parent_initiated_event_id = parent.initiated_event_id;
     started.root_workflow_execution.clone_from(&message.root);
+    if let Some(inheritance) = &message.versioning {
+        inherit::apply(ctx, &namespace.id, inheritance, started)?;
+    }
     let mut run = start::create(ctx, run_id.into(), new)?;
     run.row.first_task_withheld = true;
     run.finish(ctx)

@@ -1,7 +1,9 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
 use prost::Message;
-use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
+use proto::everstep::{
+    batch::v1 as batch, deployment::v1 as deployment, schedule::v1 as schedule, standalone::v1 as standalone,
+};
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::{Subject, SubjectKind};
@@ -205,6 +207,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::Schedule(op) => of_schedule(op.kind.as_ref()?),
         Kind::Batch(op) => of_batch(op.kind.as_ref()?),
         Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
+        Kind::Deployment(op) => of_deployment(op),
         // These ops determine their subjects while they are applied.
         Kind::Deliver(_)
         | Kind::Tick(_)
@@ -263,4 +266,10 @@ fn of_standalone(kind: &standalone::op::Kind) -> Option<Subject> {
         Kind::UpdateOptions(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
     };
     named(SubjectKind::Activity, namespace, id)
+}
+
+fn of_deployment(op: &deployment::Op) -> Option<Subject> {
+    let deployment::op::Kind::Reroute(task) = op.kind.as_ref()? else { return None };
+    let kind = if task.standalone { SubjectKind::Activity } else { SubjectKind::Workflow };
+    Some(subject(kind, &op.namespace_id, &task.workflow_id))
 }

@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 use crate::op::{answer, QueueConfigAnswer, UpdateQueueConfig};
 use crate::reject::Decided;
 use crate::time::timestamp;
-use crate::{state, tables, Context, Effect, Fault, QueueKey, Reject, TaskType};
+use crate::{state, tables, Context, Effect, Fault, QueueKey, Reject, Rule, TaskType};
 
 /// Maximum number of fairness weights per queue (Temporal: matching.maxFairnessKeyWeightOverrides).
 const OVERRIDES_MAX: usize = 1000;
@@ -20,6 +20,7 @@ pub fn update(ctx: &mut Context<'_, '_>, op: &UpdateQueueConfig) -> Decided<answ
         return Err(Reject::namespace_not_found(&request.namespace).into());
     }
     let task_type = TaskType::from_number(request.task_queue_type)
+        .filter(|task_type| *task_type != TaskType::Nexus || ctx.has(Rule::Nexus))
         .ok_or_else(|| Reject::invalid_argument("Task queue type is not supported."))?;
     let queue = QueueKey { namespace_id: op.namespace_id.clone(), task_type, name: request.task_queue.clone() };
     let known = tables::queue_config(ctx.txn, &queue)?;

@@ -101,6 +101,11 @@ tables! {
     Parked = 81, Owned, None;
     RefusedEntry = 82, Owned, None;
     TimeZones = 84, Owned, None;
+    Deployment = 90, Owned, None;
+    VersionMetadata = 91, Owned, None;
+    Routing = 92, Owned, None;
+    QueueVersions = 93, Owned, None;
+    Pinned = 94, Owned, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

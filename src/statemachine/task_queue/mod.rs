@@ -8,6 +8,7 @@ use proto::temporal::api::common::v1::Priority;
 
 use crate::activity::options::merged_priority;
 use crate::activity::owner::Owner;
+use crate::deployment::{route, version};
 use crate::op::ReservationAnswer;
 use crate::reject::Decided;
 use crate::state::{Activity, ReadyTask, WorkflowTask};
@@ -37,13 +38,19 @@ fn activity_priority(owner: &impl Owner, activity: &Activity) -> Option<Priority
     merged_priority(activity.priority.as_ref(), owner.metadata().priority)
 }
 
+/// Returns the name of the queue in which a workflow task waits. A sticky queue belongs to one worker, and so to one
+/// version.
+pub fn queue_of_workflow_task(task: &WorkflowTask) -> String {
+    version::queue_name(&task.queue, task.queued_for.as_ref().filter(|_| !task.sticky))
+}
+
 /// Returns the key of a workflow task's ready row.
 pub fn ready_key_of_workflow_task(run: &Run, task: &WorkflowTask) -> ReadyKey {
     ReadyKey {
         queue: QueueKey {
             namespace_id: run.row.namespace_id.clone(),
             task_type: TaskType::Workflow,
-            name: task.queue.clone(),
+            name: queue_of_workflow_task(task),
         },
         priority: run.task_priority(),
         lane: if task.sticky { String::new() } else { lane(run.row.priority.as_ref()) },
@@ -61,10 +68,17 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
         return Ok(());
     }
     let Some(mut task) = run.row.task.as_ref().filter(waits).cloned() else { return Ok(()) };
+    let routed = route::of_workflow(&*ctx, &run.row)?;
+    if task.sticky && task.queued_for != routed {
+        (task.queue, task.sticky, run.row.sticky) = (run.row.task_queue.clone(), false, None);
+    }
+    task.queued_for = routed;
     let key = ready_key_of_workflow_task(run, &task);
     if let Some(held) = ctx.take_reservation(&key.queue) {
         let poller = held.poller.unwrap_or_default();
-        task::start(ctx, run, &poller.request_id, &poller.identity)?;
+        let worker = task.queued_for.clone();
+        run.row.task = Some(task);
+        task::start(ctx, run, &poller.request_id, &poller.identity, worker.as_ref())?;
         let workflow_task = task::started_answer(run);
         ctx.reserved.push(ReservationAnswer { id: held.id, workflow_task, ..Default::default() });
         return Ok(());
@@ -95,13 +109,26 @@ pub fn ready_key_of_activity(owner: &impl Owner, activity: &Activity) -> ReadyKe
         queue: QueueKey {
             namespace_id: metadata.namespace_id.into(),
             task_type: TaskType::Activity,
-            name: activity.task_queue.clone(),
+            name: version::queue_name(&activity.task_queue, activity.queued_for.as_ref()),
         },
         priority: priority_number(priority.as_ref()),
         lane: lane(priority.as_ref()),
         ready_time: activity.attempt_scheduled_time,
         run: metadata.key,
         scheduled_event_id: activity.scheduled_event_id,
+    }
+}
+
+/// Decides which version gets an activity that is not in the ready table.
+pub fn route_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
+    let routed = route::of_activity(&*ctx, owner, activity);
+    activity.queued_for = ctx.defer(routed);
+}
+
+/// Removes an activity from the ready table. The caller stores the activity's row.
+pub fn unqueue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
+    if std::mem::take(&mut activity.queued) {
+        ready_key_of_activity(owner, activity).delete(ctx.txn);
     }
 }
 
@@ -113,6 +140,7 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
         return;
     }
     activity.queued = true;
+    route_activity(ctx, owner, activity);
     let row = ReadyTask {
         workflow_id: metadata.id.into(),
         stamp: activity.stamp,

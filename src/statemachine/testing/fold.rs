@@ -28,14 +28,19 @@ pub struct Folded {
 pub fn check(kv: &MemoryKv) -> Result<(), String> {
     for (key, value) in &kv.rows {
         if key.get(2) == Some(&(Table::Run as u8)) && key[..2] != [0xff, 0xff] {
-            check_run(kv, &Row::decode(value.as_slice()).expect("a run row"))?;
+            compare(kv, &Row::decode(value.as_slice()).expect("a run row"), false)?;
         }
     }
     Ok(())
 }
 
-/// Returns an error if the run with this row differs from the fold of its history.
+/// Returns an error if the run with this row differs from the fold of its history. The shard may have changed its
+/// format during the run, and older formats give a versioning override no effect, so an override's effects are ignored.
 pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
+    compare(kv, row, true)
+}
+
+fn compare(kv: &MemoryKv, row: &Row, ignores_overrides: bool) -> Result<(), String> {
     if row.buffered_events > 0 {
         return Ok(()); // Buffered events have changed the state, but are not in the history yet.
     }
@@ -48,9 +53,12 @@ pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     };
     let batches = tables::read_batches(kv, key, 1, i64::MAX, usize::MAX).expect("no fault");
     let events: Vec<_> = batches.iter().flat_map(|batch| batch.events().expect("events")).collect();
-    let (folded, again) = of_events(key, blank, &events)?;
-    let stored = project(kv, key, row.clone());
-    let again = project(&folded, key, again);
+    let (folded, again) = of_events(tables::shard_row(kv).expect("no fault").format, key, blank, &events)?;
+    let (mut stored, mut again) = (project(kv, key, row.clone()), project(&folded, key, again));
+    if ignores_overrides && events.iter().any(has_override) {
+        remove_versioning(&mut stored.row);
+        remove_versioning(&mut again.row);
+    }
     // Also compare as text, because a NaN float does not equal itself.
     if again == stored || format!("{again:?}") == format!("{stored:?}") {
         return Ok(());
@@ -59,13 +67,34 @@ pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     Err(format!("{id}: the history folds to\n{again:?}\nand stored is\n{stored:?}"))
 }
 
+fn has_override(event: &HistoryEvent) -> bool {
+    use proto::temporal::api::history::v1::history_event::Attributes;
+    match &event.attributes {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.versioning_override.is_some(),
+        Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => a.versioning_override.is_some(),
+        _ => false,
+    }
+}
+
+fn remove_versioning(row: &mut Row) {
+    (row.versioning, row.worker_deployment_name) = Default::default();
+    let fields = &mut row.search_attributes.get_or_insert_default().indexed_fields;
+    fields.retain(|name, _| name != "BuildIds" && !name.starts_with("TemporalWork"));
+}
+
 /// Computes the rows and the run row from a history. `blank` identifies the run.
-pub fn of_events(key: tables::RunKey, blank: Row, events: &[HistoryEvent]) -> Result<(MemoryKv, Row), String> {
+pub fn of_events(
+    format: crate::Format,
+    key: tables::RunKey,
+    blank: Row,
+    events: &[HistoryEvent],
+) -> Result<(MemoryKv, Row), String> {
     let mut folded = MemoryKv::default();
     let mut run = Run::new(key, Box::new(Row { next_event_id: 1, ..blank }));
     let mut txn = Txn::new(&folded);
     for event in events {
-        evolve::apply(&mut txn, &mut run, event).map_err(|fault| format!("event {}: {fault}", event.event_id))?;
+        evolve::apply(&mut txn, format, &mut run, event)
+            .map_err(|fault| format!("event {}: {fault}", event.event_id))?;
         run.push(event.clone());
     }
     let writes = txn.into_writes();
@@ -173,6 +202,15 @@ fn project_row(mut row: Row) -> Row {
         last_reset_time: 0,
         kept_event_id: 0,
         schedule_action: None,
+        counted_pin: None,
+        notified_target: None,
+        versioning: row
+            .versioning
+            .map(|mut info| {
+                (info.version_transition, info.revision_number) = (None, 0);
+                info
+            })
+            .filter(|info| **info != Default::default()),
         ..row
     }
 }

@@ -49,6 +49,7 @@ impl LeaderState {
         match task_type {
             TaskType::Workflow => &mut self.workflow_tasks,
             TaskType::Activity => &mut self.activity_tasks,
+            TaskType::Nexus => unreachable!("Nexus tasks are not stored"),
         }
     }
 

@@ -29,7 +29,7 @@ pub struct Messages {
 /// The decoded body of an update protocol message.
 enum Body {
     Acceptance(Acceptance),
-    Rejection(Rejection),
+    Rejection(Box<Rejection>),
     Response(Response),
 }
 
@@ -43,7 +43,7 @@ impl Body {
                 Acceptance::decode(spend(Shape::UPDATE_ACCEPTANCE)?).map(Self::Acceptance)
             }
             name if name == Rejection::full_name() => {
-                Rejection::decode(spend(Shape::UPDATE_REJECTION)?).map(Self::Rejection)
+                Rejection::decode(spend(Shape::UPDATE_REJECTION)?).map(Box::new).map(Self::Rejection)
             }
             name if name == Response::full_name() => {
                 Response::decode(spend(Shape::UPDATE_RESPONSE)?).map(Self::Response)

@@ -7,6 +7,7 @@ use proto::temporal::api::common::v1::link;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::admit;
+use crate::deployment::overrides;
 use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer};
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
@@ -117,6 +118,7 @@ fn start_and_update(
     run_id: String,
 ) -> Decided<UpdateWithStartAnswer> {
     let (new, backoff) = start::from_request(ctx, namespace, request, &run_id)?;
+    overrides::check_start(ctx, &namespace.id, &new.started)?;
     let mut run = start::create(ctx, run_id, new)?;
     let (answer, _) = admit::admit(ctx, &mut run, update)?;
     run.mark_created_by(&ctx.op_id);

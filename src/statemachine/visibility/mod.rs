@@ -7,6 +7,7 @@ pub mod postings;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 
+use crate::deployment::evolve::count_pin;
 use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
@@ -20,6 +21,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let old = stored(ctx, run)?;
     run.row.visible = true;
     run.row.visible_sort_time = time;
+    count_pin(ctx.txn, run);
     let new = (key(run, closed), Visible { info: Some(info(&run.row)) });
     change(ctx, old.as_ref(), Some(&new))?;
     Ok(())
@@ -29,6 +31,7 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
 pub fn remove(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     let old = stored(ctx, run)?;
     run.row.visible = false;
+    count_pin(ctx.txn, run);
     change(ctx, old.as_ref(), None)?;
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::start::{self, NewRun};
 use super::{task, Run};
 use crate::activity::options::check_names_of_run;
 use crate::activity::options::refuse_internal_queue;
+use crate::deployment::inherit;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp};
@@ -141,7 +142,7 @@ fn new_run(
         given => given,
     };
     let queue = sent.task_queue.as_ref().map(|queue| queue.name.as_str()).unwrap_or_default();
-    let started = WorkflowExecutionStartedEventAttributes {
+    let mut started = WorkflowExecutionStartedEventAttributes {
         workflow_type: sent.workflow_type.clone(),
         task_queue: Some(task::normal_queue(queue)),
         input: sent.input.clone(),
@@ -159,6 +160,7 @@ fn new_run(
         header: sent.header.clone(),
         ..inherited(ctx, run)?
     };
+    inherit::continue_as_new(ctx, row, sent.initial_versioning_behavior(), &mut started)?;
     Ok(NewRun { namespace: metadata_of(run), request_id: ctx.new_id(), started, extras: Extras::default() })
 }
 

@@ -1,6 +1,7 @@
 //! Applies history events to the state of a run. Folding a run's history with [`apply`] gives its stored state again,
 //! except for state that has no event: attempt counters of failing tasks and the search attribute that reports them,
-//! paused activities and their search attribute, heartbeats, stamps, deadlines and ready rows, the sticky queue, and
+//! paused activities and their search attribute, heartbeats, stamps, deadlines and ready rows, the sticky queue,
+//! transitions between worker versions, and
 //! buffered events, which are dropped when the run closes.
 
 use proto::temporal::api::common::v1::Payload;
@@ -16,16 +17,19 @@ use proto::temporal::api::history::v1::{
 use super::{options, pause_info, task, versions, Run};
 use crate::state::{Parent, PauseInfo, Timer, WorkflowTask};
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
-use crate::{activity, callback, child, external, tables, update, Fault, Txn};
+use crate::{activity, callback, child, deployment, external, tables, update, Fault, Format, Rule, Txn};
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind, none of them long")]
-pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
+pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
     use Attributes as A;
     let time = event.event_time.as_ref().map(nanos_of_timestamp).unwrap_or_default();
     let Some(attributes) = &event.attributes else { return Err(Fault::corrupt("event", "no attributes")) };
     match attributes {
         A::WorkflowExecutionStartedEventAttributes(a) => {
             started(run, event, a, time);
+            if format.has(Rule::WorkerDeployments) {
+                deployment::evolve::started(run, a);
+            }
             callback::attach(txn, run, &a.completion_callbacks, "", time);
         }
         A::WorkflowExecutionCompletedEventAttributes(a) => {
@@ -61,6 +65,9 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(
             run.row.problem_tasks = 0;
             run.row.previous_started_event_id = a.started_event_id;
             versions::completed(run, event.event_id, a, time);
+            if format.has(Rule::WorkerDeployments) {
+                deployment::evolve::task_completed(run, a);
+            }
         }
         A::WorkflowTaskFailedEventAttributes(a) => {
             task::remove_failed(run, true);
@@ -72,7 +79,7 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(
         A::WorkflowExecutionSignaledEventAttributes(_) => run.row.signals += 1,
         A::WorkflowExecutionCancelRequestedEventAttributes(_) => run.row.cancel_requested = true,
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-            options::evolve(run, a);
+            options::evolve(run, format, a);
             callback::attach(txn, run, &a.attached_completion_callbacks, &a.attached_request_id, time);
         }
         A::WorkflowExecutionPausedEventAttributes(a) => paused(run, a, time),

@@ -25,6 +25,7 @@ pub mod delete;
 pub mod events;
 pub mod evolve;
 pub mod history_limits;
+pub mod keywords;
 pub mod next_run;
 pub mod options;
 pub mod pause;

@@ -11,6 +11,7 @@ use super::continue_as_new::{inherited, metadata_of};
 use super::run::Extras;
 use super::start::NewRun;
 use super::{cron, Run};
+use crate::deployment::inherit;
 use crate::reject::Decided;
 use crate::time::duration;
 use crate::{retry_policy, tables, Context, Fault};
@@ -114,9 +115,12 @@ struct Carryover {
 fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decided<NewRun> {
     let (first, event) = started_event(ctx, run)?;
     let request_id = ctx.new_id();
+    let mut inheriting =
+        WorkflowExecutionStartedEventAttributes { task_queue: first.task_queue.clone(), ..inherited(ctx, run)? };
+    let failed = (carryover.initiator == Initiator::Retry).then_some(&first);
+    inherit::next_attempt(ctx, &run.row, failed, &mut inheriting)?;
     let started = WorkflowExecutionStartedEventAttributes {
         workflow_type: first.workflow_type,
-        task_queue: first.task_queue,
         input: first.input,
         workflow_run_timeout: first.workflow_run_timeout,
         workflow_task_timeout: first.workflow_task_timeout,
@@ -130,7 +134,7 @@ fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decide
         initiator: carryover.initiator as i32,
         continued_failure: carryover.failure,
         last_completion_result: carryover.result,
-        ..inherited(ctx, run)?
+        ..inheriting
     };
     let extras = Extras { user_metadata: event.user_metadata, ..Default::default() };
     Ok(NewRun { namespace: metadata_of(run), request_id, started, extras })

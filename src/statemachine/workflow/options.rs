@@ -8,9 +8,10 @@ use proto::temporal::api::workflow::v1::{versioning_override, VersioningOverride
 
 use super::run::Extras;
 use super::{close, task, Run};
+use crate::deployment::{self, overrides, version};
 use crate::op::{answer, UpdateWorkflowOptions, UpdateWorkflowOptionsAnswer};
 use crate::reject::Decided;
-use crate::{activity, Context, Fault, Reject};
+use crate::{activity, Context, Fault, Format, Reject, Rule};
 
 const OPTIONS_MESSAGE: &str = "temporal.api.workflow.v1.WorkflowExecutionOptions";
 
@@ -26,7 +27,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWorkflowOptions) -> Decided<
     let given = request.workflow_execution_options.clone().unwrap_or_default();
     let paths = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let changed = !again && change(ctx, &mut run, &given, paths, &request.identity)?;
-    let options = Some(in_force(&run));
+    let options = Some(in_force(ctx, &run));
     if changed {
         close::enforce_buffer_limits(ctx, &mut run)?;
         run.finish(ctx)?;
@@ -56,15 +57,23 @@ pub fn change(
     identity: &str,
 ) -> Decided<bool> {
     check_mask(paths)?;
-    let before = in_force(run);
+    let has_deployments = ctx.has(Rule::WorkerDeployments);
+    let before = in_force(ctx, run);
     let mut wanted = before.clone();
     for path in paths {
         take(&mut wanted, given, path);
     }
+    if has_deployments {
+        wanted.versioning_override = wanted.versioning_override.as_ref().map(overrides::normalized).transpose()?;
+    }
     if wanted == before {
         return Ok(false);
     }
-    check_version(wanted.versioning_override.as_ref(), &run.row.task_queue)?;
+    if !has_deployments {
+        refuse_pin(wanted.versioning_override.as_ref(), &run.row.task_queue)?;
+    } else if wanted.versioning_override != before.versioning_override {
+        overrides::check(&*ctx, wanted.versioning_override.as_ref(), &run.row.namespace_id, &run.row.task_queue)?;
+    }
     let updated = WorkflowExecutionOptionsUpdatedEventAttributes {
         unset_versioning_override: wanted.versioning_override.is_none(),
         versioning_override: wanted.versioning_override,
@@ -72,7 +81,7 @@ pub fn change(
         priority: wanted.priority,
         ..Default::default()
     };
-    // A task's key in the ready table contains its priority, so ready tasks are removed before the change and put back
+    // A task's key in the ready table contains its priority and its version, so ready tasks are removed before the change and put back
     // afterwards.
     task::withhold(ctx, run);
     activity::withhold_all(ctx, run)?;
@@ -101,53 +110,64 @@ fn take(to: &mut WorkflowExecutionOptions, from: &WorkflowExecutionOptions, path
     true
 }
 
-/// Refuses to pin a workflow to a version: without worker deployments, no task queue has a version.
+/// Refuses every override that names a version, as formats without worker deployments do.
 #[expect(deprecated, reason = "clients still send the older form of a pin")]
-pub fn check_version(wanted: Option<&VersioningOverride>, queue: &str) -> Result<(), Reject> {
-    let pinned = wanted.and_then(|wanted| match &wanted.r#override {
-        Some(versioning_override::Override::Pinned(pinned)) => pinned.version.clone(),
-        Some(versioning_override::Override::OneTime(once)) => once.target_deployment_version.clone(),
-        Some(versioning_override::Override::AutoUpgrade(_)) | None => None,
-    });
-    let name = match (pinned, wanted.map(|wanted| wanted.pinned_version.as_str()).unwrap_or_default()) {
-        (Some(version), _) => format!("{}:{}", version.deployment_name, version.build_id),
-        (None, "") => return Ok(()),
-        (None, older) => older.to_owned(),
-    };
-    let text = format!("Pinned version '{name}' is not present in task queue '{queue}' of type 'Workflow'");
-    Err(Reject::failed_precondition(text))
+fn refuse_pin(wanted: Option<&VersioningOverride>, queue: &str) -> Result<(), Reject> {
+    let older = wanted.map(|wanted| wanted.pinned_version.clone()).filter(|older| !older.is_empty());
+    match wanted.and_then(overrides::version_of).map(version::text).or(older) {
+        Some(name) => Err(overrides::not_in_queue(&name, queue)),
+        None => Ok(()),
+    }
+}
+
+/// Validates an override as far as that is possible without the task queue's versions.
+pub fn check_override(wanted: Option<&VersioningOverride>, queue: &str, format: Format) -> Result<(), Reject> {
+    match format.has(Rule::WorkerDeployments) {
+        true => wanted.map(overrides::normalized).transpose().map(drop),
+        false => refuse_pin(wanted, queue),
+    }
 }
 
 #[expect(deprecated, reason = "Describe shows the older fields, which callers do not send")]
-fn in_force(run: &Run) -> WorkflowExecutionOptions {
-    let versioning = run.row.versioning.as_ref().and_then(|info| info.versioning_override.clone());
+fn in_force(ctx: &Context<'_, '_>, run: &Run) -> WorkflowExecutionOptions {
+    let shown = run.row.versioning.as_ref().and_then(|info| info.versioning_override.clone());
     WorkflowExecutionOptions {
-        versioning_override: versioning
-            .map(|shown| VersioningOverride { behavior: VersioningBehavior::Unspecified as i32, ..shown }),
+        versioning_override: match ctx.has(Rule::WorkerDeployments) {
+            true => shown.and_then(|shown| overrides::normalized(&shown).ok()),
+            false => {
+                shown.map(|shown| VersioningOverride { behavior: VersioningBehavior::Unspecified as i32, ..shown })
+            }
+        },
         priority: run.row.priority.clone(),
         ..Default::default()
     }
 }
 
 /// Applies a WorkflowExecutionOptionsUpdated event to the run's versioning override and priority.
-#[expect(deprecated, reason = "Describe shows the older fields as well")]
-pub fn evolve(run: &mut Run, a: &WorkflowExecutionOptionsUpdatedEventAttributes) {
-    if let Some(wanted) = &a.versioning_override {
-        let behavior = match &wanted.r#override {
-            Some(versioning_override::Override::AutoUpgrade(true)) => VersioningBehavior::AutoUpgrade as i32,
-            _ => wanted.behavior,
-        };
-        let shown = VersioningOverride { behavior, ..wanted.clone() };
-        run.row.versioning.get_or_insert_default().versioning_override = Some(shown);
-    }
-    if a.unset_versioning_override {
-        if let Some(versioning) = run.row.versioning.as_mut() {
-            versioning.versioning_override = None;
-        }
-    }
+pub fn evolve(run: &mut Run, format: Format, a: &WorkflowExecutionOptionsUpdatedEventAttributes) {
     // An options update always sets or unsets the versioning override. An event that does neither only attaches a start
     // request to the run, and must leave the priority alone.
-    if a.unset_versioning_override || a.versioning_override.is_some() {
-        run.row.priority.clone_from(&a.priority);
+    if !a.unset_versioning_override && a.versioning_override.is_none() {
+        return;
+    }
+    run.row.priority.clone_from(&a.priority);
+    let wanted = a.versioning_override.as_ref().filter(|_| !a.unset_versioning_override);
+    match format.has(Rule::WorkerDeployments) {
+        true => deployment::evolve::set_override(run, wanted),
+        false => store_override(run, wanted),
+    }
+}
+
+/// Stores an override only to show it, as formats without worker deployments do.
+#[expect(deprecated, reason = "Describe shows the older fields as well")]
+fn store_override(run: &mut Run, wanted: Option<&VersioningOverride>) {
+    let shown = wanted.map(|wanted| match &wanted.r#override {
+        Some(versioning_override::Override::AutoUpgrade(true)) => {
+            VersioningOverride { behavior: VersioningBehavior::AutoUpgrade as i32, ..wanted.clone() }
+        }
+        _ => wanted.clone(),
+    });
+    if shown.is_some() || run.row.versioning.is_some() {
+        run.row.versioning.get_or_insert_default().versioning_override = shown;
     }
 }

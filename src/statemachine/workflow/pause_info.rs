@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::versions::keyword_list_payload;
+use super::keywords::keyword_list_payload;
 use super::Run;
 use crate::reject::Decided;
 use crate::{tables, Context, Rule};

@@ -1,7 +1,7 @@
 //! Maintains the search attribute for finding workflows whose tasks keep failing or timing out (Temporal:
 //! mutable_state_impl.go, UpdateReportedProblemsSearchAttribute). No event records it.
 
-use super::versions::keyword_list_payload;
+use super::keywords::keyword_list_payload;
 use super::Run;
 use crate::text::pascal_case;
 use crate::{Context, Rule};

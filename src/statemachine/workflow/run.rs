@@ -143,7 +143,7 @@ impl Run {
         ctx.txn.budget.spend_steps(EVENT_STEPS)?;
         let mut event = new_event(attributes, extras, time);
         event.event_id = self.row.next_event_id;
-        evolve::apply(ctx.txn, self, &event)?;
+        evolve::apply(ctx.txn, ctx.format, self, &event)?;
         self.push(event);
         Ok(self.row.next_event_id - 1)
     }
@@ -159,7 +159,7 @@ impl Run {
             task::write_events(ctx, self)?;
         }
         let event = new_event(attributes, extras, ctx.now);
-        evolve::apply(ctx.txn, self, &event)?;
+        evolve::apply(ctx.txn, ctx.format, self, &event)?;
         buffer::put(ctx, self, event);
         self.caused_events += i32::from(self.buffers_events);
         Ok(0)
@@ -177,7 +177,7 @@ impl Run {
     /// Applies an event of a stored history without writing it again.
     pub fn replay(&mut self, ctx: &mut Context<'_, '_>, event: &HistoryEvent) -> Decided<()> {
         ctx.txn.budget.spend_steps(EVENT_STEPS)?;
-        evolve::apply(ctx.txn, self, event)?;
+        evolve::apply(ctx.txn, ctx.format, self, event)?;
         self.count(event);
         Ok(())
     }

@@ -9,6 +9,7 @@ use proto::temporal::api::workflowservice::v1::{
 use super::run::Extras;
 use super::start::{self, Admitted, Policies};
 use super::{retried_calls, signal, task, terminate, Run};
+use crate::deployment::overrides;
 use crate::op::{answer, NamespaceMetadata, SignalWithStart, StartWorkflowAnswer};
 use crate::reject::Decided;
 use crate::{Context, Fault};
@@ -86,6 +87,7 @@ fn start_and_signal(
     run_id: String,
 ) -> Decided<answer::Kind> {
     let (new, backoff) = start::from_request(ctx, namespace, &start_request(request), &run_id)?;
+    overrides::check_start(ctx, &namespace.id, &new.started)?;
     let mut run = start::create(ctx, run_id, new)?;
     run.mark_created_by(&ctx.op_id);
     let extras = Extras { links: request.links.clone(), ..Default::default() };

@@ -15,12 +15,14 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::run::Extras;
 use super::{cron, evolve, retried_calls, task, terminate, Run};
+use crate::deployment::route::Routes;
+use crate::deployment::{overrides, version, Version};
 use crate::op::{answer, NamespaceMetadata, StartWorkflow, StartWorkflowAnswer};
 use crate::reject::{code, Decided};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
-use crate::{callback, tables, update, Context, Fault, Reject, Rule};
+use crate::{callback, tables, update, Context, Fault, Reject, Rule, TaskType};
 
 const TASK_TIMEOUT_DEFAULT: i64 = 10 * SECOND;
 const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
@@ -67,19 +69,31 @@ fn start_new(
     run_id: String,
 ) -> Decided<answer::Kind> {
     let (mut new, backoff) = from_request(ctx, namespace, request, &run_id)?;
-    let eager = request.request_eager_execution && backoff == 0;
+    overrides::check_start(ctx, &namespace.id, &new.started)?;
+    let worker = version::of_worker(ctx.format, request.eager_worker_deployment_options.as_ref());
+    let eager = request.request_eager_execution && backoff == 0 && worker == first_version(ctx, &new)?;
     new.started.eager_execution_accepted = eager;
     let mut run = create(ctx, run_id, new)?;
     run.mark_created_by(&ctx.op_id);
     first_task(ctx, &mut run, backoff)?;
     let mut eager_task = None;
     if eager {
-        task::start(ctx, &mut run, &request.request_id, &request.identity)?;
+        task::start(ctx, &mut run, &request.request_id, &request.identity, worker.as_ref())?;
         eager_task = task::started_answer(&run);
     }
     let answer = StartWorkflowAnswer { eager_task, ..started_answer(&run) };
     run.finish(ctx)?;
     Ok(answer::Kind::StartWorkflow(answer))
+}
+
+/// Returns the version that gets the first task of a run that a client starts.
+fn first_version(ctx: &Context<'_, '_>, NewRun { namespace, started, .. }: &NewRun) -> Decided<Option<Version>> {
+    let given = started.versioning_override.as_ref().filter(|_| ctx.has(Rule::WorkerDeployments));
+    if let Some(pinned) = given.and_then(overrides::shown).as_ref().and_then(overrides::version_of) {
+        return Ok(Some(pinned.clone()));
+    }
+    let queue = started.task_queue.as_ref().map_or("", |queue| &queue.name);
+    Ok(ctx.routing(&namespace.id, TaskType::Workflow, queue)?.target(&started.workflow_id, false).version)
 }
 
 /// Returns the answer to the request that started the run.

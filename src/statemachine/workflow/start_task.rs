@@ -4,6 +4,7 @@
 use proto::temporal::api::enums::v1::TimeoutType;
 
 use super::{history_limits, task, Run};
+use crate::deployment::{route, version};
 use crate::op::{answer, Done, ReturnTask, StartTask};
 use crate::reject::Decided;
 use crate::{activity, Context, Fault, Reject, TaskType};
@@ -23,10 +24,11 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind
         let answer = task::started_answer(&run).filter(|_| again);
         return answer.map(answer::Kind::WorkflowTaskStarted).ok_or_else(|| Reject::workflow_task_not_found().into());
     }
-    if run.row.pause.is_some() {
+    let worker = version::of_worker(ctx.format, poller.deployment.as_ref());
+    if run.row.pause.is_some() || worker != route::of_workflow(&*ctx, &run.row)? {
         return Err(Reject::workflow_task_not_found().into());
     }
-    task::start(ctx, &mut run, &poller.request_id, &poller.identity)?;
+    task::start(ctx, &mut run, &poller.request_id, &poller.identity, worker.as_ref())?;
     history_limits::enforce(ctx, &mut run)?;
     if !run.is_open() {
         run.finish(ctx)?;

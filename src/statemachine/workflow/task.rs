@@ -22,6 +22,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use super::problems::{self, Problem};
 use super::run::Extras;
 use super::{buffer, events, Run};
+use crate::deployment::{route, transition, Version};
 use crate::reject::Decided;
 use crate::state::{workflow_task::Type, WorkflowTask};
 use crate::tables::{DeadlineKey, DeadlineKind};
@@ -75,6 +76,12 @@ pub fn schedule_written(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()>
 }
 
 fn schedule_attempt(ctx: &mut Context<'_, '_>, run: &mut Run, original: i64, kind: Type) -> Decided<()> {
+    if let Some(sticky) = &run.row.sticky {
+        if sticky.version != route::of_workflow(&*ctx, &run.row)? {
+            run.row.sticky = None;
+        }
+    }
+    let sticky_version = run.row.sticky.as_ref().and_then(|sticky| sticky.version.clone());
     let attempt = run.row.task_attempt.max(1);
     let start_to_close = extended_timeout(ctx, run.row.task_timeout, attempt);
     if kind == Type::Normal {
@@ -101,6 +108,7 @@ fn schedule_attempt(ctx: &mut Context<'_, '_>, run: &mut Run, original: i64, kin
     };
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
     task.stamp = stamp;
+    task.queued_for = sticky_version;
     task.original_scheduled_time = if original == 0 { ctx.now } else { original };
     if schedule_to_start > 0 {
         task.deadline = ctx.now.saturating_add(schedule_to_start);
@@ -204,7 +212,13 @@ pub fn first_task_deadline(run: &Run) -> DeadlineKey {
 }
 
 /// Hands the scheduled task to a worker. The caller has checked that there is one and that it has not started.
-pub fn start(ctx: &mut Context<'_, '_>, run: &mut Run, request_id: &str, identity: &str) -> Decided<()> {
+pub fn start(
+    ctx: &mut Context<'_, '_>,
+    run: &mut Run,
+    request_id: &str,
+    identity: &str,
+    worker: Option<&Version>,
+) -> Decided<()> {
     disarm(ctx, run);
     let Some(task) = run.row.task.clone() else { return Ok(()) };
     if !task.sticky {
@@ -219,13 +233,16 @@ pub fn start(ctx: &mut Context<'_, '_>, run: &mut Run, request_id: &str, identit
         run.add(ctx, Attributes::WorkflowTaskScheduledEventAttributes(scheduled))?;
         if let Some(renewed) = run.row.task.as_mut() {
             renewed.stamp = task.stamp;
+            renewed.queued_for = task.queued_for;
             renewed.original_scheduled_time = task.original_scheduled_time;
         }
     }
+    let target_version_changed = transition::workflow_task_starts(ctx, run, worker)?;
     let suggestion = suggest_continue_as_new(ctx, run);
     let history_size = run.row.history_size;
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
     task.history_size_bytes = history_size;
+    task.target_version_changed = target_version_changed;
     task.suggest_continue_as_new = !suggestion.is_empty();
     task.suggest_reasons = suggestion;
     task.request_id = request_id.into();
@@ -254,6 +271,7 @@ fn started_attributes(task: &WorkflowTask) -> WorkflowTaskStartedEventAttributes
         history_size_bytes: task.history_size_bytes,
         suggest_continue_as_new: task.suggest_continue_as_new,
         suggest_continue_as_new_reasons: task.suggest_reasons.clone(),
+        target_worker_deployment_version_changed: task.target_version_changed,
         ..Default::default()
     }
 }
@@ -420,7 +438,7 @@ pub fn started_answer(run: &Run) -> Option<Box<op::WorkflowTaskStarted>> {
             started_event_id: task.started_event_id,
             started_time: task.started_time,
             workflow_type: run.row.workflow_type.clone(),
-            queue: task.queue.clone(),
+            queue: task_queue::queue_of_workflow_task(task),
             ..Default::default()
         }),
         namespace: run.row.namespace.clone(),

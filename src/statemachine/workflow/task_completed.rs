@@ -13,6 +13,7 @@ use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedReque
 use super::commands::{self, Refused, Results, Scope};
 use super::{buffer, close, history_limits, problems, run, task, Run};
 use crate::activity::{self, EagerTarget};
+use crate::deployment::{route, transition, version, Version};
 use crate::op::{
     self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata,
     WorkflowTaskStarted,
@@ -125,7 +126,7 @@ fn complete(
     if task.r#type() == Type::Transient {
         task::write_events(ctx, &mut run)?;
     }
-    set_sticky(&mut run, request);
+    set_sticky(ctx, &mut run, request);
     let completed_event_id = record_completion(ctx, &mut run, request)?;
     let closes = request
         .commands
@@ -202,7 +203,7 @@ fn leaves_no_trace(ctx: &Context<'_, '_>, run: &Run, request: &Request) -> bool 
 
 fn discard(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Result<answer::Kind, Refused> {
     task::drop_speculative(ctx, &mut run);
-    set_sticky(&mut run, request);
+    set_sticky(ctx, &mut run, request);
     Messages::new(&request.messages).handle_rest(ctx, &mut run)?;
     messages::reject_unprocessed(ctx, &mut run)?;
     if update::any_unsent(ctx, &run)? {
@@ -233,20 +234,25 @@ fn heartbeat_timeout(ctx: &mut Context<'_, '_>, mut run: Run) -> Result<answer::
 }
 
 /// Makes the run sticky if the worker names its own queue, and not sticky otherwise.
-fn set_sticky(run: &mut Run, request: &Request) {
+fn set_sticky(ctx: &Context<'_, '_>, run: &mut Run, request: &Request) {
     let attributes = request.sticky_attributes.as_ref();
     let queue = attributes.and_then(|a| a.worker_task_queue.as_ref()).filter(|queue| !queue.name.is_empty());
     run.row.sticky = queue.map(|queue| Sticky {
         queue: queue.name.clone(),
         schedule_to_start: nanos_or_zero(attributes.and_then(|a| a.schedule_to_start_timeout.as_ref())),
         identity: request.identity.clone(),
+        version: worker_version(ctx, request),
     });
+}
+
+fn worker_version(ctx: &Context<'_, '_>, request: &Request) -> Option<Version> {
+    version::of_worker(ctx.format, request.deployment_options.as_ref())
 }
 
 #[expect(deprecated, reason = "SDKs still send checksums and version stamps")]
 fn record_completion(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request) -> Decided<i64> {
     let task = run.row.task.clone().unwrap_or_default();
-    let completed = WorkflowTaskCompletedEventAttributes {
+    let mut completed = WorkflowTaskCompletedEventAttributes {
         scheduled_event_id: task.scheduled_event_id,
         started_event_id: task.started_event_id,
         identity: request.identity.clone(),
@@ -256,12 +262,29 @@ fn record_completion(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request
         metering_metadata: request.metering_metadata,
         ..Default::default()
     };
+    if let Some(options) = request.deployment_options.as_ref().filter(|_| ctx.has(Rule::WorkerDeployments)) {
+        completed.worker_deployment_name.clone_from(&options.deployment_name);
+        completed.deployment_version = worker_version(ctx, request);
+        completed.versioning_behavior =
+            if completed.deployment_version.is_some() { request.versioning_behavior } else { 0 };
+    }
     problems::clear(ctx, run);
-    run.add(ctx, Attributes::WorkflowTaskCompletedEventAttributes(completed))
+    let routing = |run: &Run| (route::pinned(&run.row).cloned(), transition::is_under_way(run));
+    let before = routing(run);
+    let event_id = run.add(ctx, Attributes::WorkflowTaskCompletedEventAttributes(completed))?;
+    if routing(run) != before {
+        activity::withhold_all(ctx, run)?;
+        activity::hand_out_all(ctx, run)?;
+    }
+    Ok(event_id)
 }
 
 fn eager_target(ctx: &Context<'_, '_>, request: &Request) -> Option<EagerTarget> {
-    ctx.limits.eager_activities.then(|| EagerTarget { identity: request.identity.clone(), request_id: ctx.call_id() })
+    ctx.limits.eager_activities.then(|| EagerTarget {
+        identity: request.identity.clone(),
+        request_id: ctx.call_id(),
+        version: worker_version(ctx, request),
+    })
 }
 
 fn finish_closed(ctx: &mut Context<'_, '_>, run: Run, results: Results) -> Result<answer::Kind, Refused> {
@@ -279,10 +302,14 @@ fn continue_run(
     activities: Vec<ActivityTaskStarted>,
     reset_history_event_id: i64,
 ) -> Result<answer::Kind, Refused> {
-    let inline = request.return_new_workflow_task && run.row.task.is_some();
+    if transition::is_under_way(&run) {
+        task::schedule(ctx, &mut run, 0)?;
+    }
+    let worker = worker_version(ctx, request);
+    let inline = request.return_new_workflow_task && run.row.task.is_some() && stays_on(ctx, &run, request)?;
     if inline {
         let request_id = ctx.call_id();
-        task::start(ctx, &mut run, &request_id, &request.identity)?;
+        task::start(ctx, &mut run, &request_id, &request.identity, worker.as_ref())?;
     }
     history_limits::enforce(ctx, &mut run)?;
     if !run.is_open() {
@@ -297,6 +324,14 @@ fn continue_run(
         reset_history_event_id,
         closed: false,
     }))
+}
+
+/// Returns whether the worker that completes a task may get the next one. A worker that forces a new task is still
+/// running local activities, so an auto-upgrading run stays with it until they are done.
+fn stays_on(ctx: &Context<'_, '_>, run: &Run, request: &Request) -> Decided<bool> {
+    let worker = worker_version(ctx, request);
+    let is_busy = request.force_create_new_workflow_task && route::effective(&run.row).1 == worker.as_ref();
+    Ok(is_busy || route::of_workflow(ctx, &run.row)? == worker)
 }
 
 /// Fails the workflow task because its commands were refused, and terminates the run if `terminates` is set. An attempt

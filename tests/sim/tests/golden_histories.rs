@@ -150,7 +150,8 @@ fn folded(scenario: &str, events: &[HistoryEvent]) -> Folded {
     let run_id = started.original_execution_run_id.clone();
     let key = RunKey::new(NAMESPACE, &started.workflow_id, &run_id).expect("ids");
     let blank = Run { namespace_id: NAMESPACE.into(), namespace: "$namespace".into(), run_id, ..Default::default() };
-    let (kv, row) = fold::of_events(key, blank, events).unwrap_or_else(|wrong| panic!("{scenario}: {wrong}"));
+    let (kv, row) = fold::of_events(statemachine::Format::NEWEST, key, blank, events)
+        .unwrap_or_else(|wrong| panic!("{scenario}: {wrong}"));
     Folded { key, kv, row }
 }
 

@@ -79,6 +79,7 @@ pub fn repeat_start(ctx: &mut Context<'_, '_>, run: &Run, base: &Run, mut child:
         initiated: Some(*initiated),
         user_metadata: event.user_metadata,
         parent_priority: run.row.priority.clone(),
+        versioning: crate::deployment::inherit::for_child(&run.row, &child.namespace_id),
         request_id: child.request_id.clone(),
         run_id: child.run_id.clone(),
     };

@@ -1,0 +1,159 @@
+//! Worker deployments: the RPCs that change them (`change`) and describe them (`describe`), and the registration of
+//! a version by its workers' polls.
+
+pub mod change;
+pub mod describe;
+
+use std::time::Duration;
+
+use proto::everstep::deployment::v1::{op::Kind, Limits, Op, Register};
+use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
+use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
+use statemachine::deployment::route::{Routes, Stored};
+use statemachine::deployment::routing::QueueRouting;
+use statemachine::deployment::{is_too_many_versions, version, Version};
+use statemachine::op::answer;
+use statemachine::{op, tables, QueueKey, Reject, Rule};
+use tokio::time::{sleep, Instant};
+
+use crate::api::errors::ApiError;
+use crate::api::frontend::{Frontend, CALL_TIMEOUT};
+use crate::cluster::{Target, SYSTEM_SHARD};
+
+/// How long a change waits for all data shards to have the new routing. After that it returns, and they follow later.
+const COPY_TIMEOUT: Duration = Duration::from_secs(5);
+const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A deployment, and the caller who wants to change it.
+#[derive(Clone, Copy)]
+struct Changer<'r> {
+    frontend: &'r Frontend,
+    namespace_id: &'r str,
+    name: &'r str,
+    identity: &'r str,
+    deadline: Instant,
+}
+
+impl Changer<'_> {
+    /// Commits a change. If the deployment has no room for a new version, deletes its oldest unused one first.
+    async fn commit(self, kind: Kind) -> Result<answer::Kind, ApiError> {
+        let answer = match self.propose(kind.clone()).await {
+            Err(ApiError::Reject(full)) if is_too_many_versions(&full) => {
+                self.delete_unused_version().await?;
+                self.propose(kind).await
+            }
+            answer => answer,
+        }?;
+        let until = self.deadline.min(Instant::now() + COPY_TIMEOUT);
+        while Instant::now() < until
+            && matches!(is_copied(self.frontend, self.namespace_id, self.name, until).await, Ok(false))
+        {
+            sleep(COPY_CHECK_INTERVAL).await;
+        }
+        Ok(answer)
+    }
+
+    async fn propose(self, kind: Kind) -> Result<answer::Kind, ApiError> {
+        self.frontend.require("worker deployments", Rule::WorkerDeployments)?;
+        let settings = &self.frontend.config.deployments;
+        let limits = Limits {
+            deployments: settings.per_namespace,
+            versions: settings.versions,
+            queues_per_version: settings.queues_per_version,
+        };
+        let op = Op {
+            namespace_id: self.namespace_id.into(),
+            name: self.name.into(),
+            identity: self.identity.into(),
+            limits: Some(limits),
+            kind: Some(kind),
+        };
+        Ok(self.frontend.propose_to_system(op::op::Kind::Deployment(op), self.deadline).await?.answer)
+    }
+
+    async fn delete_unused_version(self) -> Result<(), ApiError> {
+        let rows = self.frontend.router.read(Target::System, self.deadline).await?;
+        let versions = tables::deployment(&rows, self.namespace_id, self.name)?.unwrap_or_default().versions;
+        drop(rows);
+        let server = Self { identity: "", ..self };
+        for row in
+            versions.iter().filter(|row| matches!(row.status(), Status::Inactive | Status::Drained | Status::Created))
+        {
+            let delete = change::deletion(server, &row.build_id, false).await?;
+            if !delete.has_pollers && !delete.has_pinned_workflows {
+                return server.propose(Kind::DeleteVersion(delete)).await.map(drop);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether every data shard has the deployment's latest routing.
+async fn is_copied(frontend: &Frontend, namespace_id: &str, name: &str, deadline: Instant) -> Result<bool, ApiError> {
+    let copies = frontend.read_all(deadline).await?;
+    let system = frontend.router.directory.local(SYSTEM_SHARD).ok_or_else(|| frontend.router.not_ready())?;
+    let routing =
+        |rows| Ok::<_, ApiError>(tables::routing(rows, namespace_id, name)?.and_then(|stored| stored.routing));
+    let original = routing(&system)?;
+    copies.iter().try_fold(true, |is_copied, copy| Ok(is_copied && routing(copy)? == original))
+}
+
+/// Returns a task queue's versions, as this node's replica of the system shard has them.
+pub fn routing_of(frontend: &Frontend, queue: &QueueKey) -> Result<QueueRouting, ApiError> {
+    let rows = frontend.router.directory.local(SYSTEM_SHARD).ok_or_else(|| frontend.router.not_ready())?;
+    Ok(Stored(&rows).routing(&queue.namespace_id, queue.task_type, &queue.name)?)
+}
+
+/// Validates what a worker says about its version, and returns the version.
+pub fn version_of_worker(
+    frontend: &Frontend,
+    options: Option<&WorkerDeploymentOptions>,
+) -> Result<Option<Version>, Reject> {
+    let Some(given) = options else { return Ok(None) };
+    crate::api::validate::length("DeploymentName", &given.deployment_name)?;
+    let Some(version) = version::of_worker(frontend.router.directory.format(), options) else { return Ok(None) };
+    if version.deployment_name.is_empty() || version.build_id.is_empty() {
+        return Err(Reject::invalid_argument(
+            "Both deployment name and build id must be set when versioning is enabled.",
+        ));
+    }
+    version::check(&version)?;
+    Ok(Some(version))
+}
+
+/// Adds a polled task queue to the worker's version, unless it is there already.
+pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) -> Result<(), ApiError> {
+    if routing_of(frontend, queue)?.has(version) {
+        return Ok(());
+    }
+    let register = Register {
+        build_id: version.build_id.clone(),
+        task_type: queue.task_type as i32,
+        task_queue: queue.name.clone(),
+    };
+    let (namespace_id, name) = (&queue.namespace_id, &version.deployment_name);
+    let worker = Changer { frontend, namespace_id, name, identity: "", deadline: Instant::now() + CALL_TIMEOUT };
+    worker.commit(Kind::Register(register)).await.map(drop)
+}
+
+/// Returns the version that a request names, in the current field or else in the deprecated one.
+fn named_version(given: Option<&Version>, dotted: &str) -> Result<Version, Reject> {
+    let version = match given {
+        Some(version) => version.clone(),
+        None if dotted.is_empty() => return Err(Reject::invalid_argument("deployment version cannot be empty")),
+        None => version::parse_dotted(dotted)?,
+    };
+    version::check(&version).map(|()| version)
+}
+
+/// Returns the task queues that a version's workers have polled.
+fn queues_of(rows: &dyn statemachine::Kv, namespace_id: &str, version: &Version) -> Result<Vec<QueueKey>, ApiError> {
+    let routing = tables::routing(rows, namespace_id, &version.deployment_name)?.and_then(|stored| stored.routing);
+    let polled =
+        routing.unwrap_or_default().queues.into_iter().filter(|queue| queue.build_ids.contains(&version.build_id));
+    let key = |queue: proto::everstep::deployment::v1::Queue| {
+        let task_type = statemachine::TaskType::from_number(queue.task_type)?;
+        Some(QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name })
+    };
+    Ok(polled.filter_map(key).collect())
+}

@@ -1,0 +1,60 @@
+//! Keeps a data shard's copy of all deployments' routing equal to the system shard's.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::everstep::deployment::v1::{op::Kind, CopyRouting, Routing};
+use statemachine::{tables, Fault, Kv};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
+use crate::cluster::{Router, Target, SYSTEM_SHARD};
+use crate::storage::blocking;
+
+/// Interval between comparisons, in case an Effect was lost.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Runs while this node leads the data shard.
+pub async fn copy_routing(shard: u32, router: Arc<Router>, changed: Arc<Notify>) {
+    repeat(shard, changed, || copy_differing(shard, &router)).await;
+}
+
+async fn copy_differing(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {
+    let (Some(system), Some(own)) = (router.directory.local(SYSTEM_SHARD), router.directory.local(shard)) else {
+        return Ok(CALL_TIMEOUT);
+    };
+    let names = blocking::in_place(|| differing(&system, &own))?;
+    drop((system, own));
+    for (namespace_id, name) in names {
+        // The copy is read first, so the system shard's row is at least as new as the one that the copy was made from.
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let copy = tables::routing(&router.read(Target::Shard(shard), deadline).await?, &namespace_id, &name)?;
+        let original = tables::routing(&router.read(Target::System, deadline).await?, &namespace_id, &name)?;
+        let (copy, routing) = (copy.unwrap_or_default(), original.and_then(|stored| stored.routing));
+        if copy.routing != routing {
+            let kind = Kind::CopyRouting(CopyRouting { routing, serial: copy.serial });
+            propose(router, shard, (&namespace_id, &name), kind).await?;
+        }
+    }
+    Ok(CHECK_INTERVAL)
+}
+
+/// Returns the namespace id and name of each deployment whose routing is not the same on both shards.
+fn differing(one: &dyn Kv, other: &dyn Kv) -> Result<BTreeSet<(String, String)>, Fault> {
+    let mut names = BTreeSet::new();
+    for (here, there) in [(one, other), (other, one)] {
+        let mut last = None::<Routing>;
+        while let Some(row) = tables::next_routing(here, last.as_ref().map(|last| (&*last.namespace_id, &*last.name)))?
+        {
+            let routing = row.routing.ok_or_else(|| Fault::corrupt("routing row", "empty"))?;
+            let twin = tables::routing(there, &routing.namespace_id, &routing.name)?.and_then(|row| row.routing);
+            if twin.as_ref() != Some(&routing) {
+                names.insert((routing.namespace_id.clone(), routing.name.clone()));
+            }
+            last = Some(routing);
+        }
+    }
+    Ok(names)
+}

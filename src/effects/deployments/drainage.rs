@@ -1,0 +1,86 @@
+//! Finds out whether versions that are no longer current or ramping still have pinned workflows. Also deletes the
+//! deployments of deleted namespaces.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::everstep::deployment::v1::{op::Kind, Deployment, Purge, SetDrainage, Version as VersionRow};
+use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
+use statemachine::deployment::{version, Version};
+use statemachine::tables;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
+use crate::cluster::{now, Router, Target, SYSTEM_SHARD};
+use crate::config::Deployments;
+
+/// Runs while this node leads the system shard.
+pub async fn check_drainage(router: Arc<Router>, settings: Deployments, changed: Arc<Notify>) {
+    repeat(SYSTEM_SHARD, changed, || check_all(&router, &settings)).await;
+}
+
+/// Checks the versions that are due, and returns the time until the next one is.
+async fn check_all(router: &Arc<Router>, settings: &Deployments) -> Result<Duration, Interrupted> {
+    let (mut wait, mut last) = (settings.drainage_interval, None::<Deployment>);
+    loop {
+        let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(CALL_TIMEOUT) };
+        let after = last.as_ref().map(|last| (&*last.namespace_id, &*last.name));
+        let Some(deployment) = tables::next_deployment(&rows, after)? else { return Ok(wait) };
+        let is_orphan = tables::namespace(&rows, &deployment.namespace_id)?.is_none();
+        drop(rows);
+        if is_orphan {
+            propose(router, SYSTEM_SHARD, (&deployment.namespace_id, &deployment.name), Kind::Purge(Purge {})).await?;
+        }
+        for row in deployment.versions.iter().filter(|_| !is_orphan) {
+            match time_until_check(row, settings) {
+                Some(Duration::ZERO) => check(router, &deployment, row).await?,
+                Some(time) => wait = wait.min(time),
+                None => {}
+            }
+        }
+        last = Some(deployment);
+    }
+}
+
+/// A drained version is checked in every pass, because an override or a reset can pin a workflow to it again.
+fn time_until_check(row: &VersionRow, settings: &Deployments) -> Option<Duration> {
+    let interval = match row.status() {
+        Status::Draining if row.drainage_checked == row.routing_changed => settings.drainage_grace_period,
+        Status::Draining => settings.drainage_interval,
+        Status::Drained => Duration::ZERO,
+        _ => return None,
+    };
+    Some(interval.saturating_sub(Duration::from_nanos((now() - row.drainage_checked).max(0) as u64)))
+}
+
+async fn check(router: &Arc<Router>, deployment: &Deployment, row: &VersionRow) -> Result<(), Interrupted> {
+    let Deployment { namespace_id, name, .. } = deployment;
+    let version = version::new(name, &row.build_id);
+    if row.status() == Status::Drained {
+        // Local replicas suffice to confirm a drained version, which saves a round trip to every shard's leader.
+        let local = router.directory.data_shards().into_iter().filter_map(|shard| router.directory.local(shard));
+        let pinned = local.map(|rows| tables::has_pinned(&rows, namespace_id, &version));
+        if !pinned.collect::<Result<Vec<_>, _>>()?.contains(&true) {
+            return Ok(());
+        }
+    }
+    let is_drained = !has_pinned_workflows(router, namespace_id, &version, Instant::now() + CALL_TIMEOUT).await?;
+    let set = SetDrainage { build_id: row.build_id.clone(), routing_changed: row.routing_changed, is_drained };
+    Ok(propose(router, SYSTEM_SHARD, (namespace_id, name), Kind::SetDrainage(set)).await?)
+}
+
+/// Returns whether any open workflow is pinned to the version.
+pub async fn has_pinned_workflows(
+    router: &Arc<Router>,
+    namespace_id: &str,
+    version: &Version,
+    deadline: Instant,
+) -> Result<bool, Interrupted> {
+    for shard in router.directory.data_shards() {
+        if tables::has_pinned(&router.read(Target::Shard(shard), deadline).await?, namespace_id, version)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,291 @@
+//! Creates and deletes deployments and their versions, on the system shard.
+
+use prost::Message;
+use proto::everstep::deployment::v1::{
+    Answer, Create, CreateVersion, DeleteVersion, Deployment, Op, Queue, Register, Routing, SetManager, UpdateMetadata,
+    Version as VersionRow,
+};
+use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVersionStatus as Status};
+
+use super::{routing, version};
+use crate::reject::{code, Decided};
+use crate::{tables, Context, QueueKey, Reject, TaskType};
+
+/// Maximum number of task queues in a deployment, counting each type of a queue.
+const QUEUES_MAX: usize = 1000;
+/// Maximum number of versions on a task queue, over all deployments (Temporal: matching.maxVersionsInTaskQueue).
+const VERSIONS_PER_QUEUE_MAX: usize = 200;
+/// Maximum size of a deployment's routing, which must fit into one log entry, and of a version's metadata.
+const ROW_BYTES_MAX: usize = 512 << 10;
+const TOO_MANY_VERSIONS: &str = "since maximum number of versions";
+
+/// A deployment while an op is changing it.
+pub(super) struct Loaded {
+    pub(super) row: Deployment,
+    pub(super) routing: Routing,
+}
+
+impl Loaded {
+    pub(super) fn find(ctx: &Context<'_, '_>, op: &Op) -> Decided<Option<Self>> {
+        let Some(row) = tables::deployment(ctx.txn, &op.namespace_id, &op.name)? else { return Ok(None) };
+        let routing = tables::routing(ctx.txn, &op.namespace_id, &op.name)?.and_then(|stored| stored.routing);
+        Ok(Some(Self { row, routing: routing.unwrap_or_default() }))
+    }
+
+    pub(super) fn require(ctx: &Context<'_, '_>, op: &Op) -> Decided<Self> {
+        Ok(Self::find(ctx, op)?.ok_or_else(|| deployment_not_found(&op.name))?)
+    }
+
+    pub(super) fn find_or_new(ctx: &Context<'_, '_>, op: &Op) -> Decided<Self> {
+        Self::find(ctx, op)?.map_or_else(|| Self::new(ctx, op), Ok)
+    }
+
+    fn new(ctx: &Context<'_, '_>, op: &Op) -> Decided<Self> {
+        version::check_name(&op.name)?;
+        if tables::namespace(ctx.txn, &op.namespace_id)?.is_none() {
+            return Err(Reject::namespace_not_found(&op.namespace_id).into());
+        }
+        let max = op.limits.unwrap_or_default().deployments as usize;
+        if tables::count_deployments(ctx.txn, &op.namespace_id, max)? >= max {
+            return Err(at_limit(format!("reached maximum deployments in namespace ({max})")).into());
+        }
+        let (namespace_id, name) = (op.namespace_id.clone(), op.name.clone());
+        let routing = Routing { namespace_id: namespace_id.clone(), name: name.clone(), ..Default::default() };
+        // The token starts at the time, so that a token of a deleted deployment does not fit its successor.
+        let row =
+            Deployment { namespace_id, name, created: ctx.now, conflict_token: ctx.now as u64, ..Default::default() };
+        Ok(Self { row, routing })
+    }
+
+    pub(super) fn version(&mut self, build_id: &str) -> Option<&mut VersionRow> {
+        self.row.versions.iter_mut().find(|version| version.build_id == build_id)
+    }
+
+    pub(super) fn add_version(&mut self, ctx: &Context<'_, '_>, op: &Op, version: VersionRow) -> Decided<()> {
+        let named = version::new(&op.name, &version.build_id);
+        version::check(&named)?;
+        let max = op.limits.unwrap_or_default().versions as usize;
+        if self.row.versions.len() >= max {
+            let named = version::dotted(&named);
+            let text = format!(
+                "cannot add version {named} {TOO_MANY_VERSIONS} ({max}) have been registered in the deployment"
+            );
+            return Err(at_limit(text).into());
+        }
+        self.row.versions.push(VersionRow { created: ctx.now, ..version });
+        Ok(())
+    }
+
+    /// Refuses a change that is based on an outdated description. A request without a token is always accepted.
+    pub(super) fn check_token(&self, token: &[u8]) -> Result<(), Reject> {
+        match token.is_empty() || token == self.row.conflict_token.to_be_bytes() {
+            true => Ok(()),
+            false => Err(Reject::failed_precondition("conflict token mismatch")),
+        }
+    }
+
+    pub(super) fn check_manager(&self, identity: &str) -> Result<(), Reject> {
+        let manager = &self.row.manager;
+        if manager.is_empty() || manager == identity {
+            return Ok(());
+        }
+        Err(Reject::failed_precondition(format!(
+            "ManagerIdentity '{manager}' is set and does not match user identity '{identity}'; to proceed, set your own \
+             identity as the ManagerIdentity, remove the ManagerIdentity, or wait for the other client to do so"
+        )))
+    }
+
+    /// Records who has changed the routing or the manager, and invalidates the conflict token.
+    pub(super) fn modified_by(&mut self, identity: &str) {
+        self.row.last_modifier = identity.into();
+        self.row.conflict_token = self.row.conflict_token.wrapping_add(1);
+    }
+
+    pub(super) fn answer(&self) -> Answer {
+        Answer { conflict_token: self.row.conflict_token, ..Default::default() }
+    }
+
+    pub(super) fn store(&self, ctx: &mut Context<'_, '_>) -> Decided<()> {
+        tables::put_deployment(ctx.txn, &self.row);
+        routing::store(ctx, &self.row.namespace_id, &self.row.name, Some(&self.routing))
+    }
+
+    fn delete(self, ctx: &mut Context<'_, '_>) -> Decided<()> {
+        let Deployment { namespace_id, name, versions, .. } = &self.row;
+        for row in versions {
+            tables::set_version_metadata(ctx.txn, namespace_id, &version::new(name, &row.build_id), None);
+        }
+        tables::delete_deployment(ctx.txn, &self.row);
+        routing::store(ctx, namespace_id, name, None)
+    }
+}
+
+pub fn deployment_not_found(name: &str) -> Reject {
+    Reject::not_found(format!(
+        "no Worker Deployment found with name '{name}'; does your Worker Deployment have pollers?"
+    ))
+}
+
+pub fn version_not_found() -> Reject {
+    Reject::not_found("Worker Deployment Version not found")
+}
+
+/// Returns whether a version was refused because its deployment is full, which deleting an unused version can mend.
+pub fn is_too_many_versions(reject: &Reject) -> bool {
+    reject.code() == code::RESOURCE_EXHAUSTED && reject.message().contains(TOO_MANY_VERSIONS)
+}
+
+fn at_limit(message: String) -> Reject {
+    Reject::resource_exhausted(ResourceExhaustedCause::WorkerDeploymentLimits, message)
+}
+
+pub(super) fn create(ctx: &mut Context<'_, '_>, op: &Op, create: &Create) -> Decided<Answer> {
+    if let Some(existing) = Loaded::find(ctx, op)? {
+        if create.request_id.is_empty() || existing.row.create_request_id != create.request_id {
+            let text = format!("Worker Deployment with name {:?} already exists", op.name);
+            return Err(Reject::new(code::ALREADY_EXISTS, text).into());
+        }
+        return Ok(existing.answer());
+    }
+    let mut new = Loaded::new(ctx, op)?;
+    new.row.create_request_id.clone_from(&create.request_id);
+    new.modified_by(&op.identity);
+    new.store(ctx)?;
+    Ok(new.answer())
+}
+
+pub(super) fn create_version(ctx: &mut Context<'_, '_>, op: &Op, create: &CreateVersion) -> Decided<()> {
+    let mut deployment = Loaded::require(ctx, op)?;
+    if let Some(existing) = deployment.version(&create.build_id) {
+        if create.request_id.is_empty() || existing.create_request_id != create.request_id {
+            let named = version::dotted(&version::new(&op.name, &create.build_id));
+            let text = format!("Worker Deployment Version {named:?} already exists");
+            return Err(Reject::new(code::ALREADY_EXISTS, text).into());
+        }
+        return Ok(());
+    }
+    let new = VersionRow {
+        build_id: create.build_id.clone(),
+        status: Status::Created as i32,
+        create_request_id: create.request_id.clone(),
+        last_modifier: op.identity.clone(),
+        ..Default::default()
+    };
+    deployment.add_version(ctx, op, new)?;
+    deployment.store(ctx)
+}
+
+pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
+    let Register { build_id, task_type, task_queue } = register;
+    let kind = TaskType::from_number(*task_type).ok_or_else(|| Reject::invalid_argument("unknown task queue type"))?;
+    let queue = QueueKey { namespace_id: op.namespace_id.clone(), task_type: kind, name: task_queue.clone() };
+    let known = routing::QueueRouting::read(ctx.txn, &queue)?;
+    if known.has(&version::new(&op.name, build_id)) {
+        return Ok(());
+    }
+    let mut deployment = Loaded::find_or_new(ctx, op)?;
+    match deployment.version(build_id) {
+        Some(row) if row.status() == Status::Created => row.set_status(Status::Inactive),
+        Some(_) => {}
+        None => {
+            let new = VersionRow { build_id: build_id.clone(), status: Status::Inactive as i32, ..Default::default() };
+            deployment.add_version(ctx, op, new)?;
+        }
+    }
+    let queues = &mut deployment.routing.queues;
+    let at = queues.binary_search_by_key(&(*task_type, task_queue), |queue| (queue.task_type, &queue.name));
+    if let Err(at) = at {
+        queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), build_ids: Vec::new() });
+    }
+    if let Some(queue) = queues.get_mut(at.unwrap_or_else(|at| at)) {
+        queue.build_ids.push(build_id.clone());
+    }
+    // As on Temporal, the types of one task queue count once towards a version's limit.
+    let of_version = queues.iter().filter(|queue| queue.build_ids.contains(build_id));
+    let names: std::collections::BTreeSet<_> = of_version.map(|queue| &queue.name).collect();
+    let limits = [
+        ("task queues in the version", names.len(), op.limits.unwrap_or_default().queues_per_version as usize),
+        ("task queues in the deployment", queues.len(), QUEUES_MAX),
+        ("versions on the task queue", known.versions().count() + 1, VERSIONS_PER_QUEUE_MAX),
+        ("bytes in the deployment's routing", deployment.routing.encoded_len(), ROW_BYTES_MAX),
+    ];
+    if let Some((what, _, max)) = limits.into_iter().find(|(_, count, max)| count > max) {
+        let text = format!("cannot add task queue {task_queue} since the maximum number of {what} ({max}) is reached");
+        return Err(at_limit(text).into());
+    }
+    deployment.store(ctx)
+}
+
+/// Sets or clears the manager. As on Temporal, anybody may take over: the manager guards against mistakes only.
+pub(super) fn set_manager(ctx: &mut Context<'_, '_>, op: &Op, set: &SetManager) -> Decided<Answer> {
+    let mut deployment = Loaded::require(ctx, op)?;
+    let previous_manager = deployment.row.manager.clone();
+    if previous_manager != set.manager || deployment.row.last_modifier != op.identity {
+        deployment.check_token(&set.conflict_token)?;
+        deployment.row.manager.clone_from(&set.manager);
+        deployment.modified_by(&op.identity);
+        deployment.store(ctx)?;
+    }
+    Ok(Answer { previous_manager, ..deployment.answer() })
+}
+
+pub(super) fn update_metadata(ctx: &mut Context<'_, '_>, op: &Op, update: &UpdateMetadata) -> Decided<()> {
+    let mut deployment = Loaded::find(ctx, op)?.ok_or_else(version_not_found)?;
+    deployment.version(&update.build_id).ok_or_else(version_not_found)?.last_modifier.clone_from(&op.identity);
+    let version = version::new(&op.name, &update.build_id);
+    let mut metadata = tables::version_metadata(ctx.txn, &op.namespace_id, &version)?.unwrap_or_default();
+    metadata.entries.extend(update.upsert.clone());
+    for key in &update.remove {
+        metadata.entries.remove(key);
+    }
+    if metadata.encoded_len() > ROW_BYTES_MAX {
+        let text = format!("the metadata of a version cannot exceed {ROW_BYTES_MAX} bytes");
+        return Err(Reject::invalid_argument(text).into());
+    }
+    tables::set_version_metadata(ctx.txn, &op.namespace_id, &version, Some(&metadata));
+    deployment.store(ctx)
+}
+
+pub(super) fn delete_version(ctx: &mut Context<'_, '_>, op: &Op, delete: &DeleteVersion) -> Decided<()> {
+    let Some(mut deployment) = Loaded::find(ctx, op)? else { return Ok(()) };
+    let Some(status) = deployment.version(&delete.build_id).map(|row| row.status()) else { return Ok(()) };
+    let version = version::new(&op.name, &delete.build_id);
+    let obstacle = match status {
+        Status::Current | Status::Ramping => Some("it is current or ramping"),
+        _ if !delete.skip_drainage && (status == Status::Draining || delete.has_pinned_workflows) => {
+            Some("it is draining")
+        }
+        _ => delete.has_pollers.then_some("it has active pollers"),
+    };
+    if let Some(obstacle) = obstacle {
+        let text = format!("version '{}' cannot be deleted since {obstacle}", version::text(&version));
+        return Err(Reject::failed_precondition(text).into());
+    }
+    // The server, which has no identity, makes room for new versions whoever the manager is.
+    if !op.identity.is_empty() {
+        deployment.check_manager(&op.identity)?;
+        deployment.row.last_modifier.clone_from(&op.identity);
+    }
+    deployment.row.versions.retain(|row| row.build_id != delete.build_id);
+    deployment.routing.queues.retain_mut(|queue| {
+        queue.build_ids.retain(|build_id| *build_id != delete.build_id);
+        !queue.build_ids.is_empty()
+    });
+    tables::set_version_metadata(ctx.txn, &op.namespace_id, &version, None);
+    deployment.store(ctx)
+}
+
+pub(super) fn delete(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<()> {
+    match Loaded::find(ctx, op)? {
+        Some(deployment) if deployment.row.versions.is_empty() => deployment.delete(ctx),
+        Some(_) => Err(Reject::failed_precondition("deployment has versions, can't be deleted").into()),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn purge(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<()> {
+    match Loaded::find(ctx, op)? {
+        Some(deployment) if tables::namespace(ctx.txn, &op.namespace_id)?.is_none() => deployment.delete(ctx),
+        _ => Ok(()),
+    }
+}
