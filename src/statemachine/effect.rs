@@ -89,7 +89,8 @@ pub enum Effect {
     QueueConfigChanged {
         queue: QueueKey,
     },
-    /// The routing of a worker deployment changed: on the system shard, or in a data shard's copy.
+    /// The routing of a worker deployment changed: on the system shard, or in a data shard's copy. Also sent when
+    /// ready tasks return from quarantine, where they may have missed such a change.
     RoutingChanged,
     /// A namespace was registered or changed.
     NamespaceChanged {

@@ -18,7 +18,7 @@ use crate::storage::blocking;
 const PAGE_ROWS: usize = 256;
 /// Maximum number of concurrent proposals.
 const MOVING_MAX: usize = 32;
-/// Only a change of routing misroutes tasks, and every change wakes the scan, so it does not repeat by itself.
+/// `Effect::RoutingChanged` wakes the scan whenever a task may be misrouted, so the scan does not repeat by itself.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Runs while this node leads the data shard.

@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
-use super::{options, transitions};
+use super::{options, texts, transitions};
 use crate::deployment::{route, transition, version, Version};
 use crate::op::{self, answer, StartTask, TaskRef};
 use crate::reject::Decided;
@@ -28,8 +28,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind
             task_queue::unqueue_activity(ctx, &run, &mut held);
             tables::put_activity(ctx.txn, run.key, &held);
             run.finish(ctx)?;
-            let why = "the workflow is moving to another worker deployment version";
-            return Ok(answer::Kind::Reject(*Reject::not_found(why).0));
+            // The writes stay, and the answer is the one that a repeated op gets.
+            return Ok(Reject::not_found(texts::NOT_RUNNING).into());
         }
     }
     let activity = hand_out(ctx, &mut run, activity, op)?;

@@ -12,7 +12,7 @@ use crate::op::{answer, Done};
 use crate::reject::{Decided, Stop};
 use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, KeyReader, ReadyKey, RunKey, Shelf, Table};
 use crate::time::SECOND;
-use crate::{outbox, paging, standalone, task_queue, Context, Effect, Reject};
+use crate::{outbox, paging, standalone, task_queue, Context, Effect, Reject, Rule};
 
 /// Delay before retrying a parked message that its target refused, such as a signal to a closing run.
 pub(super) const RETRY_DELAY: i64 = SECOND;
@@ -97,6 +97,10 @@ pub fn resume(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decid
         return Ok(());
     }
     tables::delete_quarantine(ctx.txn, &subject);
+    if ctx.has(Rule::WorkerDeployments) {
+        // The subject's ready tasks have missed any change of routing during the quarantine.
+        ctx.txn.effect(Effect::RoutingChanged);
+    }
     let mut totals = tables::quarantine_totals(ctx.txn)?;
     totals.quarantined = totals.quarantined.saturating_sub(1);
     tables::put_quarantine_totals(ctx.txn, &totals);
