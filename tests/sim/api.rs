@@ -148,7 +148,7 @@ impl Api {
     }
 
     fn definition(&self, schedule: &mut Option<Schedule>, namespace: &Option<NamespaceMetadata>) -> Checked {
-        validate::schedule::definition(schedule, &self.limits)?;
+        validate::schedule::definition(schedule, &self.limits, self.format)?;
         let workflow = schedule.as_mut().and_then(started_workflow);
         workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, namespace))
     }

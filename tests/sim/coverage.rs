@@ -60,6 +60,18 @@ situations! {
     MessageParked,
     /// A quarantined subject's ready task, callback or running batch operation is parked.
     TaskParked,
+    /// A pinned run's task starts on a version that is no longer current or ramping.
+    PinnedToOldVersion,
+    /// A task starts on the version that an override names.
+    PinnedByOverride,
+    /// A task starts on a ramping version.
+    StartedOnRampingVersion,
+    /// A run that is not pinned moves from one version to another.
+    MovedToAnotherVersion,
+    /// An activity waits until its run has moved to the activity worker's version.
+    ActivityHeldForVersion,
+    /// A ready task is moved out of a version's queue.
+    TaskLeftItsVersion,
 }
 
 #[derive(Debug, Clone, Default)]

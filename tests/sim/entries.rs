@@ -26,6 +26,11 @@ pub fn observe(world: &mut World, shard: usize, proposal: &Proposal, outcome: &O
         budget::check(kv, proposal, outcome, writes)?;
     }
     quarantines::check_entry(kv, kind, outcome, writes)?;
+    // Only an activity that must wait for its run's transition is refused and writes rows all the same.
+    let writes_activity = writes.keys().any(|key| key[2] == Table::Activity as u8);
+    let is_refused_start = matches!(kind, Kind::StartTask(_)) && is_reject(&outcome.answer);
+    let is_held = is_refused_start && writes_activity && outcome.answer.reserved.is_empty();
+    world.coverage.note(Situation::ActivityHeldForVersion, is_held);
     note_rows(world, outcome, writes)?;
     forget_deleted_runs(&mut world.ledger, shard, writes);
     count(world, kind, format, outcome)

@@ -29,6 +29,7 @@ pub mod targets;
 pub mod trace;
 pub mod trial;
 pub mod values;
+pub mod versions;
 pub mod view;
 pub mod workers;
 pub mod world;

@@ -4,7 +4,7 @@
 //! fail until its step makes the core accept it, in every format that has it.
 
 use prost::Message;
-use proto::everstep::{batch, key, schedule, standalone};
+use proto::everstep::{batch, deployment, key, schedule, standalone};
 use statemachine::op::{op::Kind, Op};
 use statemachine::{Format, Rule};
 
@@ -111,6 +111,7 @@ ops! {
     ChangeRetention by Sweep;
     DropNamespace by Sweep;
     MakePostings since ListIndex by MakePostings;
+    TimeZones since TimeZonesAreData by TimeZones;
     SettleCallback by SettleCallback;
     Deliver by Deliver;
     AckOutbox by Acknowledge;
@@ -150,6 +151,21 @@ ops! {
         UnpauseStandalone = Unpause by UnpauseStandalone;
         ResetStandalone = Reset by ResetStandalone;
         UpdateStandalone = UpdateOptions by UpdateStandalone;
+    }
+    Deployment in deployment since WorkerDeployments {
+        CreateDeployment = Create by CreateDeployment;
+        CreateVersion = CreateVersion by CreateDeployment;
+        RegisterVersion = Register by RegisterVersion;
+        SetCurrentVersion = SetCurrent by SetCurrentVersion;
+        SetRampingVersion = SetRamping by SetRampingVersion;
+        SetManager = SetManager by AnnotateDeployment;
+        UpdateVersionMetadata = UpdateMetadata by AnnotateDeployment;
+        DeleteVersion = DeleteVersion by DeleteDeployment;
+        DeleteDeployment = Delete by DeleteDeployment;
+        PurgeDeployment = Purge by DeleteDeployment;
+        SetDrainage = SetDrainage by CheckDrainage;
+        CopyRouting = CopyRouting by CopyRouting;
+        Reroute = Reroute by Reroute;
     }
     Key in key since ApiKeys {
         CreateKey = Create by CreateKey;

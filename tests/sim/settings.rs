@@ -43,6 +43,8 @@ pub struct Settings {
     pub doubled: u64,
     /// Percentage of poll answers that never reach their worker.
     pub lost_polls: u64,
+    /// Percentage of polls and completions by a worker of another version than the task's.
+    pub wrong_versions: u64,
     /// Maximum difference between the leaders' clocks, in ns.
     pub skew: i64,
     /// Maximum time that passes with a step, in ns.
@@ -80,6 +82,7 @@ impl Settings {
             skew: random.one_of([0, 3 * SECOND]),
             time_step_max: random.one_of([MILLISECOND, 20 * MILLISECOND, 200 * MILLISECOND, 2 * SECOND]),
             weights: weights(&mut random),
+            wrong_versions: random.one_of([0, 3, 10]),
         }
     }
 

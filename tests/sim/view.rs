@@ -108,6 +108,8 @@ pub struct ShardView<'k> {
     pub ready_callbacks: Vec<CallbackKey>,
     pub deadlines: Vec<Deadline>,
     pub ready: Vec<(ReadyKey, ReadyTask)>,
+    /// The runs that the Pinned table lists.
+    pub pinned: Vec<RunKey>,
     pub visible: Vec<(VisibleKey, Visible)>,
     pub outbox: Vec<Outbox>,
     /// The last outbox id that was assigned.
@@ -208,6 +210,9 @@ impl<'k> ShardView<'k> {
             self.ready_callbacks.extend(CallbackKey::page(&only(key), None, 1, 1).map_err(fault)?.ready);
         } else if table == Table::Ready as u8 || table == Table::Lane as u8 {
             self.ready.push((ReadyKey::decode(key).map_err(fault)?, decode(value)?));
+        } else if table == Table::Pinned as u8 {
+            let (slot, run) = key[key.len() - 18..].split_at(2);
+            self.pinned.push(RunKey { slot: number(slot) as u16, run: run.try_into().unwrap_or_default() });
         } else if table == Table::Deadline as u8 {
             self.deadlines.push(deadline(key).map_err(fault)?);
         } else if table == Table::Visible as u8 {

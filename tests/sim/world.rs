@@ -7,21 +7,22 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
-use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Proposal, Reservation, TimeAndSeed};
+use statemachine::deployment::version::queue_name;
+use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Poller, Proposal, Reservation, TimeAndSeed};
 use statemachine::testing::{harness::START, leader_state::LeaderState};
-use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, TaskType, SLOTS};
+use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, Rule, TaskType, SLOTS};
 
 use crate::api::Api;
 use crate::coverage::Coverage;
 use crate::digest::Digest;
-use crate::invariants::{doubled, formats, resets};
+use crate::invariants::{doubled, formats, resets, right_versions};
 use crate::ledger::Ledger;
 use crate::namespaces::Namespaces;
 use crate::settings::with_full_budget;
 use crate::shard::Shard;
 use crate::steps::{failures, sweeps, StepKind};
 use crate::workers::Workers;
-use crate::{entries, sound, Checked, Random, Settings};
+use crate::{entries, sound, versions, Checked, Random, Settings};
 
 /// Number of the system shard. The data shards follow it.
 pub const SYSTEM: usize = 0;
@@ -242,14 +243,22 @@ impl World {
                 let task_type = random.one_of([TaskType::Workflow, TaskType::Activity]);
                 let waiting = self.leaders[shard].tasks(task_type).values().next().cloned();
                 let request_id = self.fresh("parked");
-                let poller = statemachine::op::Poller { identity: "parked".into(), request_id, ..Default::default() };
+                let task = waiting.filter(|_| random.percent(50)).map(Box::new);
+                let is_versioned = self.shards[shard].format().has(Rule::WorkerDeployments) && random.percent(50);
+                let version = match &task {
+                    Some(task) => versions::of_queue(&task.queue),
+                    None => is_versioned.then(|| versions::any(random)),
+                };
+                let queue = queue_name(&self.queue(random), version.as_ref());
+                let deployment = versions::options(version);
+                let poller = Poller { identity: "parked".into(), request_id, deployment, ..Default::default() };
                 Reservation {
                     id: random.word(),
-                    queue: self.queue(random),
+                    queue,
                     task_type: task_type as i32,
                     poller: Some(poller),
                     namespace_id: namespace.id,
-                    task: waiting.filter(|_| random.percent(50)).map(Box::new),
+                    task,
                 }
             })
             .collect()
@@ -264,7 +273,9 @@ impl World {
         self.digest.add(&proposal.encode_to_vec());
         self.digest.add(&outcome.answer.encode_to_vec());
         entries::observe(self, shard, &proposal, &outcome, &writes)?;
+        let starts = right_versions::starts(self, &proposal, &outcome.answer);
         self.shards[shard].write(proposal, outcome.clone(), writes);
+        right_versions::check_starts(self, shard, starts)?;
         formats::check_order(before, self.shards[shard].format())?;
         Ok(outcome)
     }

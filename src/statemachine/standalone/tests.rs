@@ -138,7 +138,7 @@ fn a_pending_reset_takes_place_when_the_task_is_returned() {
     harness.tick();
     let task = poll(&mut harness).task;
     reset(&mut harness);
-    harness.propose(Kind::ReturnTask(ReturnTask { task, ..Default::default() }));
+    harness.propose(Kind::ReturnTask(ReturnTask { task }));
     assert_eq!(poll(&mut harness).task.map(|task| task.attempt), Some(1));
 }
 

@@ -13,7 +13,7 @@ use statemachine::workflow::commands::is_closing;
 use statemachine::TaskType;
 
 use super::world::World;
-use super::{known, leader, validation, Step};
+use super::{deployments, known, leader, validation, Step};
 use crate::input::Choices;
 use crate::messages::{Generator, Known};
 
@@ -21,7 +21,7 @@ use crate::messages::{Generator, Known};
 const TRIES: usize = 8;
 
 /// Generates one of the named ops. Returns `None` if the API would refuse it.
-fn generate(world: &World, choices: &mut Choices<'_>, known: &Known, names: &[&str]) -> Option<Kind> {
+pub fn generate(world: &World, choices: &mut Choices<'_>, known: &Known, names: &[&str]) -> Option<Kind> {
     let name = choices.of(names);
     let valid = |mut generator: Generator<'_, '_>| {
         let mut kind = generator.message_with::<Op>(name).kind.expect("the field is a kind");
@@ -184,6 +184,9 @@ pub fn workflow_task(world: &mut World, choices: &mut Choices<'_>) {
     let Some(mut kind) = generate(world, choices, &known, &[name]) else { return };
     if let Kind::CompleteWorkflowTask(op) = &mut kind {
         make_likely(op, choices, &known);
+        if let (Some(request), Some(worker)) = (op.request.as_mut(), deployments::worker_of(&task)) {
+            (request.deployment_options, request.versioning_behavior) = (Some(worker), choices.of(&[1, 2, 0]));
+        }
         op.other_namespaces = world.namespaces.iter().filter(|other| other.id != task.namespace_id).cloned().collect();
     }
     propose(world, choices, kind);

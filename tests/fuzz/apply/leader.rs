@@ -4,8 +4,8 @@ use proto::everstep::batch::v1 as batch;
 use proto::everstep::quarantine::v1::Release;
 use statemachine::op::op::Kind;
 use statemachine::op::{
-    answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Resync, ReturnTask, SettleCallback,
-    StartTask, TaskRef, Tick, UnqueueTask,
+    answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Poller, Resync, ReturnTask,
+    SettleCallback, StartTask, TaskRef, Tick, UnqueueTask,
 };
 use statemachine::quarantine::{Subject, SubjectKind};
 use statemachine::state::ReadyTask;
@@ -15,8 +15,8 @@ use statemachine::time::{DAY, HOUR, MINUTE, SECOND, TIMEOUT_MAX};
 use statemachine::time_zones::examples;
 use statemachine::Rule;
 
-use super::known;
 use super::world::World;
+use super::{deployments, known};
 use crate::input::{text, Choices};
 use statemachine::op::deliver::Later;
 
@@ -62,7 +62,8 @@ pub fn ready_tasks(world: &World) -> Vec<TaskRef> {
 }
 
 pub fn start(world: &mut World, task: &TaskRef) {
-    world.propose(Kind::StartTask(StartTask { task: Some(task.clone()), poller: world.poller() }));
+    let poller = world.poller().map(|poller| Poller { deployment: deployments::worker_of(task), ..poller });
+    world.propose(Kind::StartTask(StartTask { task: Some(task.clone()), poller }));
 }
 
 pub fn start_task(world: &mut World, choices: &mut Choices<'_>) {

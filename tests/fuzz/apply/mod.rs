@@ -7,6 +7,7 @@
 //! The first part of an input chooses the format, the limits and the size of batches. Each further part is one step.
 
 mod calls;
+mod deployments;
 mod known;
 mod leader;
 mod reads;
@@ -24,7 +25,7 @@ const STEPS_MAX: usize = 100;
 type Step = fn(&mut World, &mut Choices<'_>);
 
 /// The steps to choose from. Steps that advance workflows are listed several times, to be chosen more often.
-const STEPS: [Step; 33] = [
+const STEPS: [Step; 35] = [
     calls::start,
     calls::workflow_task,
     calls::activity_task,
@@ -58,6 +59,8 @@ const STEPS: [Step; 33] = [
     leader::tick,
     leader::tick,
     leader::deliver,
+    deployments::change,
+    deployments::roll_out,
 ];
 
 pub fn check(input: &[u8]) {

@@ -1,9 +1,11 @@
 //! One shard, and the properties that every entry must have.
 
 use prost::Message;
+use statemachine::deployment::transition;
 use statemachine::op::{answer, op::Kind, Answer, Proposal};
 use statemachine::tables::Table;
-use statemachine::{apply, op_metadata, Effect, MemoryKv, Outcome, Txn};
+use statemachine::workflow::run;
+use statemachine::{apply, op_metadata, Effect, MemoryKv, Outcome, TaskType, Txn};
 
 use crate::messages::show;
 
@@ -24,12 +26,14 @@ impl Shard {
         let mut txn = Txn::new(&self.kv);
         let outcome = apply(&mut txn, &proposal).unwrap_or_else(|fault| panic!("a Fault: {fault}"));
         show("everstep.op.v1.Answer", &outcome.answer);
+        let is_held = holds_activity(&proposal, &txn);
         let writes = txn.into_writes();
         if let Some(answer::Kind::Reject(reject)) = &outcome.answer.kind {
             let quarantines = outcome.effects.iter().any(|effect| matches!(effect, Effect::Quarantined(_)));
             if !quarantines && !outcome.answer.entry_refused {
                 assert!(!matches!(op.kind, Some(Kind::Tick(_))), "a refused tick would come again: {reject:?}");
-                let is_rollback = !may_record_refusal(&proposal, &outcome.answer, &reject.message, &self.kv);
+                let is_rollback =
+                    !is_held && !may_record_refusal(&proposal, &outcome.answer, &reject.message, &self.kv);
                 assert!(
                     !is_rollback || writes.is_empty() && outcome.effects.is_empty(),
                     "{reject:?} leaves writes or effects"
@@ -86,6 +90,20 @@ fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str, kv: &
         || is_recorded
         || !answer.reserved.is_empty()
         || has_waiting_task && (proposal.limits.is_some() || has_row(Table::Quarantine))
+}
+
+/// Returns true if the entry tried to start an activity whose workflow is now moving to another worker version. That
+/// start is refused, but it takes the activity out of its queue.
+fn holds_activity(proposal: &Proposal, after: &dyn statemachine::Kv) -> bool {
+    let own = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+        Some(Kind::StartTask(start)) => start.task.as_ref(),
+        _ => None,
+    };
+    let tasks = own.into_iter().chain(proposal.reservations.iter().filter_map(|poll| poll.task.as_deref()));
+    tasks.filter(|task| task.task_type == TaskType::Activity as i32).any(|task| {
+        let run = run::find(after, &task.namespace_id, &task.workflow_id, &task.run_id);
+        run.is_ok_and(|run| run.is_some_and(|run| transition::is_under_way(&run)))
+    })
 }
 
 fn is_task_failure(message: &str) -> bool {

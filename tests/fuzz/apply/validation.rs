@@ -11,13 +11,13 @@ use everstep::api::search_attributes::prepare;
 use everstep::api::validate::{self, Checked};
 use everstep::api::workflow_service as api;
 use everstep::config::{AllowedAddress, Callbacks, Limits};
-use proto::everstep::{batch, schedule, standalone};
+use proto::everstep::{batch, deployment, schedule, standalone};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1::{StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest};
 use statemachine::op::op::Kind;
 use statemachine::op::{CompleteWorkflowTask, NamespaceMetadata, UpdateWithStart};
-use statemachine::Reject;
+use statemachine::{Format, Reject};
 
 use super::world::World;
 
@@ -110,9 +110,13 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
             api::activity_control::check_change(request.restore_original, has_options, mask)?;
             execution(&request.execution)
         }
-        Kind::Schedule(op) => of_schedule(sent(&mut op.kind)?, metadata),
+        Kind::Schedule(op) => of_schedule(sent(&mut op.kind)?, metadata, world.format),
         Kind::Standalone(op) => of_standalone(sent(&mut op.kind)?, metadata),
         Kind::Batch(op) => of_batch(sent(&mut op.kind)?),
+        Kind::Deployment(op) => {
+            use deployment::v1::op::Kind::{CopyRouting, Reroute};
+            require(!matches!(sent(&mut op.kind)?, CopyRouting(_) | Reroute(_)))
+        }
         Kind::RegisterNamespace(op) => {
             let request = sent(&mut op.request)?;
             validate::namespace::retention(request.workflow_execution_retention_period.as_ref(), &LIMITS)?;
@@ -199,19 +203,19 @@ fn complete_task(op: &mut CompleteWorkflowTask) -> Checked {
     request.sticky_attributes.as_mut().map_or(Ok(()), |sticky| validate::task_queue(&mut sticky.worker_task_queue))
 }
 
-fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata) -> Checked {
+fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata, format: Format) -> Checked {
     use schedule::v1::op::Kind;
     match kind {
         Kind::Create(op) => {
             let request = sent(&mut op.request)?;
             validate::required("ScheduleId", &request.schedule_id).and(request_id(&request.request_id))?;
-            definition(&mut request.schedule, metadata)?;
+            definition(&mut request.schedule, metadata, format)?;
             prepare(&mut request.search_attributes, metadata)?;
             request.initial_patch.as_ref().map_or(Ok(()), |patch| validate::schedule::patch(Some(patch)))
         }
         Kind::Update(op) => {
             let request = sent(&mut op.request)?;
-            definition(&mut request.schedule, metadata)?;
+            definition(&mut request.schedule, metadata, format)?;
             if request.search_attributes.is_some() {
                 prepare(&mut request.search_attributes, metadata)?;
                 request.search_attributes.get_or_insert_default();
@@ -227,8 +231,8 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata) 
     }
 }
 
-fn definition(schedule: &mut Option<Schedule>, metadata: &NamespaceMetadata) -> Checked {
-    validate::schedule::definition(schedule, &LIMITS)?;
+fn definition(schedule: &mut Option<Schedule>, metadata: &NamespaceMetadata, format: Format) -> Checked {
+    validate::schedule::definition(schedule, &LIMITS, format)?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
     workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, metadata))
 }

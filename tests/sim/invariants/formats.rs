@@ -11,7 +11,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 16] = [
+const NEWER_TABLES: [(Table, Rule); 22] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -28,6 +28,12 @@ const NEWER_TABLES: [(Table, Rule); 16] = [
     (Table::Quarantine, Rule::Quarantine),
     (Table::Parked, Rule::Quarantine),
     (Table::RefusedEntry, Rule::Quarantine),
+    (Table::TimeZones, Rule::TimeZonesAreData),
+    (Table::Deployment, Rule::WorkerDeployments),
+    (Table::VersionMetadata, Rule::WorkerDeployments),
+    (Table::Routing, Rule::WorkerDeployments),
+    (Table::QueueVersions, Rule::WorkerDeployments),
+    (Table::Pinned, Rule::WorkerDeployments),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

@@ -35,6 +35,7 @@ pub mod quarantines;
 pub mod ready_rows;
 pub mod replicas_equal;
 pub mod resets;
+pub mod right_versions;
 pub mod schedules;
 pub mod signals_once;
 pub mod stale_tasks;
@@ -91,6 +92,7 @@ const OF_SHARDS: &[fn(&ShardView<'_>) -> Checked] = &[
     outbox_ids::check,
     quarantines::check,
     ready_rows::check,
+    right_versions::check,
     schedules::check,
     standalones::check,
     visible_rows::check,

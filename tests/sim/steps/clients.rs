@@ -36,6 +36,9 @@ fn start_request(draw: &mut Draw<'_>, workflow_id: &str) -> StartWorkflowExecuti
         workflow_id_reuse_policy: draw.maybe(70, Draw::variant::<Reuse>).unwrap_or_default(),
         workflow_id_conflict_policy: draw.maybe(85, Draw::variant::<Conflict>).unwrap_or_default(),
         request_eager_execution: draw.percent(10),
+        eager_worker_deployment_options: crate::versions::options(
+            draw.maybe(30, |draw| crate::versions::any(draw.random)),
+        ),
         memo: draw.maybe(10, Draw::memo),
         search_attributes: draw.maybe(15, Draw::search_attributes),
         header: draw.header(),

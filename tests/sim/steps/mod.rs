@@ -7,6 +7,7 @@ pub mod callbacks;
 pub mod clients;
 pub mod commands;
 pub mod delivery;
+pub mod deployments;
 pub mod failures;
 pub mod faults;
 pub mod formats;
@@ -45,6 +46,7 @@ pub enum Theme {
     Schedules,
     Batches,
     Standalone,
+    Deployments,
     Namespaces,
     Members,
     Upkeep,
@@ -134,6 +136,17 @@ kinds! {
     ResetStandalone 2 Standalone since StandaloneActivities => standalone::reset,
     UpdateStandalone 2 Standalone since StandaloneActivities => standalone::update_options,
 
+    CreateDeployment 1 Deployments since WorkerDeployments => deployments::create,
+    RegisterVersion 5 Deployments since WorkerDeployments => deployments::register,
+    SetCurrentVersion 4 Deployments since WorkerDeployments => deployments::set_current,
+    SetRampingVersion 3 Deployments since WorkerDeployments => deployments::set_ramping,
+    AnnotateDeployment 1 Deployments since WorkerDeployments => deployments::annotate,
+    DeleteDeployment 1 Deployments since WorkerDeployments => deployments::delete,
+    CheckDrainage 1 Deployments since WorkerDeployments => deployments::check_drainage,
+    OverrideVersion 3 Deployments since WorkerDeployments => deployments::set_override,
+    CopyRouting 8 Vital since WorkerDeployments => deployments::copy_routing,
+    Reroute 6 Vital since WorkerDeployments => deployments::reroute,
+
     RefreshNamespaces 4 Vital => namespaces::refresh,
     RegisterNamespace 1 Namespaces => namespaces::register,
     UpdateNamespace 1 Namespaces => namespaces::update,
@@ -168,6 +181,7 @@ kinds! {
     SettleCallback 5 Upkeep => callbacks::settle,
     Sweep 6 Vital => sweeps::sweep,
     MakePostings 1 Upkeep => formats::make_postings,
+    TimeZones 1 Upkeep since TimeZonesAreData => time::change_zones,
 
     FailEntries 3 Failures since Quarantine => failures::fail_entries,
     Release 8 Vital since Quarantine => failures::release,

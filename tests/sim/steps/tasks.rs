@@ -1,7 +1,7 @@
 //! Workflow workers, which poll, answer with commands and messages, fail, and die.
 
 use proto::temporal::api::common::v1::WorkerVersionStamp;
-use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Cause};
+use proto::temporal::api::enums::v1::{CommandType, VersioningBehavior as Behavior, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use proto::temporal::api::workflowservice::v1::{
     respond_workflow_task_completed_request::Capabilities, RespondWorkflowTaskCompletedRequest,
@@ -18,7 +18,7 @@ use crate::invariants::stale_tasks;
 use crate::known_faults::KnownFault;
 use crate::values::Draw;
 use crate::workers::Held;
-use crate::{sound, Checked, Random, World};
+use crate::{sound, versions, Checked, Random, World};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
     poll_queue(world, random, TaskType::Workflow).map(drop)
@@ -41,7 +41,8 @@ pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -
     let namespace = world.namespaces.by_id(&task.namespace_id);
     let draw = &mut Draw::new(world, random, &namespace, &task.workflow_id);
     let (request_id, identity) = (world.fresh("poll"), draw.identity());
-    let poller = Poller { identity, request_id, ..Default::default() };
+    let deployment = versions::options(versions::of_worker(world, random, &task)?);
+    let poller = Poller { identity, request_id, deployment, ..Default::default() };
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);
     let kept = random.percent(5);
     let answer = world.call(random, shard, Kind::StartTask(StartTask { task: Some(task), poller: Some(poller) }))?;
@@ -83,7 +84,10 @@ fn completion(draw: &mut Draw<'_>, held: &Held) -> Checked<RespondWorkflowTaskCo
     let has_activities = commands.iter().any(|command| command.command_type() == CommandType::ScheduleActivityTask);
     let sticky = draw.random.one_of(["sticky-A", "sticky-B"]);
     let build = draw.random.one_of(["build-1", "build-2"]);
+    let behavior = draw.random.one_of([Behavior::Pinned, Behavior::AutoUpgrade, Behavior::AutoUpgrade]);
     Ok(RespondWorkflowTaskCompletedRequest {
+        deployment_options: versions::options(versions::of_worker(draw.world, draw.random, &held.task)?),
+        versioning_behavior: draw.rarely(Draw::variant::<Behavior>).unwrap_or(behavior as i32),
         commands,
         messages,
         identity: draw.identity(),

@@ -32,3 +32,11 @@ pub fn tick(world: &mut World, random: &mut Random) -> Checked {
     }
     Ok(())
 }
+
+/// Gives a shard other rules for a time zone, in an edition that may be outdated.
+pub fn change_zones(world: &mut World, random: &mut Random) -> Checked {
+    let rule = random.one_of(["CET-1CEST,M3.5.0,M10.5.0/3", "AAA-14", "AAA12", "AAA-1BBB,M10.1.0,M4.1.0", "no rule"]);
+    let op = statemachine::time_zones::examples::op(random.below(8), "2026a", &[("Europe/Berlin", rule)]);
+    let shard = world.data_shard(random);
+    world.call(random, shard, Kind::TimeZones(op)).map(drop)
+}

@@ -13,8 +13,8 @@ use statemachine::time::{DAY, SECOND};
 use statemachine::{Rule, TaskType};
 
 use super::{
-    activities, batches, callbacks, clients, commands, delivery, failures, formats, operators, schedules, standalone,
-    sweeps, tasks,
+    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, operators, schedules,
+    standalone, sweeps, tasks,
 };
 use crate::settings::with_full_budget;
 use crate::targets::Target;
@@ -68,6 +68,9 @@ pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     world.now += KEPT_MAX;
     settle(world, random)?;
     invariants::check_all(world, random)?;
+    for shard in world.data_shards() {
+        deployments::replace_copies(world, random, shard, &[])?;
+    }
     invariants::nothing_left::check(world)
 }
 
@@ -182,6 +185,7 @@ fn deliver_all(world: &mut World, random: &mut Random, shard: usize) -> Checked<
 fn work(world: &mut World, random: &mut Random) -> Checked<bool> {
     let mut any = false;
     for shard in world.data_shards() {
+        deployments::reroute_shard(world, random, shard)?;
         world.recover(shard)?;
         let waiting = world.leaders[shard].workflow_tasks.len() + world.leaders[shard].activity_tasks.len();
         any |= waiting > 0;

@@ -4,7 +4,10 @@ use prost_types::FieldMask;
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::{callback, link, Callback, Link, Priority, RetryPolicy};
 use proto::temporal::api::enums::v1::VersioningBehavior;
-use proto::temporal::api::workflow::v1::{versioning_override::Override, VersioningOverride, WorkflowExecutionOptions};
+use proto::temporal::api::workflow::v1::versioning_override::{
+    OneTimeOverride, Override, PinnedOverride, PinnedOverrideBehavior,
+};
+use proto::temporal::api::workflow::v1::{VersioningOverride, WorkflowExecutionOptions};
 use statemachine::callback::PER_RUN_MAX;
 use statemachine::time::{MILLISECOND, SECOND};
 
@@ -104,8 +107,21 @@ impl Draw<'_> {
         })
     }
 
+    pub fn valid_versioning_override(&mut self) -> VersioningOverride {
+        let version = Some(crate::versions::any(self.random));
+        let chosen = match self.random.below(4) {
+            0 => Override::AutoUpgrade(true),
+            1 => Override::OneTime(OneTimeOverride { target_deployment_version: version }),
+            _ => Override::Pinned(PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version }),
+        };
+        VersioningOverride { r#override: Some(chosen), ..Default::default() }
+    }
+
     #[expect(deprecated, reason = "clients still send the older fields")]
     pub fn versioning_override(&mut self) -> VersioningOverride {
+        if self.percent(40) {
+            return self.valid_versioning_override();
+        }
         let r#override = match self.random.below(5) {
             0 => None,
             1 => Some(Override::Pinned(Default::default())),
