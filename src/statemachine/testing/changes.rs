@@ -2,9 +2,7 @@
 
 use proto::temporal::api::common::v1::{Priority, WorkflowExecution};
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType};
-use proto::temporal::api::workflow::v1::{
-    post_reset_operation, versioning_override, PostResetOperation, VersioningOverride, WorkflowExecutionOptions,
-};
+use proto::temporal::api::workflow::v1::{post_reset_operation, PostResetOperation, WorkflowExecutionOptions};
 use proto::temporal::api::workflowservice::v1::{
     PauseWorkflowExecutionRequest, ResetWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest,
     UpdateWorkflowExecutionOptionsRequest,
@@ -14,7 +12,7 @@ use super::script::{Script, Words};
 use crate::op::{self, op::Kind};
 
 /// `reset 4 request=r run=2 exclude=signals,updates older=none`. `run` is the number of the run from 1; without it the
-/// latest run is reset. `then=signal:s` and `then=priority:5` are operations to apply after the reset.
+/// latest run is reset. `then=signal:s`, `then=priority:5` and `then=override` (with `pin=1`) are operations to apply after the reset.
 #[expect(deprecated, reason = "clients still send the older setting")]
 pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
     let workflow_id = words.get("wf", "w");
@@ -45,7 +43,7 @@ pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
             .pairs
             .iter()
             .filter(|(key, _)| *key == "then")
-            .map(|(_, what)| then(what))
+            .map(|(_, what)| then(what, words))
             .collect(),
         ..Default::default()
     };
@@ -53,8 +51,8 @@ pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
     script.propose(Kind::ResetWorkflow(op::ResetWorkflow { namespace, request: Some(request) }));
 }
 
-/// Parses `signal:name`, `priority:5` or `nothing`.
-fn then(what: &str) -> PostResetOperation {
+/// Parses `signal:name`, `priority:5`, `override` or `nothing`.
+fn then(what: &str, words: &Words<'_>) -> PostResetOperation {
     let (kind, value) = what.split_once(':').unwrap_or((what, ""));
     let variant = match kind {
         "signal" => Some(post_reset_operation::Variant::SignalWorkflow(post_reset_operation::SignalWorkflow {
@@ -67,6 +65,16 @@ fn then(what: &str) -> PostResetOperation {
             Some(post_reset_operation::Variant::UpdateWorkflowOptions(post_reset_operation::UpdateWorkflowOptions {
                 workflow_execution_options: Some(options),
                 update_mask: Some(prost_types::FieldMask { paths: vec!["priority".into()] }),
+            }))
+        }
+        "override" => {
+            let versioning_override = super::deployments::versioning_override(words);
+            Some(post_reset_operation::Variant::UpdateWorkflowOptions(post_reset_operation::UpdateWorkflowOptions {
+                workflow_execution_options: Some(WorkflowExecutionOptions {
+                    versioning_override,
+                    ..Default::default()
+                }),
+                update_mask: Some(prost_types::FieldMask { paths: vec!["versioning_override".into()] }),
             }))
         }
         _ => None,
@@ -102,13 +110,9 @@ pub(super) fn options(script: &mut Script, words: &Words<'_>) {
         fairness_key: words.get("fairness", "").into(),
         ..Default::default()
     };
-    let upgrade = words.pairs.iter().any(|(key, _)| *key == "auto-upgrade");
     let given = WorkflowExecutionOptions {
         priority: (priority != Priority::default()).then_some(priority),
-        versioning_override: upgrade.then(|| VersioningOverride {
-            r#override: Some(versioning_override::Override::AutoUpgrade(true)),
-            ..Default::default()
-        }),
+        versioning_override: super::deployments::versioning_override(words),
         ..Default::default()
     };
     let paths = words.get("mask", "").split(',').filter(|path| !path.is_empty()).map(str::to_owned).collect();

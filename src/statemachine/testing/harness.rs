@@ -1,5 +1,7 @@
 //! The state machine under test, with a clock that only moves when a test moves it.
 
+use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
+
 use crate::limits::Limits;
 use crate::op::{
     answer, op::Kind, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef,
@@ -179,9 +181,20 @@ impl Harness {
 
     /// Hands the first ready task of a queue to a worker.
     pub fn poll(&mut self, task_type: TaskType, queue: &str, worker: &str) -> Option<Answer> {
+        self.poll_as(task_type, queue, worker, None)
+    }
+
+    /// Like [`Self::poll`], for a worker that may belong to a deployment.
+    pub(super) fn poll_as(
+        &mut self,
+        task_type: TaskType,
+        queue: &str,
+        worker: &str,
+        deployment: Option<WorkerDeploymentOptions>,
+    ) -> Option<Answer> {
         let task = self.ready(task_type, queue)?;
         let request_id = format!("poll-{}", self.proposals);
-        let poller = Poller { identity: worker.into(), request_id, ..Default::default() };
+        let poller = Poller { identity: worker.into(), request_id, deployment, ..Default::default() };
         let kind = Kind::StartTask(StartTask { task: Some(task), poller: Some(poller) });
         Some(self.propose(kind).answer)
     }

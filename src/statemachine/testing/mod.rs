@@ -9,6 +9,7 @@
 mod batches;
 mod callbacks;
 mod changes;
+mod deployments;
 mod failures;
 pub mod fold;
 pub mod harness;

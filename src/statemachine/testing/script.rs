@@ -32,9 +32,10 @@ use proto::temporal::api::workflowservice::v1::*;
 use super::harness::Mode;
 use super::Harness;
 use super::{
-    batches, callbacks, changes, failures, fold, namespaces, postings, print, properties, schedules, standalone,
-    updates,
+    batches, callbacks, changes, deployments, failures, fold, namespaces, postings, print, properties, schedules,
+    standalone, updates,
 };
+use crate::deployment::version::queue_name;
 use crate::limits::Limits;
 use crate::op::{answer, op::Kind, Answer, TaskRef};
 use crate::tables::DeadlineKey;
@@ -162,6 +163,7 @@ impl Script {
             verb if failures::step(self, verb, &words) => {}
             verb if batches::step(self, verb, &words) => {}
             verb if standalone::step(self, verb, &words) => {}
+            verb if deployments::step(self, verb, &words) => {}
             verb => panic!("unknown verb {verb}"),
         }
         if words.has("call") {
@@ -250,6 +252,8 @@ impl Script {
             workflow_id_reuse_policy: words.get("reuse", "1").parse().expect("a number"),
             workflow_id_conflict_policy: words.get("conflict", "1").parse().expect("a number"),
             request_eager_execution: words.has("eager"),
+            eager_worker_deployment_options: deployments::worker(words),
+            versioning_override: deployments::versioning_override(words),
             completion_callbacks: callbacks::sent(words),
             on_conflict_options: words.pairs.iter().any(|(key, _)| key.starts_with("attach-")).then(|| {
                 OnConflictOptions {
@@ -301,7 +305,8 @@ impl Script {
     }
 
     fn poll(&mut self, task_type: TaskType, words: &Words<'_>) {
-        let answer = self.harness.poll(task_type, words.get("queue", "q"), words.get("worker", "A"));
+        let queue = queue_name(words.get("queue", "q"), deployments::named(words, "version").as_ref());
+        let answer = self.harness.poll_as(task_type, &queue, words.get("worker", "A"), deployments::worker(words));
         let Some(answer) = answer else { return self.say("nothing") };
         self.say(&print::answer(&answer));
         match answer.kind {
@@ -333,6 +338,8 @@ impl Script {
             commands: words.pairs.iter().filter_map(|(key, value)| command(key, value)).collect(),
             messages: words.pairs.iter().filter_map(|(key, value)| updates::message(key, value)).collect(),
             identity: "A".into(),
+            deployment_options: deployments::worker(words),
+            versioning_behavior: deployments::behavior(words) as i32,
             binary_checksum: words.get("bad-binary", "").into(),
             force_create_new_workflow_task: words.has("force"),
             return_new_workflow_task: words.has("inline"),
@@ -554,6 +561,7 @@ fn command(key: &str, value: &str) -> Option<Command> {
             }),
         ),
         "sticky" | "force" | "inline" | "reject" | "bad-binary" => return None,
+        "version" | "pinned" | "auto" => return None,
         "mute-accept" | "mute-respond" | "bad-accept" | "bad-respond" => return None,
         other => command_to_others(other, id, rest),
     };
