@@ -50,6 +50,7 @@ const INTERNAL: &[&str] = &[
     "key.proto",
     "time_zones.proto",
     "deployment.proto",
+    "nexus.proto",
     "quarantine.proto",
     "peer.proto",
     "admin.proto",

@@ -14,6 +14,7 @@ const SHAPES: &[(&str, &str)] = &[
     ("BUFFERED_EVENT", ".everstep.state.v1.BufferedEvent"),
     ("UPDATE", ".everstep.state.v1.Update"),
     ("CALLBACK", ".everstep.state.v1.Callback"),
+    ("NEXUS_OPERATION", ".everstep.nexus.v1.Operation"),
     ("VISIBLE", ".everstep.state.v1.Visible"),
     ("RESET_DRAFT", ".everstep.state.v1.ResetDraft"),
     ("NAMESPACE", ".everstep.state.v1.Namespace"),

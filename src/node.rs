@@ -48,8 +48,9 @@ use crate::cluster::{
 };
 use crate::config::{Config, NamespaceSeed};
 use crate::effects::{
-    lead_shards, report_backlogs, CallbackCaller, DispatcherParts, EffectDispatcher, LeaderContext, PollerReservations,
-    QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers, LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
+    lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher, LeaderContext, NexusSender,
+    PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers, LEADERSHIPS_MAX,
+    TASK_REQUESTS_MAX,
 };
 use crate::listener::Listener;
 use crate::matching::{self, Matching, PeerService};
@@ -357,11 +358,13 @@ impl Backend {
         let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
         router.hold_logs(crate::raft::LogHoldOptions { bytes_max, is_continuous });
         tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
-        let caller = CallbackCaller::new(&config.callbacks);
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
         let config = Arc::new(config.clone());
-        let context = LeaderContext { router: router.clone(), matching: matching.clone(), caller, batches, config };
+        let callbacks = CallbackSender::new(router.clone(), config.clone());
+        let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
+        let context =
+            LeaderContext { router: router.clone(), matching: matching.clone(), callbacks, nexus, batches, config };
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
         Ok(Self { groups, peers, router, matching, dispatcher, homes, tasks })
     }

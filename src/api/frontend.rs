@@ -23,7 +23,6 @@ use super::memory::Memory;
 use super::quotas::Quotas;
 use super::searches::Searches;
 use super::stored_usage::StoredUsage;
-use super::token::{bad_task_token, TokenKind, Tokens};
 use super::validate;
 use crate::audit::{self, AuditLog};
 use crate::auth::{Access, Authenticator, Grant, Refusal};
@@ -34,6 +33,7 @@ use crate::listener::Client;
 use crate::matching::Matching;
 use crate::raft::ReadView;
 use crate::telemetry::requests::name_namespace;
+use crate::token::{bad_task_token, TokenKind, Tokens};
 
 /// Timeout for proposing an op or reading, unless the client's deadline is earlier.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);

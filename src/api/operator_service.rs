@@ -1,4 +1,5 @@
-//! temporal.api.operatorservice.v1.OperatorService: search attributes, deletion of namespaces, the list of clusters.
+//! temporal.api.operatorservice.v1.OperatorService: search attributes, deletion of namespaces, the list of clusters,
+//! Nexus endpoints.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::{name_of, Frontend, CALL_TIMEOUT};
 use super::serve::serve;
-use super::validate;
+use super::{nexus_endpoints, validate};
 use crate::reads;
 use crate::reads::search_attributes::is_reserved;
 
@@ -34,6 +35,11 @@ serve! { operator_service_server::OperatorService {
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse = list_search_attributes;
     delete_namespace(DeleteNamespaceRequest) -> DeleteNamespaceResponse = delete_namespace;
     list_clusters(ListClustersRequest) -> ListClustersResponse = list_clusters;
+    create_nexus_endpoint(CreateNexusEndpointRequest) -> CreateNexusEndpointResponse = nexus_endpoints::create;
+    update_nexus_endpoint(UpdateNexusEndpointRequest) -> UpdateNexusEndpointResponse = nexus_endpoints::update;
+    delete_nexus_endpoint(DeleteNexusEndpointRequest) -> DeleteNexusEndpointResponse = nexus_endpoints::delete;
+    get_nexus_endpoint(GetNexusEndpointRequest) -> GetNexusEndpointResponse = nexus_endpoints::get;
+    list_nexus_endpoints(ListNexusEndpointsRequest) -> ListNexusEndpointsResponse = nexus_endpoints::list;
 } }
 
 async fn add_search_attributes(

@@ -24,6 +24,8 @@ const NAMESPACES_MAX: usize = 10_000;
 pub enum LongPoll {
     WorkflowTasks,
     ActivityTasks,
+    NexusTasks,
+    NexusReply,
     History,
     Query,
     Update,

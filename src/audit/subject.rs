@@ -14,14 +14,17 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
 /// Names of the request fields that are copied into an audit entry.
 const FIELDS: &[&str] = &[
     "activity_id",
+    "any_caller",
     "build_id",
     "deployment_name",
+    "endpoint",
     "id",
     "identity",
     "job_id",
     "name",
     "namespace",
     "namespace_id",
+    "namespaces",
     "node_id",
     "nodes",
     "open_workflows",
@@ -44,8 +47,17 @@ const FIELDS: &[&str] = &[
 /// Longer values are truncated in the audit log. Any id that the API accepts fits.
 const VALUE_BYTES_MAX: usize = 1000;
 /// Names of the nested message fields that are also searched for `FIELDS`.
-const MESSAGES: &[&str] =
-    &["deployment_version", "execution", "key", "limits", "operations", "start_workflow", "workflow_execution"];
+const MESSAGES: &[&str] = &[
+    "callers",
+    "spec",
+    "deployment_version",
+    "execution",
+    "key",
+    "limits",
+    "operations",
+    "start_workflow",
+    "workflow_execution",
+];
 
 pub(super) fn of<T: Message + Name>(request: &T) -> BTreeMap<String, String> {
     of_encoded(DESCRIPTORS.get_message_by_name(&T::full_name()), &request.encode_to_vec())

@@ -23,6 +23,7 @@ mod init;
 mod inspect;
 mod key;
 mod namespace;
+mod nexus;
 mod options;
 mod quarantine;
 mod server;
@@ -84,6 +85,8 @@ enum Command {
     Key(key::Args),
     /// Show and set a namespace's quotas.
     Namespace(namespace::Args),
+    /// Show and set the namespaces that may call a Nexus endpoint.
+    Nexus(nexus::Args),
     /// List and release quarantined workflows, schedules, activities and batch operations.
     ///
     /// If no replica can apply a log entry, because of a bug in Everstep or because the entry exceeds
@@ -149,6 +152,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Tls(args) => tls::run(args),
             Command::Key(args) => key::run(args).await,
             Command::Namespace(args) => namespace::run(args).await,
+            Command::Nexus(args) => nexus::run(args).await,
             Command::Quarantine(args) => quarantine::run(args).await,
             Command::Completion { shell } => complete(shell),
             Command::Man { folder } => {
@@ -229,6 +233,7 @@ mod tests {
             "everstep cluster drain 2 --undo",
             "everstep chaos --schedule kill-leaders --seconds 30 --seed 7 --json",
             "everstep key create ci --permission default:write,orders:read --expires 90d",
+            "everstep nexus allow payments orders billing",
             "everstep namespace limits orders --requests 100 --stored-bytes 20GiB",
             "everstep cluster audit --since 2h --max 50",
             "everstep cluster refuse 2 1907",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
+use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::{
     answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, Resync, SwitchFormat,
@@ -153,6 +154,7 @@ serve! {
     reads {
         cluster_status(ClusterStatusRequest) -> ClusterStatusResponse;
         greet(GreetRequest) -> GreetResponse;
+        list_endpoints(ListEndpointsRequest) -> ListEndpointsResponse;
         list_keys(ListKeysRequest) -> ListKeysResponse;
         list_quarantined(ListQuarantinedRequest) -> ListQuarantinedResponse;
         read_audit(ReadAuditRequest) -> ReadAuditResponse;
@@ -173,6 +175,7 @@ serve! {
         create_key(CreateKeyRequest) -> ChangeResponse;
         revoke_key(RevokeKeyRequest) -> ChangeResponse;
         limit_namespace(LimitNamespaceRequest) -> LimitNamespaceResponse;
+        allow_callers(AllowCallersRequest) -> AllowCallersResponse;
         cut_off(CutOffRequest) -> CutOffResponse;
     }
 }
@@ -390,6 +393,25 @@ impl AdminService {
             return Err(Status::internal("unexpected answer to SetNamespaceLimits"));
         };
         Ok(admin::LimitNamespaceResponse { limits: Some(namespace.limits.unwrap_or_default()) })
+    }
+
+    async fn list_endpoints(
+        &self,
+        request: admin::ListEndpointsRequest,
+    ) -> Result<admin::ListEndpointsResponse, Status> {
+        let rows = self.router.read(Target::System, Instant::now() + REQUEST_TIMEOUT).await;
+        let rows = rows.map_err(|error| Status::unavailable(error.to_string()))?;
+        let page = tables::endpoints_after(&rows, &request.after, usize::MAX);
+        Ok(admin::ListEndpointsResponse { endpoints: page.map_err(|fault| Status::internal(fault.to_string()))? })
+    }
+
+    async fn allow_callers(&self, request: admin::AllowCallersRequest) -> Result<admin::AllowCallersResponse, Status> {
+        self.require("Nexus endpoints", Rule::Nexus)?;
+        let kind = Some(nexus::op::Kind::AllowCallers(request.callers.unwrap_or_default()));
+        match self.commit(Kind::Nexus(nexus::Op { kind })).await? {
+            answer::Kind::Endpoint(endpoint) => Ok(admin::AllowCallersResponse { endpoint: Some(endpoint) }),
+            _ => Err(Status::internal("unexpected answer to AllowCallers")),
+        }
     }
 
     async fn read_audit(&self, request: admin::ReadAuditRequest) -> Result<admin::ReadAuditResponse, Status> {

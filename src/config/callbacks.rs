@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 setting::section! {
     /// Completion callbacks: allowed destinations and concurrency.
     pub struct Callbacks: "callbacks." {
-        /// Allowed destinations of completion callbacks: `[[callbacks.allowed_addresses]]` with `pattern` (`host:port`, `*` matches
-        /// any text) and `allow_insecure` (default false: https only). Empty: callbacks are refused.
+        /// Allowed destinations of completion callbacks and external Nexus endpoints: `[[callbacks.allowed_addresses]]` with
+        /// `pattern` (`host:port`, `*` matches any text) and `allow_insecure` (default false: https only). Empty: none.
         allowed_addresses: Vec<AllowedAddress> = Vec::new();
         /// Timeout of one callback request.
         request_timeout: Duration as "setting::duration" = Duration::from_secs(10), min Duration::from_millis(1);

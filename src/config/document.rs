@@ -30,6 +30,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
         Frontend::TEXTS,
         Features::TEXTS,
         Callbacks::TEXTS,
+        super::Nexus::TEXTS,
         Batches::TEXTS,
         Bootstrap::TEXTS,
         Backup::TEXTS,

@@ -27,6 +27,8 @@ setting::section! {
         pending_signals: i32 as "setting::amount::limit" = core().pending_signals;
         /// Maximum number of undelivered cancel requests from one run to other workflows.
         pending_cancels: i32 as "setting::amount::limit" = core().pending_cancels;
+        /// Maximum number of pending Nexus operations of one run.
+        pending_nexus_operations: i32 as "setting::amount::limit" = core().pending_nexus_operations;
         /// Maximum number of signals that one run accepts.
         signals: i64 as "setting::amount::limit" = core().signals;
         /// Maximum number of events buffered while a workflow task runs. More events fail the task.
@@ -76,6 +78,7 @@ impl Limits {
             pending_children: self.pending_children,
             pending_signals: self.pending_signals,
             pending_cancels: self.pending_cancels,
+            pending_nexus_operations: self.pending_nexus_operations,
             buffered_events: self.buffered_events,
             buffered_bytes: self.buffered_bytes,
             signals: self.signals,
@@ -109,6 +112,7 @@ impl Limits {
             count(self.pending_children, core().pending_children),
             count(self.pending_signals, core().pending_signals),
             count(self.pending_cancels, core().pending_cancels),
+            count(self.pending_nexus_operations, core().pending_activities),
         ];
         factors.into_iter().max().unwrap_or(1)
     }

@@ -104,7 +104,11 @@ fn check_callbacks(config: &Config) -> anyhow::Result<()> {
     if let Some(url) = callbacks.allowed_addresses.iter().find(|address| address.pattern.contains("://")) {
         return Err(anyhow!("callbacks.allowed_addresses: `{}` is a URL: write only host:port", url.pattern));
     }
-    callbacks.check_minimums().map_err(Error::msg)
+    let is_http = |url: &str| url::Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+    if let Some(url) = config.nexus.callback_url.as_deref().filter(|url| !is_http(url)) {
+        return Err(anyhow!("nexus.callback_url: `{url}` is not an http or https URL"));
+    }
+    callbacks.check_minimums().and(config.nexus.check_minimums()).map_err(Error::msg)
 }
 
 fn check_bootstrap(config: &Config) -> anyhow::Result<()> {

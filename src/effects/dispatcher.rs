@@ -136,6 +136,11 @@ impl EffectDispatcher {
                     leader.callbacks();
                 }
             }
+            Effect::NexusReady => {
+                if let Some(leader) = leader {
+                    leader.nexus();
+                }
+            }
             Effect::OutboxReady { .. } => {
                 if let Some(leader) = leader {
                     leader.outbox();

@@ -8,6 +8,7 @@
 //!                        TaskReady        ─► ready_tasks ─► matching.offer
 //!                        OutboxReady      ─► outbox      ─► propose Deliver to the target's shard, then AckOutbox
 //!                        CallbackReady    ─► callbacks   ─► HTTP request, then propose SettleCallback
+//!                        NexusReady       ─► nexus       ─► a request to a worker or a URL, then propose its reply
 //!                        BatchReady       ─► `src/batches` ─► propose the operation for each target
 //!                        NamespaceChanged ─► sweep       ─► propose changes of its runs (system shard)
 //!                        RoutingChanged   ─► deployments ─► propose copies of the routing, and moves of ready tasks
@@ -24,7 +25,8 @@ pub mod callbacks;
 mod deadlines;
 pub mod deployments;
 mod dispatcher;
-pub mod json;
+pub mod nexus;
+mod outbound;
 mod outbox;
 mod postings;
 mod queries;
@@ -38,8 +40,9 @@ mod task_source;
 mod watch;
 
 pub use backlog::report_backlogs;
-pub use callbacks::CallbackCaller;
+pub use callbacks::CallbackSender;
 pub use dispatcher::{DispatcherParts, EffectDispatcher, LEADERSHIPS_MAX};
+pub use nexus::NexusSender;
 pub use queries::QueryRegistry;
 pub use queue_homes::QueueHomes;
 pub use recover::{lead_shards, BatchProcessor, LeaderContext, LedShard};

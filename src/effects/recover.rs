@@ -7,14 +7,14 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, Notify};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::callbacks::call_back;
 use super::deadlines::{keep_deadlines, Alarm};
 use super::deployments::{check_drainage, copy_routing, reroute_tasks};
+use super::outbound::send_due;
 use super::outbox::deliver;
 use super::postings::make_postings;
 use super::ready_tasks::offer_ready_tasks;
 use super::sweep::sweep;
-use super::CallbackCaller;
+use super::{CallbackSender, NexusSender};
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{Router, SYSTEM_SHARD};
 use crate::config::Config;
@@ -30,6 +30,7 @@ pub(super) struct ShardLeader {
     ready: mpsc::Sender<Task>,
     outbox: Arc<Notify>,
     callbacks: Arc<Notify>,
+    nexus: Arc<Notify>,
     batches: Arc<Notify>,
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
@@ -45,6 +46,7 @@ pub struct LedShard {
     ready: mpsc::Receiver<Task>,
     outbox: Arc<Notify>,
     callbacks: Arc<Notify>,
+    nexus: Arc<Notify>,
     batches: Arc<Notify>,
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
@@ -63,6 +65,7 @@ impl ShardLeader {
             ready,
             outbox: Arc::default(),
             callbacks: Arc::default(),
+            nexus: Arc::default(),
             batches: Arc::default(),
             namespaces: Arc::default(),
             routing: Arc::default(),
@@ -74,6 +77,7 @@ impl ShardLeader {
             ready: sender,
             outbox: led.outbox.clone(),
             callbacks: led.callbacks.clone(),
+            nexus: led.nexus.clone(),
             batches: led.batches.clone(),
             namespaces: led.namespaces.clone(),
             routing: led.routing.clone(),
@@ -95,6 +99,11 @@ impl ShardLeader {
     /// Wakes the delivery of completion callbacks.
     pub(super) fn callbacks(&self) {
         self.callbacks.notify_one();
+    }
+
+    /// Wakes the sending of Nexus requests.
+    pub(super) fn nexus(&self) {
+        self.nexus.notify_one();
     }
 
     /// Wakes the processing of batch operations.
@@ -131,7 +140,8 @@ pub type BatchProcessor = Arc<dyn Fn(u32, Arc<Notify>) -> BoxFuture<'static, ()>
 pub struct LeaderContext {
     pub router: Arc<Router>,
     pub matching: Matching,
-    pub caller: Arc<CallbackCaller>,
+    pub callbacks: Arc<CallbackSender>,
+    pub nexus: Arc<NexusSender>,
     pub batches: BatchProcessor,
     pub config: Arc<Config>,
 }
@@ -155,15 +165,16 @@ impl LedShard {
     /// Starts deadlines, dispatch of ready tasks, outbox and callbacks. The system shard also sweeps namespaces; data
     /// shards process batch operations and backfill the list index.
     fn start(self, tasks: &Tasks, context: &LeaderContext) {
-        let Self { shard, alarm, ready, outbox, callbacks, batches, namespaces, routing, own_routing, stop } = self;
+        let Self { shard, alarm, ready, outbox, callbacks, nexus, batches, namespaces, routing, own_routing, stop } =
+            self;
         tasks.spawn_until("ready tasks", &stop, offer_ready_tasks(shard, context.clone(), ready));
         let router = context.router.clone();
         tasks.restart_until("deadlines", &stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
         let router = context.router.clone();
         tasks.restart_until("outbox", &stop, move || deliver(shard, router.clone(), outbox.clone()));
-        let (router, caller) = (context.router.clone(), context.caller.clone());
+        let (router, sender) = (context.router.clone(), context.callbacks.clone());
         tasks.restart_until("callbacks", &stop, move || {
-            call_back(shard, router.clone(), caller.clone(), callbacks.clone())
+            send_due(shard, router.clone(), sender.clone(), callbacks.clone())
         });
         let (router, process) = (context.router.clone(), context.batches.clone());
         if shard == SYSTEM_SHARD {
@@ -173,6 +184,10 @@ impl LedShard {
                 check_drainage(router.clone(), settings.clone(), routing.clone())
             });
         } else {
+            let (of_nexus, sender) = (router.clone(), context.nexus.clone());
+            tasks.restart_until("Nexus requests", &stop, move || {
+                send_due(shard, of_nexus.clone(), sender.clone(), nexus.clone())
+            });
             let (copier, mover) = (router.clone(), router.clone());
             tasks.restart_until("copies of routing", &stop, move || {
                 copy_routing(shard, copier.clone(), routing.clone())

@@ -79,7 +79,7 @@ impl MatchingRpc for PeerService {
         request: Request<peer::CompleteQueryRequest>,
     ) -> Result<Response<peer::CompleteQueryResponse>, Status> {
         let request = request.into_inner();
-        let found = self.matching.complete_query_here(request.id, request.answer.unwrap_or_default());
+        let found = self.matching.complete_query_here(Box::new(request));
         Ok(Response::new(peer::CompleteQueryResponse { found }))
     }
 

@@ -1,11 +1,13 @@
-//! Queries: tasks that exist in memory only. The worker's answer is sent to the node where the caller waits.
+//! Queries and Nexus tasks: tasks that exist in memory only. The worker's answer is sent to the node where the caller waits.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::everstep::nexus::v1::Reply as NexusReply;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
+use proto::temporal::api::nexus::v1::Request as NexusRequest;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
 use statemachine::QueueKey;
 use tokio::sync::oneshot;
@@ -53,7 +55,7 @@ pub enum QueryError {
 }
 
 enum QueryOutcome {
-    Answered(Box<QueryAnswer>),
+    Answered(Box<peer::CompleteQueryRequest>),
     Unpolled,
     TimedOut,
 }
@@ -70,7 +72,7 @@ impl Matching {
                 .min(sticky_timeout.clamp(STICKY_WAIT_MIN, STICKY_WINDOW));
             task.sticky = true;
             match self.query_at(&sticky, &mut task, Instant::now() + sticky_wait, &mut pending).await {
-                QueryOutcome::Answered(answer) => return Ok(*answer),
+                QueryOutcome::Answered(answer) => return Ok(answer.answer.unwrap_or_default()),
                 // With a short deadline, a timeout does not mean that the worker is gone.
                 QueryOutcome::TimedOut if sticky_wait < STICKY_WAIT_MIN => {}
                 QueryOutcome::TimedOut | QueryOutcome::Unpolled => {
@@ -85,30 +87,61 @@ impl Matching {
         if let QueryOutcome::Answered(answer) =
             self.query_at(&normal, &mut task, normal_until.min(deadline), &mut pending).await
         {
-            return Ok(*answer);
+            return Ok(answer.answer.unwrap_or_default());
         }
         if !self.has_recent_poller(&normal, QUERY_WINDOW).await {
             return Err(QueryError::NoPoller);
         }
         match timeout_at(deadline, &mut pending.receiver).await {
-            Ok(Ok(answer)) => Ok(*answer),
+            Ok(Ok(answer)) => Ok(answer.answer.unwrap_or_default()),
             Ok(Err(_)) | Err(_) => Err(QueryError::Deadline),
         }
     }
 
+    /// Sends a Nexus task to a worker and waits for the reply.
+    pub async fn nexus_task(
+        &self,
+        queue: &QueueKey,
+        request: NexusRequest,
+        deadline: Instant,
+    ) -> Result<NexusReply, QueryError> {
+        let mut pending = self.register_query()?;
+        let asking_node = self.shared.topology.this_node();
+        let mut task = peer::QueryTask { asking_node, id: pending.id, nexus: Some(request), ..Default::default() };
+        match self.query_at(queue, &mut task, deadline, &mut pending).await {
+            QueryOutcome::Answered(answer) => Ok(answer.nexus.unwrap_or_default()),
+            QueryOutcome::Unpolled | QueryOutcome::TimedOut => Err(QueryError::Deadline),
+        }
+    }
+
+    /// Returns the time that is left until a task's deadline.
+    pub fn time_until(&self, deadline: i64) -> Duration {
+        Duration::from_nanos(deadline.saturating_sub(self.time()).try_into().unwrap_or_default())
+    }
+
     /// Sends a worker's answer to the node where the caller waits. Returns `false` if the caller is gone.
     pub async fn complete_query(&self, asking_node: u64, id: u64, answer: QueryAnswer) -> bool {
+        self.complete_at(asking_node, Box::new(peer::CompleteQueryRequest { id, answer: Some(answer), nexus: None }))
+            .await
+    }
+
+    /// Like [`Self::complete_query`], for a Nexus task.
+    pub async fn complete_nexus_task(&self, asking_node: u64, id: u64, reply: NexusReply) -> bool {
+        self.complete_at(asking_node, Box::new(peer::CompleteQueryRequest { id, answer: None, nexus: Some(reply) }))
+            .await
+    }
+
+    async fn complete_at(&self, asking_node: u64, answer: Box<peer::CompleteQueryRequest>) -> bool {
         if asking_node == self.shared.topology.this_node() {
-            return self.complete_query_here(id, answer);
+            return self.complete_query_here(answer);
         }
-        let request = peer::CompleteQueryRequest { id, answer: Some(answer) };
-        let reply = self.call(asking_node, Call::CompleteQuery(Box::new(request))).await;
+        let reply = self.call(asking_node, Call::CompleteQuery(answer)).await;
         matches!(reply, Some(Reply::CompleteQuery(response)) if response.found)
     }
 
-    pub(super) fn complete_query_here(&self, id: u64, answer: QueryAnswer) -> bool {
-        let sender = self.shared.queries.lock().waiting.remove(&id);
-        sender.is_some_and(|sender| sender.send(Box::new(answer)).is_ok())
+    pub(super) fn complete_query_here(&self, answer: Box<peer::CompleteQueryRequest>) -> bool {
+        let sender = self.shared.queries.lock().waiting.remove(&answer.id);
+        sender.is_some_and(|sender| sender.send(answer).is_ok())
     }
 
     /// Returns whether the queue was polled within the window, on this node or at its home. Returns `true` if unknown.
@@ -203,7 +236,7 @@ enum Placed {
 /// A query that waits for its answer. Dropping it cancels the query.
 struct PendingQuery {
     id: u64,
-    receiver: oneshot::Receiver<Box<QueryAnswer>>,
+    receiver: oneshot::Receiver<Box<peer::CompleteQueryRequest>>,
     matching: Matching,
 }
 
@@ -222,7 +255,7 @@ pub(super) struct Queries {
 #[derive(Default)]
 struct Waiting {
     next: u64,
-    waiting: HashMap<u64, oneshot::Sender<Box<QueryAnswer>>>,
+    waiting: HashMap<u64, oneshot::Sender<Box<peer::CompleteQueryRequest>>>,
 }
 
 impl Queries {

@@ -64,6 +64,7 @@ pub fn describe(
         pending_children: children.into_iter().map(pending_child).collect(),
         pending_workflow_task: run.task.as_ref().filter(|_| run.close_time == 0).map(pending_task),
         callbacks: callbacks(kv, key, &run)?,
+        pending_nexus_operations: super::nexus::pending(kv, key, &run)?,
         workflow_extended_info: Some(extended_info(&run)),
         ..Default::default()
     })

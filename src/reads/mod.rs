@@ -22,6 +22,7 @@ pub mod history;
 #[cfg(test)]
 mod index_test;
 pub mod namespaces;
+mod nexus;
 mod page;
 pub mod pending;
 mod plan;

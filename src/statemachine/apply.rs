@@ -13,7 +13,7 @@ use crate::workflow::history_limits::within_limits;
 use crate::{
     activity, batch, callback, deadline, deployment, namespace, outbox, schedule, standalone, system, tables, update,
 };
-use crate::{quarantine, resync, time_zones, visibility, workflow};
+use crate::{nexus, quarantine, resync, time_zones, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
@@ -174,6 +174,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Resync(_) => Some(Rule::Resync),
         Kind::TimeZones(_) => Some(Rule::TimeZonesAreData),
         Kind::Deployment(_) => Some(Rule::WorkerDeployments),
+        Kind::Nexus(_) => Some(Rule::Nexus),
         _ => None,
     }
 }
@@ -234,6 +235,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::Resync(_) => Ok(resync::begin(ctx)),
         Kind::TimeZones(op) => time_zones::decide(ctx, op),
         Kind::Deployment(op) => deployment::decide(ctx, op),
+        Kind::Nexus(op) => nexus::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

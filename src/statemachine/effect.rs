@@ -105,6 +105,8 @@ pub enum Effect {
     },
     /// A completion callback is ready to be delivered.
     CallbackReady,
+    /// A request of a Nexus operation is ready to be sent.
+    NexusReady,
     /// A batch operation has targets to process.
     BatchReady,
     /// An entry was refused because no replica could apply it. Used only for logging and metrics, like `Quarantined`.

@@ -41,6 +41,7 @@ pub mod kv;
 mod legacy;
 pub mod limits;
 pub mod namespace;
+pub mod nexus;
 pub mod op_metadata;
 pub mod outbox;
 mod paging;

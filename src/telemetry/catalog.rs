@@ -196,6 +196,16 @@ pub const ALL: &[Metric] = &[
         "outcome",
         &["delivered", "retried", "failed"],
     ),
+    totals(
+        "everstep_nexus_requests_total",
+        "Requests that start or cancel a Nexus operation, by outcome.",
+        "outcome",
+        &["answered", "retried", "failed"],
+    ),
+    total(
+        "everstep_nexus_breakers_opened_total",
+        "Circuit breakers that opened because a Nexus endpoint kept failing.",
+    ),
     total("everstep_effects_recoveries", "Shards whose in-memory state was rebuilt after a change of leader."),
     // The process.
     counter("restarts", "Starts of this process: always 1."),

@@ -12,7 +12,7 @@ use statemachine::text::truncate;
 
 use super::format::bytes;
 use super::frame::is_hidden;
-use crate::effects::json;
+use crate::proto_json;
 
 /// Marks a payload in a JSON tree: the payload's protobuf JSON is wrapped in an object with this single key.
 const PAYLOAD: &str = "\u{0}payload";
@@ -21,7 +21,7 @@ const LINE_BYTES_MAX: usize = 200;
 
 /// Converts a message for [`lines`] and [`one_line`]. A type missing in the descriptor pool becomes `null`.
 pub fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
-    readable(json::to_json(message))
+    readable(proto_json::to_json(message))
 }
 
 fn encoding(payload: &Payload) -> &[u8] {
@@ -62,7 +62,7 @@ pub(super) fn show(payload: &Payload, bytes_max: usize) -> Markup {
         @match json_text(payload) {
             Some(text) if text.len() <= bytes_max => span data-json { (text) },
             Some(text) => { (truncate(&text, bytes_max)) "… " (description(payload)) },
-            None if payload.data.len() <= bytes_max => span data-payload=(json::to_json(payload).to_string()) { (description(payload)) },
+            None if payload.data.len() <= bytes_max => span data-payload=(proto_json::to_json(payload).to_string()) { (description(payload)) },
             None => (description(payload)),
         }
     }

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::decode::json_text;
 use super::frame::visible;
 use crate::config::duration;
-use crate::effects::json;
+use crate::proto_json;
 
 /// Fields of a submitted form.
 pub struct Fields(Vec<(String, String)>);
@@ -80,7 +80,7 @@ impl Fields {
     pub fn payloads(&self, name: &str) -> Result<Option<Payloads>, Status> {
         match (self.get(name), self.get(&format!("{name}_encoded"))) {
             ("", "") => Ok(None),
-            ("", encoded) => json::from_json(encoded).map(Some).map_err(|error| {
+            ("", encoded) => proto_json::from_json(encoded).map(Some).map_err(|error| {
                 Status::invalid_argument(format!("The codec server's answer cannot be read: {error}"))
             }),
             (text, _) => payloads(text),

@@ -3,7 +3,7 @@
 //!
 //! | abuse | test |
 //! |---|---|
-//! | token of another namespace, kind or cluster; a changed token | `api::token::tests`, `a_task_token_is_refused_in_another_namespace` |
+//! | token of another namespace, kind or cluster; a changed token | `token::tests`, `a_task_token_is_refused_in_another_namespace` |
 //! | another namespace inside a multi-operation | `a_multi_operation_cannot_reach_another_namespace` |
 //! | commands to a namespace without a role there | `permissions::commands_need_a_role_in_the_namespace_that_they_name` |
 //! | streaming RPCs without an identity | `streams_need_an_identity` |

@@ -3,6 +3,7 @@
 //! ```text
 //! connections ─► browsers ─► routes ─┬─► transcode ─► the gRPC services, with all their layers
 //!                                    │      bindings: which RPC; parameters, json: its message; response: the answer
+//!                                    ├─► nexus ─► a worker, or the workflow whose operation is completed
 //!                                    └─► the OpenAPI documents
 //! ```
 //!
@@ -13,6 +14,7 @@ pub mod bindings;
 pub mod browsers;
 mod connections;
 pub mod json;
+mod nexus;
 mod parameters;
 mod response;
 mod transcode;
@@ -84,6 +86,7 @@ fn routes() -> Router<Gateway> {
     Router::new()
         .route("/swagger.json", document("application/json", proto::OPENAPI_V2))
         .route("/openapi.yaml", document("application/yaml", proto::OPENAPI_V3))
+        .merge(nexus::routes())
         .fallback(transcode::call)
 }
 

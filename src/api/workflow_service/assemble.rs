@@ -17,11 +17,11 @@ use statemachine::{op, state};
 
 use crate::api::errors::ApiError;
 use crate::api::frontend::Frontend;
-use crate::api::token::{QueryRef, TokenKind};
 use crate::cluster::Queries;
 use crate::raft::ReadView;
 use crate::reads::{self, history::Token};
 use crate::storage::blocking;
+use crate::token::{QueryRef, TokenKind};
 
 /// The events of a run younger than this are assumed to be still in memory, so reading them does not block on the disk.
 const WRITTEN_LATELY: i64 = 60 * SECOND;

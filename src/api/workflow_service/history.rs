@@ -16,11 +16,11 @@ use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
-use crate::api::token::{bad_page_token, TokenKind};
 use crate::api::validate;
 use crate::cluster::Target;
 use crate::reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
 use crate::storage::blocking;
+use crate::token::{bad_page_token, TokenKind};
 
 /// A history long poll returns an empty page this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);

@@ -12,6 +12,7 @@ mod history;
 pub mod inspect;
 mod multi_operation;
 mod namespace;
+mod nexus_task;
 mod pause;
 mod poll;
 mod query;
@@ -80,6 +81,10 @@ serve! { workflow_service_server::WorkflowService {
         -> RespondWorkflowTaskFailedResponse = respond_workflow_task::failed;
     poll_activity_task_queue(PollActivityTaskQueueRequest)
         -> PollActivityTaskQueueResponse = poll::activity_task_queue;
+    poll_nexus_task_queue(PollNexusTaskQueueRequest) -> PollNexusTaskQueueResponse = nexus_task::poll;
+    respond_nexus_task_completed(RespondNexusTaskCompletedRequest)
+        -> RespondNexusTaskCompletedResponse = nexus_task::completed;
+    respond_nexus_task_failed(RespondNexusTaskFailedRequest) -> RespondNexusTaskFailedResponse = nexus_task::failed;
     record_activity_task_heartbeat(RecordActivityTaskHeartbeatRequest)
         -> RecordActivityTaskHeartbeatResponse = respond_activity::heartbeat;
     record_activity_task_heartbeat_by_id(RecordActivityTaskHeartbeatByIdRequest)

@@ -14,10 +14,10 @@ use statemachine::{state, Reject, Rule};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{name_of, namespace_error, Done, Frontend, CALL_TIMEOUT};
-use crate::api::token::{bad_page_token, ListPage, TokenKind};
 use crate::api::validate;
 use crate::cluster::Target;
 use crate::reads;
+use crate::token::{bad_page_token, ListPage, TokenKind};
 
 const LIST_PAGE_DEFAULT: i32 = 100;
 const LIST_PAGE_MAX: i32 = 1000;

@@ -112,8 +112,8 @@ pub async fn activity_task_queue(
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
 
-/// Response to a poll, for workflow tasks and for activities.
-trait Answer: Default {
+/// Response to a poll, for each type of task.
+pub(super) trait Answer: Default {
     const TASK_TYPE: TaskType;
     const LONG_POLL: LongPoll;
 
@@ -185,7 +185,7 @@ impl Answer for PollActivityTaskQueueResponse {
 }
 
 /// Waits until a task has been started for this poll or its time is over.
-async fn wait<T: Answer>(
+pub(super) async fn wait<T: Answer>(
     frontend: &Frontend,
     namespace: &Namespace,
     mut request: PollRequest,
@@ -269,20 +269,20 @@ async fn empty<T: Default>(frontend: &Frontend, begun: Instant) -> T {
 }
 
 /// Returns the key of the polled queue. A sticky queue has a name of its own.
-fn key(namespace: &Namespace, task_type: TaskType, queue: Option<&TaskQueue>) -> QueueKey {
+pub(super) fn key(namespace: &Namespace, task_type: TaskType, queue: Option<&TaskQueue>) -> QueueKey {
     let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
     debug_assert!(queue.is_some_and(|queue| queue.kind != TaskQueueKind::Unspecified as i32));
     QueueKey { namespace_id: namespace.id.clone(), task_type, name }
 }
 
 /// Deadlines of a poll: for getting a task, and for starting it.
-struct Times {
-    poll: Instant,
+pub(super) struct Times {
+    pub poll: Instant,
     start: Instant,
 }
 
 impl Times {
-    fn of<T>(call: &Call<T>, timeout: Duration) -> Result<Self, Reject> {
+    pub fn of<T>(call: &Call<T>, timeout: Duration) -> Result<Self, Reject> {
         // A starting node may have kept the request waiting already. That time counts towards the poll's timeout.
         let waited = call.received.elapsed();
         let timeout = timeout.mul_f64(rand::random_range(IDLE_TIMEOUT_SHARE)).saturating_sub(waited);

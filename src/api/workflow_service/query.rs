@@ -25,11 +25,11 @@ use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{name_of, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
-use crate::api::token::{bad_task_token, QueryRef, TokenKind};
 use crate::api::validate;
 use crate::cluster::Buffered;
 use crate::matching::{QueryAnswer, QueryError, QueryRequest};
 use crate::reads;
+use crate::token::{bad_task_token, QueryRef, TokenKind};
 
 /// Once a workflow task has reached this attempt, queries fail with "Workflow Task in failed state".
 const FAILING_ATTEMPTS: i32 = 3;

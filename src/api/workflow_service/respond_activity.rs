@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::token::TokenKind;
 use crate::api::validate;
+use crate::token::TokenKind;
 
 // ---- by token ----
 

@@ -18,14 +18,14 @@ use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, Namespace
 use statemachine::{budget, state, QueueKey, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
-use super::{assemble, deployment};
+use super::{assemble, deployment, nexus_task};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
-use crate::api::token::TokenKind;
 use crate::api::validate;
 use crate::cluster::{NamespaceError, QueryResults};
 use crate::config::Limits;
+use crate::token::TokenKind;
 
 /// gRPC paths of the RPCs that are equivalent to cross-namespace commands. A command needs the same role as its RPC.
 const START_WORKFLOW: &str = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution";
@@ -46,6 +46,7 @@ pub async fn completed(
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
     let other_namespaces = other_namespaces(frontend, &call, &namespace).await?;
+    let nexus_endpoints = nexus_task::endpoints_of(frontend, &call.message.commands, deadline).await?;
     let worker = version::of_worker(frontend.router.directory.format(), call.message.deployment_options.as_ref());
     decline_eager_activities(frontend, &namespace, worker.as_ref(), &mut call.message.commands);
     #[expect(deprecated, reason = "older workers send checksums")]
@@ -56,6 +57,7 @@ pub async fn completed(
         task: Some(task.clone()),
         request: Some(call.message),
         other_namespaces,
+        nexus_endpoints,
     };
     let done = frontend.propose_with_query_results(&task, OpKind::CompleteWorkflowTask(op), results, deadline).await;
     let done = match done {

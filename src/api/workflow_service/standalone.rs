@@ -28,13 +28,13 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
 use crate::api::search_attributes;
-use crate::api::token::TokenKind;
 use crate::api::validate::{self, ID_BYTES_MAX};
 use crate::cluster::Target;
 use crate::config::Limits;
 use crate::raft::ReadView;
 use crate::reads;
 use crate::reads::visibility::{count as count_list, list as read_list, PageRequest};
+use crate::token::TokenKind;
 
 /// A long poll returns an empty response this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);

@@ -25,6 +25,7 @@ pub async fn system_info(
         eager_workflow_start: frontend.config.features.eager_workflow_start,
         sdk_metadata: true,
         count_group_by_execution_status: true,
+        nexus: frontend.router.directory.format().has(statemachine::Rule::Nexus),
         ..Default::default()
     };
     Ok(GetSystemInfoResponse { server_version: SERVER_VERSION.into(), capabilities: Some(capabilities) })

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::token::{bad_page_token, ListPage, TokenKind};
 use crate::reads::visibility::{self, Page, PageRequest};
 use crate::reads::Decided;
+use crate::token::{bad_page_token, ListPage, TokenKind};
 
 pub async fn list(
     frontend: &Frontend,

@@ -12,9 +12,9 @@ use statemachine::Reject;
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::Frontend;
-use crate::api::token::{bad_page_token, ListPage, TokenKind};
 use crate::api::validate;
 use crate::reads::query::WorkerQuery;
+use crate::token::{bad_page_token, ListPage, TokenKind};
 
 const LIST_PAGE_MAX: usize = 1000;
 /// A worker whose task queue has this prefix is a system worker (Temporal: workers/registry_impl.go, isSystemWorker).
@@ -38,14 +38,22 @@ pub async fn record_heartbeat(
     call: Call<RecordWorkerHeartbeatRequest>,
 ) -> Result<RecordWorkerHeartbeatResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    if frontend.config.features.worker_heartbeats {
-        let heartbeats = call.message.worker_heartbeat;
+    record(frontend, &namespace.id, call.message.worker_heartbeat)?;
+    Ok(RecordWorkerHeartbeatResponse {})
+}
+
+pub(super) fn record(
+    frontend: &Frontend,
+    namespace_id: &str,
+    heartbeats: Vec<WorkerHeartbeat>,
+) -> Result<(), ApiError> {
+    if frontend.config.features.worker_heartbeats && !heartbeats.is_empty() {
         for heartbeat in &heartbeats {
             validate::length("WorkerInstanceKey", &heartbeat.worker_instance_key)?;
         }
-        frontend.matching.record_workers(&namespace.id, heartbeats);
+        frontend.matching.record_workers(namespace_id, heartbeats);
     }
-    Ok(RecordWorkerHeartbeatResponse {})
+    Ok(())
 }
 
 pub async fn describe(

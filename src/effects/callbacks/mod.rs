@@ -1,208 +1,165 @@
-//! Delivers the completion callbacks of closed runs. Sends an HTTP request for each and proposes the outcome. Pending
-//! callbacks are rows of the shard, so a new leader continues. A request whose outcome was not committed is sent again:
-//! delivery is at least once.
-//!
-//! ```text
-//!   CallbackReady ─► table, a few per destination ─► Caller: permit ─► POST ─► propose SettleCallback
-//! ```
+//! Delivers completion callbacks: by an HTTP request, or by an op if the caller is in this cluster. As in Nexus, errors
+//! that a retry cannot fix are final.
 
-pub mod caller;
 pub mod completion;
-mod failure;
 
-use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{FuturesUnordered, StreamExt};
-use statemachine::op::{op, Op, SettleCallback};
-use statemachine::tables::CallbackKey;
+use bytes::Bytes;
+use http_body_util::Full;
+use proto::everstep::nexus::v1::Complete;
+use proto::temporal::api::failure::v1::Failure;
+use statemachine::nexus::operation::is_retryable;
+use statemachine::op::{op, SettleCallback};
+use statemachine::tables::{CallbackKey, Table};
+use statemachine::text::truncate;
 use statemachine::Fault;
-use tokio::sync::Notify;
-use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
-pub use caller::CallbackCaller;
-use caller::{Outcome, Permit, PermitResult};
-use completion::Completion;
+use self::completion::Completion;
+use super::nexus::complete;
+use super::outbound::{self, Permit, Permits, Sender};
+use crate::cluster::Router;
+use crate::config::Config;
+use crate::http_client::HttpClient;
+use crate::nexus::failure::{call_error, handler_error_type};
+use crate::nexus::{client, headers};
 
-use crate::cluster::{Router, Target};
+/// Maximum number of bytes read from a response body.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of an error message that is stored.
+const MESSAGE_BYTES_MAX: usize = 2000;
+/// URL scheme of callbacks to this cluster.
+const OWN_SCHEME: &str = "temporal://";
 
-/// Number of rows read at a time.
-const PAGE_ROWS: usize = 1024;
-/// Interval between scans of the callback table, in case a new callback's Effect was lost.
-const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for proposing a callback's outcome.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay after a failed read or an outcome that was not committed.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum number of requests per shard without a committed outcome.
-const UNDER_WAY_MAX: usize = 1024;
-
-/// Delivers the shard's pending callbacks. Runs while this node leads the shard.
-pub(super) async fn call_back(shard: u32, router: Arc<Router>, caller: Arc<CallbackCaller>, ready: Arc<Notify>) {
-    let mut sender = CallbackSender {
-        shard,
-        router,
-        caller,
-        after: None,
-        known: HashSet::new(),
-        under_way: FuturesUnordered::new(),
-    };
-    let mut scans = interval(SCAN_INTERVAL);
-    scans.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        let caller = sender.caller.clone();
-        let released = caller.released();
-        tokio::pin!(released);
-        // Subscribe before acquiring permits, so that a permit released in between still wakes this loop.
-        released.as_mut().enable();
-        if let Err(fault) = sender.start_requests() {
-            tracing::error!(shard, %fault, "cannot read the callbacks");
-        }
-        tokio::select! {
-            () = ready.notified() => {}
-            () = &mut released => {}
-            _ = scans.tick() => {}
-            Some(key) = sender.under_way.next() => {
-                sender.known.remove(&key);
-            }
-        }
-    }
-}
-
-/// Delivery state of one shard's callbacks.
-struct CallbackSender {
-    shard: u32,
+/// The callback client of a node, shared by all shards.
+pub struct CallbackSender {
     router: Arc<Router>,
-    caller: Arc<CallbackCaller>,
-    /// The last destination served before the node ran out of permits. The next scan begins after it, so that
-    /// destinations take turns.
-    after: Option<String>,
-    known: HashSet<CallbackKey>,
-    under_way: FuturesUnordered<BoxFuture<'static, CallbackKey>>,
+    config: Arc<Config>,
+    client: HttpClient<Full<Bytes>>,
+    permits: Arc<Permits>,
 }
 
 impl CallbackSender {
-    /// Starts as many requests as there are permits.
-    fn start_requests(&mut self) -> Result<(), Fault> {
-        // With a full disk the outcome could not be stored, and the request would be sent again.
-        if self.router.disk_is_full() {
-            return Ok(());
+    pub fn new(router: Arc<Router>, config: Arc<Config>) -> Arc<Self> {
+        let permits = Permits::new(config.callbacks.concurrent, config.callbacks.concurrent_per_destination);
+        Arc::new(Self { router, config, client: HttpClient::for_users(), permits })
+    }
+
+    async fn post(&self, completion: &Completion) -> Result<(), Failure> {
+        let request = completion.request().map_err(|why| call_error(&why, false))?;
+        let time_limit = self.config.callbacks.request_timeout;
+        let (head, body) =
+            outbound::http::exchange(&self.client, request, ANSWER_BYTES_MAX, time_limit).await?.into_parts();
+        match head.status.is_success() {
+            true => Ok(()),
+            false => Err(client::error_of(head.status, &head.headers, &body.unwrap_or_default())),
         }
-        let from = self.after.take();
-        let wrapped = from.is_some();
-        if self.start_requests_after(from)? && wrapped {
-            self.start_requests_after(None)?;
-        }
+    }
+
+    /// Completes an operation of this cluster. The shards' times are kept in the order of cause and effect, so that a
+    /// point-in-time restore never has the delivered callback without the completed operation.
+    async fn complete(&self, shard: u32, key: &CallbackKey, completion: &Completion) -> Result<(), Failure> {
+        let header = |name: &str| completion.header.get(name).map_or("", String::as_str);
+        let token = complete::open_token(&self.router, header(headers::CALLBACK_TOKEN))?;
+        let op = Complete {
+            operation: token.operation,
+            outcome: Some(completion.outcome.clone()),
+            operation_token: header(headers::TOKEN).to_owned(),
+            links: vec![completion.link.clone()],
+            sender: format!("{}/{}", completion.run_id, key.number),
+        };
+        let deadline = Instant::now() + self.config.callbacks.request_timeout;
+        let time = complete::propose(&self.router, op, completion.close_time, deadline).await?;
+        self.router.directory.catch_up_with(shard, time).await;
         Ok(())
     }
+}
 
-    /// Starts requests for destinations after `after`. Returns `false` if the node has no permit left.
-    fn start_requests_after(&mut self, mut after: Option<String>) -> Result<bool, Fault> {
-        let mut served = after.clone();
-        loop {
-            let Some(rows) = self.router.directory.local(self.shard) else { return Ok(true) };
-            let page = CallbackKey::page(&rows, after.as_deref(), self.caller.per_destination(), PAGE_ROWS)?;
-            for key in page.ready {
-                if self.known.contains(&key) {
-                    continue;
-                }
-                if self.under_way.len() >= UNDER_WAY_MAX {
-                    self.after = served;
-                    return Ok(false);
-                }
-                match self.caller.acquire(&key.destination) {
-                    PermitResult::Permit(permit) => {
-                        served = Some(key.destination.clone());
-                        self.start(key, permit);
-                    }
-                    PermitResult::DestinationBusy => {}
-                    PermitResult::NodeBusy => {
-                        self.after = served;
-                        return Ok(false);
-                    }
-                }
-            }
-            after = page.next;
-            if after.is_none() {
-                return Ok(true);
-            }
-        }
+impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
+    fn permits(&self) -> &Arc<Permits> {
+        &self.permits
     }
 
-    fn start(&mut self, key: CallbackKey, permit: Permit) {
-        self.known.insert(key.clone());
-        let (shard, router) = (self.shard, self.router.clone());
-        self.under_way.push(
-            async move {
-                if !deliver(shard, &router, &key, permit).await {
-                    sleep(RETRY_DELAY).await;
-                }
-                key
-            }
-            .boxed(),
-        );
+    /// Different spellings of a host count as one destination.
+    fn counted_as(destination: &str) -> String {
+        client::without_user(destination).0.to_lowercase()
+    }
+
+    async fn send(&self, shard: u32, key: &CallbackKey, permit: Permit) -> Result<bool, Fault> {
+        let read = self.router.directory.local(shard).map(|rows| Completion::read(&rows, key));
+        let Some(completion) = read.transpose()?.flatten() else { return Ok(false) };
+        let delivered = match completion.url.starts_with(OWN_SCHEME) {
+            true => self.complete(shard, key, &completion).await,
+            false => self.post(&completion).await,
+        };
+        drop(permit);
+        let error = delivered.err();
+        let retryable = error.as_ref().is_some_and(is_retryable);
+        let label = error.as_ref().map_or("delivered", |_| if retryable { "retried" } else { "failed" });
+        metrics::counter!("everstep_callback_requests", "outcome" => label).increment(1);
+        let settle = SettleCallback {
+            namespace_id: completion.namespace_id,
+            workflow_id: completion.workflow_id,
+            run_id: completion.run_id,
+            number: key.number,
+            attempt: completion.attempt,
+            delivered: error.is_none(),
+            message: error.as_ref().map(message_of).unwrap_or_default(),
+            retryable,
+        };
+        Ok(outbound::commit(shard, &self.router, op::Kind::SettleCallback(settle)).await)
     }
 }
 
-/// Delivers one callback. Returns `true` if it needs no further attention: its outcome is committed, or its row is
-/// gone.
-async fn deliver(shard: u32, router: &Arc<Router>, key: &CallbackKey, permit: Permit) -> bool {
-    let read = match router.directory.local(shard) {
-        Some(rows) => Completion::read(&rows, key),
-        None => return false,
+/// Returns the text that a callback stores about a failed attempt.
+pub fn message_of(error: &Failure) -> String {
+    let text = match (handler_error_type(error), error.message.as_str()) {
+        (Some(kind), "") => format!("handler error ({kind})"),
+        (Some(kind), message) => format!("handler error ({kind}): {message}"),
+        (None, message) => message.to_owned(),
     };
-    let completion = match read {
-        Ok(Some(completion)) => completion,
-        Ok(None) => return true,
-        Err(fault) => {
-            tracing::error!(shard, %fault, "cannot read a callback");
-            return false;
-        }
-    };
-    let outcome = permit.call(&completion).await;
-    drop(permit);
-    settle(shard, router, settlement(completion, key.number, outcome)).await
+    truncate(&text, MESSAGE_BYTES_MAX).to_owned()
 }
 
-/// Proposes a callback's outcome until it is committed or this node loses the shard's leadership. Retrying only the
-/// proposal keeps a temporary loss of quorum from repeating the HTTP request.
-async fn settle(shard: u32, router: &Arc<Router>, settle: SettleCallback) -> bool {
-    let (namespace_id, workflow_id) = (settle.namespace_id.as_str(), settle.workflow_id.as_str());
-    let target = Target::Workflow { namespace_id, workflow_id };
-    loop {
-        let op = Op { kind: Some(op::Kind::SettleCallback(settle.clone())) };
-        match router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {
-            Ok(_) => return true,
-            Err(error) => tracing::debug!(shard, %error, "the outcome of a callback was not committed; retrying"),
-        }
-        sleep(RETRY_DELAY).await;
-        if !router.directory.leads(shard) {
-            return false;
-        }
+#[cfg(test)]
+mod tests {
+    use http::{HeaderName, HeaderValue, StatusCode};
+
+    use super::*;
+
+    fn answered(status: u16, headers: &[(&'static str, &'static str)], body: &str) -> (String, bool) {
+        let status = StatusCode::from_u16(status).expect("a status");
+        let header = |(name, value): &(_, _)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+        let error = client::error_of(status, &headers.iter().map(header).collect(), body.as_bytes());
+        (message_of(&error), is_retryable(&error))
     }
-}
 
-fn settlement(completion: Completion, number: u64, outcome: Outcome) -> SettleCallback {
-    let (delivered, message, retryable) = match outcome {
-        Outcome::Delivered => (true, String::new(), false),
-        Outcome::Failed { message, retryable } => (false, message, retryable),
-    };
-    let label = match (delivered, retryable) {
-        (true, _) => "delivered",
-        (false, true) => "retried",
-        (false, false) => "failed",
-    };
-    metrics::counter!("everstep_callback_requests", "outcome" => label).increment(1);
-    SettleCallback {
-        namespace_id: completion.namespace_id,
-        workflow_id: completion.workflow_id,
-        run_id: completion.run_id,
-        number,
-        attempt: completion.attempt,
-        delivered,
-        message,
-        retryable,
+    #[test]
+    fn error_responses_are_classified_as_in_nexus() {
+        let failed = |message: &str, retryable| (message.to_owned(), retryable);
+        assert_eq!(answered(503, &[], "busy"), failed("handler error (UNAVAILABLE)", true));
+        assert_eq!(answered(429, &[], ""), failed("handler error (RESOURCE_EXHAUSTED)", true));
+        assert_eq!(answered(404, &[], ""), failed("handler error (NOT_FOUND)", false));
+        assert_eq!(answered(418, &[], ""), failed("unexpected response status: \"418 I'm a teapot\"", true));
+        let json = ("content-type", "application/json; charset=utf-8");
+        let body = "{\"message\":\"gone\"}";
+        assert_eq!(answered(404, &[json], body), failed("handler error (NOT_FOUND): gone", false));
+        let retry = ("nexus-request-retryable", "true");
+        assert_eq!(answered(400, &[retry], ""), failed("handler error (BAD_REQUEST)", true));
+        let body = "{\"message\":\"no\",\"metadata\":{\"type\":\"nexus.HandlerError\"},\
+                    \"details\":{\"type\":\"INTERNAL\",\"retryableOverride\":false}}";
+        assert_eq!(answered(500, &[json], body), failed("handler error (INTERNAL): no", false));
+    }
+
+    #[test]
+    fn destinations_ignore_case_and_credentials() {
+        assert_eq!(CallbackSender::counted_as("HTTP://me:secret@Example.com:80"), "http://example.com:80");
+        assert_ne!(CallbackSender::counted_as("http://a"), CallbackSender::counted_as("https://a"));
+    }
+
+    #[test]
+    fn stored_error_messages_are_truncated() {
+        assert_eq!(message_of(&call_error(&"ä".repeat(5000), true)).len(), MESSAGE_BYTES_MAX);
     }
 }

@@ -147,7 +147,7 @@ fn failure(op: &SettleCallback) -> Failure {
 }
 
 /// Returns the backoff after `attempts` failed attempts.
-fn backoff(attempts: i32) -> i64 {
+pub(crate) fn backoff(attempts: i32) -> i64 {
     let doublings = (attempts - 1).clamp(0, 30);
     BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX)
 }

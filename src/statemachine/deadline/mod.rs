@@ -10,7 +10,7 @@ use crate::quarantine::{self, About, Subject, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
 use crate::time_zones::replan;
-use crate::{activity, batch, callback, namespace, paging, resync, schedule, standalone, timer, workflow};
+use crate::{activity, batch, callback, namespace, nexus, paging, resync, schedule, standalone, timer, workflow};
 use crate::{Context, Fault, Kv};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
@@ -47,7 +47,7 @@ fn owner(key: &DeadlineKey) -> Option<SubjectKind> {
     use DeadlineKind::*;
     match key.kind {
         FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer | RunTimeout
-        | Retention | CallbackRetry | Cleanup | ResetDraft | ResyncRun => Some(SubjectKind::Workflow),
+        | Retention | CallbackRetry | Cleanup | ResetDraft | ResyncRun | NexusOperation => Some(SubjectKind::Workflow),
         Schedule | ResyncSchedule => Some(SubjectKind::Schedule),
         Batch => Some(SubjectKind::Batch),
         Standalone => Some(SubjectKind::Activity),
@@ -67,6 +67,7 @@ fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()>
         DeadlineKind::RunTimeout => workflow::timeouts::run(ctx, key),
         DeadlineKind::Retention => workflow::retention::expire(ctx, key),
         DeadlineKind::CallbackRetry => callback::retry(ctx, key),
+        DeadlineKind::NexusOperation => nexus::progress::fire(ctx, key),
         DeadlineKind::Schedule => schedule::fire(ctx, key),
         DeadlineKind::Batch => batch::fire(ctx, key),
         DeadlineKind::Standalone => standalone::fire(ctx, key),

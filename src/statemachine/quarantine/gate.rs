@@ -4,6 +4,7 @@
 //! quarantined, the guard refuses client requests and parks the leader's work: it moves the row that causes the work to
 //! the `Parked` table, so that the leader does not propose the same op for ever.
 
+use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
 use proto::temporal::api::common::v1::Priority;
 
@@ -175,6 +176,9 @@ fn park_work(ctx: &mut Context<'_, '_>, row: &Quarantine, kind: &Kind) -> Decide
     let keys = match kind {
         Kind::StartTask(StartTask { task: Some(task), .. }) | Kind::UnqueueTask(UnqueueTask { task: Some(task) }) => {
             ready_keys(ctx.txn, task)
+        }
+        Kind::Nexus(nexus::Op { kind: Some(nexus::op::Kind::Settle(op)) }) => {
+            crate::nexus::progress::ready_key_of(ctx.txn, op).map(Vec::from_iter)
         }
         Kind::SettleCallback(op) => callback::ready_key_of(ctx.txn, op).map(Vec::from_iter),
         Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(op)) }) => {

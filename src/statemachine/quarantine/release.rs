@@ -55,7 +55,7 @@ pub(super) fn drop_moot_deadlines(ctx: &mut Context<'_, '_>, row: &Quarantine) -
         let key = DeadlineKey::decode(parked.get(prefix.len()..).unwrap_or_default())?;
         let is_moot = match key.kind {
             FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer => true,
-            RunTimeout | ResyncRun | ResyncSchedule => true,
+            RunTimeout | ResyncRun | ResyncSchedule | NexusOperation => true,
             Schedule => tables::schedule(ctx.txn, key.run)?.is_none_or(|schedule| schedule.wake_time != key.due),
             Standalone => key.entity != standalone::REMOVAL,
             Retention | CallbackRetry | Batch | Cleanup | ResetDraft | Dropped | DeadlineKind::Release | Resync => {
@@ -188,6 +188,7 @@ pub(super) fn announce_work(ctx: &mut Context<'_, '_>, key: &[u8], value: Option
     let is_in = |table: Table| key.get(2) == Some(&(table as u8));
     match value {
         _ if is_in(Table::BatchReady) => ctx.txn.effect(Effect::BatchReady),
+        Some(_) if is_in(Table::NexusReady) => ctx.txn.effect(Effect::NexusReady),
         Some(_) if is_in(Table::CallbackReady) => ctx.txn.effect(Effect::CallbackReady),
         Some(value) => task_queue::announce(ctx, ReadyKey::decode(key)?, &tables::decode("ready row", value)?),
         None => {}

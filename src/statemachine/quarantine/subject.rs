@@ -1,6 +1,7 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
 use prost::Message;
+use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::{
     batch::v1 as batch, deployment::v1 as deployment, schedule::v1 as schedule, standalone::v1 as standalone,
 };
@@ -135,6 +136,7 @@ pub(super) fn of_op(kind: &Kind) -> (Option<Subject>, Role) {
             Role::Work
         }
         Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(_)) }) => Role::Work,
+        Kind::Nexus(nexus::Op { kind: Some(nexus::op::Kind::Settle(_)) }) => Role::Work,
         Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_) => Role::Sweep,
         _ => Role::Call,
     };
@@ -208,6 +210,9 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::Batch(op) => of_batch(op.kind.as_ref()?),
         Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
         Kind::Deployment(op) => of_deployment(op),
+        Kind::Nexus(op) => {
+            crate::nexus::operation_of(op).map(|of| subject(SubjectKind::Workflow, &of.namespace_id, &of.workflow_id))
+        }
         // These ops determine their subjects while they are applied.
         Kind::Deliver(_)
         | Kind::Tick(_)

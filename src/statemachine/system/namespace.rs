@@ -211,6 +211,7 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer
     if row.id == SYSTEM_ID {
         return Err(Reject::failed_precondition("unable to delete system namespace").into());
     }
+    crate::nexus::endpoint::check_not_a_target(ctx, &row.id)?;
     let info = row.info.get_or_insert_default();
     tables::delete_namespace_name(ctx.txn, &info.name);
     let mut length = 5;

@@ -106,6 +106,10 @@ tables! {
     Routing = 92, Owned, None;
     QueueVersions = 93, Owned, None;
     Pinned = 94, Owned, None;
+    Endpoint = 95, Owned, None;
+    NexusOperation = 96, OfRun, Some(Shape::NEXUS_OPERATION);
+    NexusCompletion = 97, OfRun, None;
+    NexusReady = 98, Queue, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

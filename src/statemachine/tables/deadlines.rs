@@ -52,6 +52,8 @@ pub enum DeadlineKind {
     /// A scan for open runs and schedules continues. Entity 0: that of a resync. Entity 1: that after a change of the
     /// rules of time zones.
     Resync = 19,
+    /// A Nexus operation times out, or its backoff ends. Entity: scheduled event id.
+    NexusOperation = 20,
 }
 
 impl DeadlineKind {
@@ -77,6 +79,7 @@ impl DeadlineKind {
             ResyncRun,
             ResyncSchedule,
             Resync,
+            NexusOperation,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == number)
     }

@@ -15,7 +15,7 @@ pub(super) fn sent(words: &Words<'_>) -> Vec<Callback> {
     urls.map(|url| Callback { variant: Some(to(url)), ..Default::default() }).collect()
 }
 
-fn run(script: &Script, words: &Words<'_>, workflow_id: &str) -> Option<Run> {
+pub(super) fn run(script: &Script, words: &Words<'_>, workflow_id: &str) -> Option<Run> {
     let harness = &script.harness;
     match words.get("run", "") {
         "" => harness.run(workflow_id),

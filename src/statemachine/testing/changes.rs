@@ -23,6 +23,7 @@ pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
     let exclude = words.get("exclude", "").split(',').filter_map(|name| match name {
         "signals" => Some(ResetReapplyExcludeType::Signal as i32),
         "updates" => Some(ResetReapplyExcludeType::Update as i32),
+        "nexus" => Some(ResetReapplyExcludeType::Nexus as i32),
         _ => None,
     });
     let older = match words.get("older", "") {

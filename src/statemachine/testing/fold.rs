@@ -22,6 +22,8 @@ pub struct Folded {
     externals: Vec<i64>,
     updates: Vec<Update>,
     callbacks: Vec<Callback>,
+    /// Request id, token and cancel event of each pending Nexus operation.
+    operations: Vec<(String, String, Option<i64>)>,
 }
 
 /// Returns an error if any run of the store differs from the fold of its history.
@@ -139,6 +141,11 @@ fn project(kv: &MemoryKv, key: tables::RunKey, row: Row) -> Folded {
             .into_iter()
             .filter(|update| matches!(update.stage(), Stage::Accepted | Stage::Completed))
             .map(|update| Update { number: 0, ..update })
+            .collect(),
+        operations: tables::nexus_operations(kv, key)
+            .expect("no fault")
+            .into_iter()
+            .map(|row| (row.request_id, row.operation_token, row.cancellation.map(|asked| asked.requested_event_id)))
             .collect(),
         callbacks: tables::callbacks(kv, key)
             .expect("no fault")

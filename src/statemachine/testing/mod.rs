@@ -15,6 +15,7 @@ pub mod fold;
 pub mod harness;
 pub mod leader_state;
 mod namespaces;
+pub mod nexus;
 pub mod postings;
 pub mod print;
 mod properties;

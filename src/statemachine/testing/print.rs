@@ -38,6 +38,14 @@ fn detail(attributes: &Attributes) -> String {
         A::WorkflowExecutionTerminatedEventAttributes(a) => format!("{:?}", a.reason),
         A::WorkflowExecutionFailedEventAttributes(a) => format!("{:?}", a.retry_state()),
         A::WorkflowExecutionTimedOutEventAttributes(a) => format!("{:?}", a.retry_state()),
+        A::NexusOperationStartedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationCompletedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationFailedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationCanceledEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationTimedOutEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationCancelRequestedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationCancelRequestCompletedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
+        A::NexusOperationCancelRequestFailedEventAttributes(a) => format!("scheduled={}", a.scheduled_event_id),
         A::TimerStartedEventAttributes(a) => a.timer_id.clone(),
         A::TimerFiredEventAttributes(a) => format!("{} started={}", a.timer_id, a.started_event_id),
         A::TimerCanceledEventAttributes(a) => format!("{} started={}", a.timer_id, a.started_event_id),
@@ -200,6 +208,7 @@ pub fn effects(effects: &[Effect], now: i64) -> String {
                 Some(format!("{kind} task ready on {} attempt={}{sticky}", queue.name, task.attempt))
             }
             Effect::DeadlineSet { due } => Some(format!("deadline +{}s", (due - now) as f64 / 1e9)),
+            Effect::NexusReady => Some("nexus request ready".to_owned()),
             Effect::CallbackReady => Some("callback ready".to_owned()),
             Effect::BatchReady => Some("batch ready".to_owned()),
             Effect::Quarantined(row) => Some(format!("{} quarantined", row.subject.clone().unwrap_or_default().id)),

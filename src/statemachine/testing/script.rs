@@ -32,8 +32,8 @@ use proto::temporal::api::workflowservice::v1::*;
 use super::harness::Mode;
 use super::Harness;
 use super::{
-    batches, callbacks, changes, deployments, failures, fold, namespaces, postings, print, properties, schedules,
-    standalone, updates,
+    batches, callbacks, changes, deployments, failures, fold, namespaces, nexus, postings, print, properties,
+    schedules, standalone, updates,
 };
 use crate::deployment::version::queue_name;
 use crate::limits::Limits;
@@ -141,6 +141,7 @@ impl Script {
             "pause" => changes::pause(self, &words),
             "unpause" => changes::unpause(self, &words),
             "options" => changes::options(self, &words),
+            "nexus" => nexus::step(self, &words),
             "callbacks" => callbacks::show(self, &words),
             "settle" => callbacks::settle(self, &words),
             "define" => properties::define(self, &words),
@@ -350,6 +351,7 @@ impl Script {
             ..Default::default()
         };
         let answer = self.propose(Kind::CompleteWorkflowTask(op::CompleteWorkflowTask {
+            nexus_endpoints: nexus::endpoints(),
             bad_binary: words.has("bad-binary"),
             other_namespaces: Vec::new(),
             namespace: Some(self.harness.namespace.clone()),
@@ -513,6 +515,8 @@ fn command(key: &str, value: &str) -> Option<Command> {
                 start_to_fire_timeout: Some(duration(seconds(rest))),
             }),
         ),
+        "nexus" => nexus::schedule(id, rest),
+        "cancel-nexus" => nexus::cancel(id.parse().expect("an event id")),
         "cancel-timer" => (
             CommandType::CancelTimer,
             Attributes::CancelTimerCommandAttributes(CancelTimerCommandAttributes { timer_id: id.into() }),

@@ -11,17 +11,19 @@ use super::Run;
 use crate::reject::Decided;
 use crate::state::{self, cleanup::Step, Cleanup};
 use crate::tables::{self, DeadlineKey, DeadlineKind, KeyWriter, Table};
-use crate::{activity, child, paging, timer, Context, Fault};
+use crate::{activity, child, nexus, paging, timer, Context, Fault};
 
 /// Applies the parent close policies to the children of a closed run.
 pub fn end_children(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     end(ctx, run, Table::Child, run.row.pending_children)
 }
 
-/// Removes the deadlines and ready rows of a closed run's activities and timers. Their own rows stay for Describe.
-pub fn end_activities_and_timers(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
+/// Removes the deadlines and ready rows of a closed run's activities, timers and Nexus operations. Their own rows stay
+/// for Describe.
+pub fn disarm_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     end(ctx, run, Table::Activity, run.row.pending_activities)?;
-    end(ctx, run, Table::Timer, run.row.pending_timers)
+    end(ctx, run, Table::Timer, run.row.pending_timers)?;
+    end(ctx, run, Table::NexusOperation, run.row.pending_nexus_operations)
 }
 
 fn end(ctx: &mut Context<'_, '_>, run: &Run, table: Table, pending: i32) -> Decided<()> {
@@ -110,6 +112,9 @@ fn handle(ctx: &mut Context<'_, '_>, run: &Run, step: &Step, key: Vec<u8>, value
         activity::close(ctx, run, tables::decode("activity row", value)?);
     } else if is_in(Table::Timer) {
         timer::disarm(ctx, run, &tables::decode("timer row", value)?);
+    } else if is_in(Table::NexusOperation) {
+        let row = tables::decode("Nexus operation row", value)?;
+        nexus::operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
     } else {
         return Err(Fault::corrupt("cleanup row", "unknown step").into());
     }

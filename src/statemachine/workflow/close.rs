@@ -93,7 +93,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
         run.row.run_deadline = 0;
     }
     task::disarm_first_task(ctx, run);
-    cleanup::end_activities_and_timers(ctx, run)?;
+    cleanup::disarm_all(ctx, run)?;
     update::close_all(ctx, run)?;
     buffer::drop_all(ctx, run)?;
     run.row.sticky = None;

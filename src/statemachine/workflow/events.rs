@@ -12,7 +12,8 @@ enum Entry {
     Immediate,
     /// The event waits in the buffer until the task ends, because the worker must not find new events before its commands.
     Buffered,
-    /// The event is buffered, and goes after the other buffered events. It closes an activity or a child workflow.
+    /// The event is buffered, and goes after the other buffered events. It closes an activity, a child workflow or a
+    /// Nexus operation.
     BufferedLast,
     /// The event is buffered, and a worker that does not know its type may skip it.
     Informational,
@@ -70,19 +71,19 @@ fn properties(attributes: &Attributes) -> (EventType, Entry) {
         A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => (E::WorkflowExecutionUpdateAdmitted, Immediate),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(_) => (E::WorkflowExecutionUpdateAccepted, Immediate),
         A::WorkflowExecutionUpdateCompletedEventAttributes(_) => (E::WorkflowExecutionUpdateCompleted, Immediate),
+        A::NexusOperationScheduledEventAttributes(_) => (E::NexusOperationScheduled, Immediate),
+        A::NexusOperationStartedEventAttributes(_) => (E::NexusOperationStarted, Buffered),
+        A::NexusOperationCompletedEventAttributes(_) => (E::NexusOperationCompleted, BufferedLast),
+        A::NexusOperationFailedEventAttributes(_) => (E::NexusOperationFailed, BufferedLast),
+        A::NexusOperationCanceledEventAttributes(_) => (E::NexusOperationCanceled, BufferedLast),
+        A::NexusOperationTimedOutEventAttributes(_) => (E::NexusOperationTimedOut, BufferedLast),
+        A::NexusOperationCancelRequestedEventAttributes(_) => (E::NexusOperationCancelRequested, Immediate),
+        A::NexusOperationCancelRequestCompletedEventAttributes(_) => (E::NexusOperationCancelRequestCompleted, Informational),
+        A::NexusOperationCancelRequestFailedEventAttributes(_) => (E::NexusOperationCancelRequestFailed, Informational),
         // No op writes these events. An op that starts writing one must give it a line above.
         A::WorkflowExecutionUpdateRejectedEventAttributes(_)
         | A::WorkflowPropertiesModifiedExternallyEventAttributes(_)
         | A::ActivityPropertiesModifiedExternallyEventAttributes(_)
-        | A::NexusOperationScheduledEventAttributes(_)
-        | A::NexusOperationStartedEventAttributes(_)
-        | A::NexusOperationCompletedEventAttributes(_)
-        | A::NexusOperationFailedEventAttributes(_)
-        | A::NexusOperationCanceledEventAttributes(_)
-        | A::NexusOperationTimedOutEventAttributes(_)
-        | A::NexusOperationCancelRequestedEventAttributes(_)
-        | A::NexusOperationCancelRequestCompletedEventAttributes(_)
-        | A::NexusOperationCancelRequestFailedEventAttributes(_)
         | A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => (E::Unspecified, Immediate),
     }
 }

@@ -1,8 +1,7 @@
 //! Applies history events to the state of a run. Folding a run's history with [`apply`] gives its stored state again,
 //! except for state that has no event: attempt counters of failing tasks and the search attribute that reports them,
 //! paused activities and their search attribute, heartbeats, stamps, deadlines and ready rows, the sticky queue,
-//! transitions between worker versions, and
-//! buffered events, which are dropped when the run closes.
+//! transitions between worker versions, attempts of Nexus requests, and buffered events, which are dropped when the run closes.
 
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::{
@@ -17,7 +16,7 @@ use proto::temporal::api::history::v1::{
 use super::{options, pause_info, task, versions, Run};
 use crate::state::{Parent, PauseInfo, Timer, WorkflowTask};
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
-use crate::{activity, callback, child, deployment, external, tables, update, Fault, Format, Rule, Txn};
+use crate::{activity, callback, child, deployment, external, nexus, tables, update, Fault, Format, Rule, Txn};
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind, none of them long")]
 pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
@@ -131,7 +130,23 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
             update::evolve::completed(txn, run, event.event_id, a)?;
         }
-        _ => return Err(Fault::corrupt("event", format!("unexpected type {}", event.event_type))),
+        A::NexusOperationScheduledEventAttributes(_)
+        | A::NexusOperationStartedEventAttributes(_)
+        | A::NexusOperationCompletedEventAttributes(_)
+        | A::NexusOperationFailedEventAttributes(_)
+        | A::NexusOperationCanceledEventAttributes(_)
+        | A::NexusOperationTimedOutEventAttributes(_)
+        | A::NexusOperationCancelRequestedEventAttributes(_)
+        | A::NexusOperationCancelRequestCompletedEventAttributes(_)
+        | A::NexusOperationCancelRequestFailedEventAttributes(_) => {
+            nexus::evolve::apply(txn, run, event.event_id, time, attributes)?
+        }
+        A::WorkflowExecutionUpdateRejectedEventAttributes(_)
+        | A::WorkflowPropertiesModifiedExternallyEventAttributes(_)
+        | A::ActivityPropertiesModifiedExternallyEventAttributes(_)
+        | A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => {
+            return Err(Fault::corrupt("event", format!("unexpected type {}", event.event_type)));
+        }
     }
     Ok(())
 }

@@ -136,6 +136,7 @@ fn complete(
     let scope = Scope {
         namespace,
         other_namespaces: &op.other_namespaces,
+        nexus_endpoints: &op.nexus_endpoints,
         completed_event_id,
         identity: &request.identity,
         eager: eager_target(ctx, request),

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::error::ErrorPage;
 use super::workflow::event_row;
-use crate::effects::json;
+use crate::proto_json;
 use crate::web::input::Fields;
 use crate::web::link::Link;
 use crate::web::page::Page;
@@ -35,7 +35,7 @@ pub(in crate::web) async fn show(body: String) -> Result<Page, ErrorPage> {
     let file: Value = serde_json::from_str(fields.get("history")).map_err(|error| refused(error.to_string()))?;
     let events = file.get("events").or_else(|| file.pointer("/history/events")).unwrap_or(&file);
     let events = events.as_array().ok_or_else(|| refused("it has no `events`".into()))?;
-    let read = events.iter().take(EVENTS_MAX).map(|event| json::from_json::<HistoryEvent>(&event.to_string()));
+    let read = events.iter().take(EVENTS_MAX).map(|event| proto_json::from_json::<HistoryEvent>(&event.to_string()));
     let read: Vec<HistoryEvent> = read.collect::<Result<_, _>>().map_err(refused)?;
     let start = read.first().and_then(|event| event.event_time);
     let body = html! {

@@ -7,7 +7,7 @@
 use maud::{html, Markup, PreEscaped, Render};
 use proto::temporal::api::common::v1::Payloads;
 
-use crate::effects::json;
+use crate::proto_json;
 use crate::web::decode::json_text;
 use crate::web::frame::REQUEST_ID_FIELD;
 use crate::web::input::fingerprint;
@@ -133,7 +133,7 @@ pub(super) fn arguments_area(earlier: Option<&Payloads>) -> Markup {
     match payloads.iter().map(json_text).collect::<Option<Vec<_>>>() {
         Some(lines) => text_area("Input", "input", &lines.join("\n"), "JSON values, one for each argument"),
         None => html! {
-            div data-arguments=[earlier.map(|earlier| json::to_json(earlier).to_string())] {
+            div data-arguments=[earlier.map(|earlier| proto_json::to_json(earlier).to_string())] {
                 (text_area("Input", "input", "", "as before; the earlier arguments are not JSON"))
             }
         },

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use everstep::api::call::Call;
-use everstep::api::token::{BadToken, ListPage, TokenKind, Tokens};
 use everstep::api::versions::{check, Client};
 use everstep::auth::Access;
+use everstep::token::{BadToken, ListPage, TokenKind, Tokens};
 use statemachine::op::TaskRef;
 use statemachine::tables::id_text;
 

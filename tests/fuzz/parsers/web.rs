@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everstep::effects::json::from_json;
+use everstep::proto_json::from_json;
 use everstep::web::headers::{cookie, is_from_another_site, Guard};
 use everstep::web::input::Fields;
 use everstep::web::{decode, history_text, link, markdown};

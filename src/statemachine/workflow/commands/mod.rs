@@ -2,7 +2,8 @@
 
 mod closing;
 pub(crate) mod properties;
-mod unsupported;
+
+use std::collections::BTreeMap;
 
 use proto::temporal::api::command::v1::{command::Attributes, Command};
 use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Cause};
@@ -14,7 +15,7 @@ use crate::op::{self, NamespaceMetadata};
 use crate::reject::Stop;
 use crate::text::pascal_case;
 use crate::update::messages::Messages;
-use crate::{child, timer, Context, Fault, Reject};
+use crate::{child, nexus, timer, Context, Fault, Reject, Rule};
 
 pub(crate) const ID_LENGTH_MAX: usize = 1000;
 
@@ -72,6 +73,8 @@ pub struct Scope<'s> {
     pub namespace: &'s NamespaceMetadata,
     /// The other namespaces that the commands name. Names that do not exist are left out.
     pub other_namespaces: &'s [NamespaceMetadata],
+    /// The ids of the Nexus endpoints that the commands name. Names that do not exist are left out.
+    pub nexus_endpoints: &'s BTreeMap<String, String>,
     pub completed_event_id: i64,
     pub identity: &'s str,
     pub eager: Option<EagerTarget>,
@@ -196,8 +199,16 @@ pub fn execute(
             let id = properties::message_id(attributes!(ProtocolMessageCommandAttributes))?;
             results.messages.handle(ctx, run, id)?;
         }
-        CommandType::ScheduleNexusOperation => return Err(unsupported::command("ScheduleNexusOperation")),
-        CommandType::RequestCancelNexusOperation => return Err(unsupported::command("RequestCancelNexusOperation")),
+        CommandType::ScheduleNexusOperation | CommandType::RequestCancelNexusOperation if !ctx.has(Rule::Nexus) => {
+            let text = format!("{} is not implemented by this server", name_of(command.command_type));
+            return Err(Refused::task(Cause::FeatureDisabled, text));
+        }
+        CommandType::ScheduleNexusOperation => {
+            nexus::command::schedule(ctx, run, attributes!(ScheduleNexusOperationCommandAttributes), extras, scope)?;
+        }
+        CommandType::RequestCancelNexusOperation => {
+            nexus::command::cancel(ctx, run, attributes!(RequestCancelNexusOperationCommandAttributes), extras, id)?;
+        }
         CommandType::Unspecified => return Err(Reject::invalid_argument("unknown command type: Unspecified").into()),
     }
     Ok(())

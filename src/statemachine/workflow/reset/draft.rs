@@ -150,6 +150,9 @@ impl Draft {
             }
             if is_base {
                 reapply::results(ctx, &mut self.run, &event, finish)?;
+                if !self.excluded.nexus {
+                    crate::nexus::reset::reapply(ctx, &mut self.run, &event)?;
+                }
             }
             successor = reapply::repeat(ctx, &mut self.run, event, self.excluded)?;
         }

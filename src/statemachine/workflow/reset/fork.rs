@@ -120,6 +120,7 @@ pub fn fail_task(ctx: &mut Context<'_, '_>, run: &mut Run, base: &Run, reason: &
 pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     start::arm_run_timeout(ctx, run);
     timer::arm_all(ctx, run)?;
+    crate::nexus::reset::arm_all(ctx, run)?;
     activity::make_all_ready(ctx, run)
 }
 

@@ -20,19 +20,21 @@ use crate::Context;
 pub struct Excluded {
     signals: bool,
     updates: bool,
+    pub nexus: bool,
 }
 
 impl Excluded {
     /// Combines the request's `reset_reapply_exclude_types` with the older `reset_reapply_type`.
     pub fn of(request: &ResetWorkflowExecutionRequest) -> Self {
         let mut excluded = match request.reset_reapply_type() {
-            ResetReapplyType::Signal => Self { signals: false, updates: true },
-            ResetReapplyType::None => Self { signals: true, updates: true },
+            ResetReapplyType::Signal => Self { updates: true, ..Self::default() },
+            ResetReapplyType::None => Self { signals: true, updates: true, nexus: false },
             ResetReapplyType::Unspecified | ResetReapplyType::AllEligible => Self::default(),
         };
         for kind in request.reset_reapply_exclude_types() {
             excluded.signals |= kind == ResetReapplyExcludeType::Signal;
             excluded.updates |= kind == ResetReapplyExcludeType::Update;
+            excluded.nexus |= kind == ResetReapplyExcludeType::Nexus;
         }
         excluded
     }

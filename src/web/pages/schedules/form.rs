@@ -14,7 +14,7 @@ use statemachine::time::timestamp;
 use tonic::{Code, Status};
 
 use super::{cron, schedule_link, times};
-use crate::effects::json;
+use crate::proto_json;
 use crate::web::api::Api;
 use crate::web::format;
 use crate::web::input::{self, Fields};
@@ -105,7 +105,7 @@ fn form(namespace: &str, id: &str, schedule: &Schedule, token: &[u8]) -> Markup 
             summary { "All options, as JSON" }
             form #json.fields method="post" action=(to) {
                 (head) (hidden("as_json", "true"))
-                (text_area("Schedule", "json", &format!("{:#}", json::to_json(schedule)), ""))
+                (text_area("Schedule", "json", &format!("{:#}", proto_json::to_json(schedule)), ""))
                 (buttons)
             }
         }
@@ -122,8 +122,9 @@ fn workflow_of(schedule: &Schedule) -> NewWorkflowExecutionInfo {
 /// Applies the fields that the user has edited to a schedule.
 fn changed(mut schedule: Schedule, fields: &Fields) -> Result<Schedule, Status> {
     if fields.is_set("as_json") {
-        let read =
-            |text: &str| json::from_json(text).map_err(|error| Status::invalid_argument(format!("JSON: {error}")));
+        let read = |text: &str| {
+            proto_json::from_json(text).map_err(|error| Status::invalid_argument(format!("JSON: {error}")))
+        };
         fields.update("json", &mut schedule, read)?;
         return Ok(schedule);
     }

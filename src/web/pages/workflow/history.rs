@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::history_filter::{self, KINDS};
 use super::state::link_to_state;
 use super::{reset, Run, View};
-use crate::effects::json;
+use crate::proto_json;
 use crate::web::link::Link;
 use crate::web::page::Page;
 use crate::web::pages::error::ErrorPage;
@@ -141,7 +141,7 @@ pub(in crate::web) async fn events(
 
 fn piece(run: &Run, events: &[HistoryEvent], start: Option<&Timestamp>, form: &str) -> Markup {
     if form == "json" {
-        let events = events.iter().map(|event| format!("{:#}", json::to_json(event)));
+        let events = events.iter().map(|event| format!("{:#}", proto_json::to_json(event)));
         return html! { pre tabindex="0" { (events.collect::<Vec<_>>().join(",\n")) } };
     }
     let is_shown =
@@ -194,6 +194,9 @@ pub(in crate::web) async fn export(Extension(api): User, Path(run): Path<Run>) -
         (CONTENT_TYPE, "application/json".to_owned()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"{name}_events.json\"")),
     ];
-    Ok((headers, serde_json::json!({ "events": events.iter().map(json::to_json).collect::<Vec<_>>() }).to_string())
+    Ok((
+        headers,
+        serde_json::json!({ "events": events.iter().map(proto_json::to_json).collect::<Vec<_>>() }).to_string(),
+    )
         .into_response())
 }

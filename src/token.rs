@@ -28,9 +28,11 @@ pub enum TokenKind {
     ListPage = 6,
     NamespacePage = 7,
     ActivityState = 8,
+    NexusTask = 12,
+    NexusCallback = 13,
 }
 
-/// Body of a query token: identifies the waiting query, and the node on which it waits for the worker's result.
+/// Body of the token of a query or a Nexus task: identifies it, and the node on which it waits for the worker's result.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QueryRef {
     #[prost(uint64, tag = "1")]

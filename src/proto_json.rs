@@ -1,9 +1,9 @@
-//! Converts messages of Temporal's API to protobuf JSON.
+//! Converts messages of Temporal's API to and from protobuf JSON.
 
 use std::sync::LazyLock;
 
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage};
 use serde_json::Value;
 
 static POOL: LazyLock<DescriptorPool> =
@@ -23,4 +23,11 @@ pub fn from_json<M: prost::Message + prost::Name + Default>(text: &str) -> Resul
     let message = DynamicMessage::deserialize(descriptor, &mut source).map_err(|error| error.to_string())?;
     source.end().map_err(|error| error.to_string())?;
     M::decode(message.encode_to_vec().as_slice()).map_err(|error| error.to_string())
+}
+
+/// Reads a message that another server has written, and skips the fields that only newer versions know.
+pub fn from_value<M: prost::Message + prost::Name + Default>(value: &Value) -> Option<M> {
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let message = DynamicMessage::deserialize_with_options(POOL.get_message_by_name(&M::full_name())?, value, &options);
+    M::decode(message.ok()?.encode_to_vec().as_slice()).ok()
 }

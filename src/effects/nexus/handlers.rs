@@ -1,0 +1,59 @@
+//! Finds an endpoint, and hands a request to one of its workers. Workflows and HTTP callers both come this way.
+
+use std::sync::Arc;
+
+use proto::everstep::nexus::v1::{Endpoint, Reply};
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::nexus::v1::{request, Request};
+use statemachine::deployment::route::{Routes, Stored};
+use statemachine::time::timestamp;
+use statemachine::{Fault, Kv, QueueKey, TaskType};
+use tokio::time::Instant;
+
+use crate::cluster::{self, Router, Target, SYSTEM_SHARD};
+use crate::matching::{Matching, QueryError};
+use crate::nexus::failure::handler_error;
+
+fn unavailable(error: impl ToString) -> Failure {
+    handler_error("UNAVAILABLE", &error.to_string())
+}
+
+/// Looks an endpoint up in this node's replica. Only the system shard's leader can tell that it does not exist.
+pub async fn find_endpoint(
+    router: &Arc<Router>,
+    find: impl Fn(&dyn Kv) -> Result<Option<Endpoint>, Fault>,
+    deadline: Instant,
+) -> Result<Option<Endpoint>, Failure> {
+    if let Some(Ok(Some(endpoint))) = router.directory.local(SYSTEM_SHARD).map(|rows| find(&rows)) {
+        return Ok(Some(endpoint));
+    }
+    find(&router.read(Target::System, deadline).await.map_err(unavailable)?).map_err(unavailable)
+}
+
+/// Waits until a worker of a Nexus task queue has replied to a request.
+pub async fn dispatch(
+    router: &Router,
+    matching: &Matching,
+    (namespace_id, queue): (&str, &str),
+    mut request: Request,
+    deadline: Instant,
+) -> Result<Reply, Failure> {
+    let version = {
+        let rows = router.directory.local(SYSTEM_SHARD).ok_or_else(|| unavailable("this node is starting"))?;
+        let routing = Stored(&rows).routing(namespace_id, TaskType::Nexus, queue).map_err(unavailable)?;
+        // During a ramp, all attempts of one request go to the same version.
+        let id = match &request.variant {
+            Some(request::Variant::StartOperation(start)) => start.request_id.as_str(),
+            Some(request::Variant::CancelOperation(cancel)) => cancel.operation_token.as_str(),
+            None => "",
+        };
+        routing.target(id, false).version
+    };
+    let queue = QueueKey { namespace_id: namespace_id.into(), task_type: TaskType::Nexus, name: queue.into() };
+    request.scheduled_time = Some(timestamp(cluster::now()));
+    request.capabilities = Some(request::Capabilities { temporal_failure_responses: true });
+    matching.nexus_task(&queue.for_version(version.as_ref()), request, deadline).await.map_err(|error| match error {
+        QueryError::Exhausted(error) => handler_error("RESOURCE_EXHAUSTED", &error.to_string()),
+        QueryError::NoPoller | QueryError::Deadline => handler_error("UPSTREAM_TIMEOUT", "upstream timeout"),
+    })
+}

@@ -1,0 +1,197 @@
+//! Sends the requests that start and cancel Nexus operations, and proposes the replies.
+//!
+//! ```text
+//!   request ─► the endpoint ─┬─► handlers: a worker, through matching ─┬─► propose Settle
+//!                            └─► an HTTP server ───────────────────────┘
+//!   the handler's callback ─► complete: propose Complete
+//! ```
+
+pub mod complete;
+pub mod handlers;
+mod request;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use prost::Message;
+use proto::everstep::nexus::v1::{op::Kind, outcome, reply, CallbackToken, DropRequest, Op, Reply, Settle};
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::nexus::v1::{endpoint_target::Variant as Target, request::Variant};
+use statemachine::nexus::endpoint;
+use statemachine::nexus::operation::{self, is_retryable, TOKEN_BYTES_MAX};
+use statemachine::tables::{self, NexusKey, Table};
+use statemachine::{failure, op, Fault, Kv};
+use tokio::time::Instant;
+
+use self::request::Due;
+use super::outbound::{self, Permit, Permits, Sender};
+use crate::cluster::{self, Router};
+use crate::config::Config;
+use crate::http_client::HttpClient;
+use crate::matching::Matching;
+use crate::nexus::failure::{call_error, handler_error, handler_error_type};
+use crate::nexus::{self, client, headers, links};
+
+/// The Nexus client of a node, shared by all shards.
+pub struct NexusSender {
+    router: Arc<Router>,
+    matching: Matching,
+    config: Arc<Config>,
+    client: HttpClient<Full<Bytes>>,
+    permits: Arc<Permits>,
+}
+
+impl NexusSender {
+    pub fn new(router: Arc<Router>, matching: Matching, config: Arc<Config>) -> Arc<Self> {
+        let permits = Permits::new(config.nexus.concurrent, config.nexus.concurrent_per_destination);
+        Arc::new(Self { router, matching, config, client: HttpClient::for_users(), permits })
+    }
+
+    /// Returns the handler's reply, or else why there is none.
+    async fn call(&self, due: &mut Due, time_limit: Duration) -> Result<Reply, Failure> {
+        let deadline = Instant::now() + time_limit;
+        // An endpoint that was deleted and created again has another id.
+        let find = |kv: &dyn Kv| match tables::endpoint(kv, &due.row.endpoint_id)? {
+            None => tables::endpoint_named(kv, &due.row.endpoint),
+            found => Ok(found),
+        };
+        let missing = || handler_error("NOT_FOUND", "endpoint not registered");
+        let found = handlers::find_endpoint(&self.router, find, deadline).await?.ok_or_else(missing)?;
+        if !endpoint::allows(&found, &due.of.namespace_id) {
+            let text = format!("namespace {:?} may not call the endpoint {:?}", due.namespace, due.row.endpoint);
+            return Err(handler_error("UNAUTHORIZED", &text));
+        }
+        let (target, mut request) = (endpoint::target(&found).ok_or_else(missing)?, std::mem::take(&mut due.request));
+        if let Some(Variant::StartOperation(start)) = &mut request.variant {
+            let token =
+                CallbackToken { operation: Some(due.of.clone()), external: matches!(target, Target::External(_)) };
+            start.callback_header.insert(headers::CALLBACK_TOKEN.into(), complete::seal_token(&self.router, &token)?);
+            start.callback = match target {
+                Target::Worker(_) => nexus::SYSTEM_CALLBACK.into(),
+                Target::External(external) => self.callback_url(&external.url, &due.namespace)?,
+            };
+        }
+        match target {
+            Target::Worker(worker) => {
+                request.endpoint = endpoint::name(&found).into();
+                let queue = (found.target_namespace_id.as_str(), worker.task_queue.as_str());
+                handlers::dispatch(&self.router, &self.matching, queue, request, deadline).await
+            }
+            Target::External(external) => {
+                request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(time_limit));
+                let request = client::request(&external.url, &request).map_err(|why| call_error(&why, false))?;
+                self.post(request, operation::is_started(&due.row), time_limit).await
+            }
+        }
+    }
+
+    /// A mistake in this node's settings is retried, here and in [`Self::post`], so that it fails no operation.
+    fn callback_url(&self, target: &str, namespace: &str) -> Result<String, Failure> {
+        let url = self.config.nexus_callback_url(target);
+        let url = url.ok_or_else(|| call_error("an endpoint with a URL needs the setting nexus.callback_url", true))?;
+        Ok(url.replace("{{.NamespaceName}}", &links::escaped(namespace)))
+    }
+
+    async fn post(
+        &self,
+        request: client::HttpRequest,
+        is_cancel: bool,
+        time_limit: Duration,
+    ) -> Result<Reply, Failure> {
+        let (scheme, host) = (request.uri().scheme_str(), request.uri().authority().map_or("", |host| host.as_str()));
+        let rule = self.config.callbacks.allowed_addresses.iter().find(|rule| rule.matches(host));
+        if !rule.is_some_and(|rule| rule.allow_insecure || scheme == Some("https")) {
+            let text = format!("callbacks.allowed_addresses does not allow {}://{host}", scheme.unwrap_or_default());
+            return Err(call_error(&text, true));
+        }
+        let bytes_max = self.config.limits.blob_bytes;
+        let (head, body) = outbound::http::exchange(&self.client, request, bytes_max, time_limit).await?.into_parts();
+        // The status of an error is enough, so that an oversized error page ends no operation.
+        let is_error = !head.status.is_success() && head.status != http::StatusCode::FAILED_DEPENDENCY;
+        let body = if is_error { body.unwrap_or_default() } else { body? };
+        Ok(client::reply(is_cancel, head.status, &head.headers, body))
+    }
+
+    /// Replaces a reply that the history cannot take with an error.
+    fn checked(&self, reply: Option<reply::Kind>, is_cancel: bool) -> reply::Kind {
+        use reply::Kind::{CancelAccepted, Error, OperationToken, Outcome};
+        let bytes_max = self.config.limits.blob_bytes;
+        match (reply, is_cancel) {
+            (Some(Outcome(outcome)), false) => match &outcome.kind {
+                Some(outcome::Kind::Succeeded(success))
+                    if success.result.as_ref().map_or(0, Message::encoded_len) > bytes_max =>
+                {
+                    Error(outbound::http::too_large())
+                }
+                _ => Outcome(outcome),
+            },
+            (Some(OperationToken(token)), false) if token.len() > TOKEN_BYTES_MAX => {
+                let limit = format!("({}/{TOKEN_BYTES_MAX})", token.len());
+                Error(call_error(&format!("invalid operation token: length exceeds allowed limit {limit}"), false))
+            }
+            // Only an excerpt of a retried error is kept, so the rest need not enter the log with every attempt.
+            (Some(Error(error)), _) if is_retryable(&error) => Error(failure::for_retry(&error)),
+            (Some(reply @ OperationToken(_)), false)
+            | (Some(reply @ CancelAccepted(_)), true)
+            | (Some(reply @ Error(_)), _) => reply,
+            _ => Error(handler_error("INTERNAL", "empty outcome")),
+        }
+    }
+}
+
+impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
+    fn permits(&self) -> &Arc<Permits> {
+        &self.permits
+    }
+
+    async fn send(&self, shard: u32, key: &NexusKey, permit: Permit) -> Result<bool, Fault> {
+        let now = cluster::now();
+        let (due, is_stored) = match self.router.directory.local(shard) {
+            Some(rows) => (Due::read(&rows, key, now)?, rows.get(&key.encode())?.is_some()),
+            None => return Ok(false),
+        };
+        let commit = |kind| outbound::commit(shard, &self.router, op::op::Kind::Nexus(Op { kind: Some(kind) }));
+        let Some(mut due) = due else {
+            drop(permit);
+            return Ok(!is_stored || commit(Kind::DropRequest(DropRequest { key: key.encode().into() })).await);
+        };
+        let (cancel, timeout) = (operation::is_started(&due.row), self.config.nexus.request_timeout);
+        let time_limit = due.time_left(now).map_or(timeout, |left| left.min(timeout));
+        if time_limit.is_zero() {
+            return Ok(false);
+        }
+        let called = self.call(&mut due, time_limit).await;
+        // A caller's own short timeout says nothing about the destination.
+        let is_judged = called.is_ok() || time_limit == timeout;
+        let is_up = called.as_ref().map_or_else(|error| !is_retryable(error), |reply| !is_overloaded(reply));
+        if Some(permit).filter(|_| is_judged).is_some_and(|permit| permit.report(is_up)) {
+            let (namespace, endpoint) = (&due.namespace, &due.row.endpoint);
+            tracing::warn!(namespace, endpoint, "a Nexus endpoint is failing, so its circuit breaker has opened");
+            metrics::counter!("everstep_nexus_breakers_opened_total").increment(1);
+        }
+        let Reply { kind, links } = called.unwrap_or_else(nexus::error);
+        let reply = self.checked(kind, cancel);
+        metrics::counter!("everstep_nexus_requests_total", "outcome" => label(&reply)).increment(1);
+        let (attempt, links) = (operation::attempts(&due.row), links::for_event(&links, &self.config.limits));
+        let settle = Settle { operation: Some(due.of), cancel, attempt, reply: Some(nexus::reply(reply)), links };
+        Ok(commit(Kind::Settle(settle)).await)
+    }
+}
+
+/// Returns whether a reply says that the handler cannot serve requests at the moment. Other errors, even retried ones,
+/// may be due to one operation's input, and must not hold up the other operations.
+fn is_overloaded(reply: &Reply) -> bool {
+    let Some(reply::Kind::Error(error)) = &reply.kind else { return false };
+    let kind = handler_error_type(error);
+    is_retryable(error) && matches!(kind, None | Some("UNAVAILABLE" | "RESOURCE_EXHAUSTED" | "UPSTREAM_TIMEOUT"))
+}
+
+fn label(reply: &reply::Kind) -> &'static str {
+    match reply {
+        reply::Kind::Error(error) if is_retryable(error) => "retried",
+        reply::Kind::Error(_) => "failed",
+        reply::Kind::Outcome(_) | reply::Kind::OperationToken(_) | reply::Kind::CancelAccepted(_) => "answered",
+    }
+}

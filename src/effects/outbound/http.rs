@@ -1,0 +1,44 @@
+//! Sends an HTTP request to an address that a user has given, within limits of time and size.
+
+use std::error::Error;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use proto::temporal::api::failure::v1::Failure;
+use tokio::time::timeout;
+
+use crate::http_client::HttpClient;
+use crate::nexus::client::HttpRequest;
+use crate::nexus::failure::call_error;
+
+/// Returns the response, whose body is an error if it has more than `bytes_max` bytes or is cut off.
+pub async fn exchange(
+    client: &HttpClient<Full<Bytes>>,
+    request: HttpRequest,
+    bytes_max: usize,
+    time_limit: Duration,
+) -> Result<Response<Result<Bytes, Failure>>, Failure> {
+    let exchange = async {
+        let (head, body) = client.send(request).await.map_err(|error| retryable(&error))?.into_parts();
+        let body = match Limited::new(body, bytes_max).collect().await {
+            Ok(body) => Ok(body.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
+            Err(error) => Err(retryable(error.as_ref())),
+        };
+        Ok(Response::from_parts(head, body))
+    };
+    let late = |_| Err(call_error(&format!("no answer within {time_limit:?}"), true));
+    timeout(time_limit, exchange).await.unwrap_or_else(late)
+}
+
+/// Temporal's error for a result that is too large for a history.
+pub fn too_large() -> Failure {
+    call_error("http: response body too large", false)
+}
+
+fn retryable(error: &dyn Error) -> Failure {
+    let chain = std::iter::successors(Some(error), |error| (*error).source());
+    call_error(&chain.map(ToString::to_string).collect::<Vec<_>>().join(": "), true)
+}

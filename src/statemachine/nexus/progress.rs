@@ -1,0 +1,245 @@
+//! Moves an operation on: by a handler's reply, by its callback, or by a deadline.
+
+use proto::everstep::nexus::v1::{outcome, reply, Complete, Operation, OperationRef, Settle};
+use proto::temporal::api::common::v1::Link;
+use proto::temporal::api::enums::v1::TimeoutType;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{Failure, NexusOperationFailureInfo, TimeoutFailureInfo};
+use proto::temporal::api::history::v1 as history;
+use proto::temporal::api::history::v1::history_event::Attributes;
+
+use super::operation::{self, is_started};
+use crate::reject::Decided;
+use crate::tables::{self, DeadlineKey, NexusKey, RunKey};
+use crate::workflow::run::{self, Extras};
+use crate::workflow::{close, task, Run};
+use crate::{callback, failure, Context, Fault, Kv, Reject};
+
+/// Returns an operation, if it is pending and its run is open.
+pub fn pending(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64) -> Result<Option<(Run, Operation)>, Fault> {
+    let run = tables::run(kv, key)?.map(|row| Run::new(key, row));
+    let Some(run) = run.filter(Run::is_open) else { return Ok(None) };
+    Ok(tables::nexus_operation(kv, key, scheduled_event_id)?.map(|row| (run, row)))
+}
+
+/// Returns the operation whose due request has this key.
+pub fn of_request(kv: &dyn Kv, key: &NexusKey) -> Result<Option<(Run, Operation)>, Fault> {
+    let found = pending(kv, key.run, key.number as i64)?;
+    Ok(found.filter(|(run, row)| operation::ready_key(run.key, &run.row.namespace_id, row).as_ref() == Some(key)))
+}
+
+fn named(kv: &dyn Kv, wanted: Option<&OperationRef>) -> Result<Option<(Run, Operation)>, Fault> {
+    let Some(wanted) = wanted else { return Ok(None) };
+    let Some(key) = RunKey::new(&wanted.namespace_id, &wanted.workflow_id, &wanted.run_id) else { return Ok(None) };
+    Ok(pending(kv, key, wanted.scheduled_event_id)?.filter(|(_, row)| row.request_id == wanted.request_id))
+}
+
+/// Returns the encoded key of the request that a Settle op answers, if that request is still due.
+pub fn ready_key_of(kv: &dyn Kv, op: &Settle) -> Result<Option<Vec<u8>>, Fault> {
+    let Some((run, row)) = named(kv, op.operation.as_ref())? else { return Ok(None) };
+    Ok(operation::ready_key(run.key, &run.row.namespace_id, &row).map(|key| key.encode()))
+}
+
+/// Records the reply to a request. The reply to any other than the due request is ignored.
+pub fn settle(ctx: &mut Context<'_, '_>, op: &Settle) -> Decided<()> {
+    let Some((mut run, mut row)) = named(ctx.txn, op.operation.as_ref())? else { return Ok(()) };
+    let is_due = row.ready_time != 0 && !row.backing_off;
+    if !is_due || is_started(&row) != op.cancel || operation::attempts(&row) != op.attempt {
+        return Ok(());
+    }
+    let unfit = || Reject::invalid_argument("the reply does not fit the Nexus request");
+    let reply = op.reply.as_ref().and_then(|reply| reply.kind.as_ref()).ok_or_else(unfit)?;
+    operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
+    let event = match (reply, op.cancel) {
+        (reply::Kind::Error(error), _) if operation::is_retryable(error) => {
+            operation::finish_attempt(&mut row, ctx.now, Some(failure::for_retry(error)));
+            row.ready_time = ctx.now.saturating_add(callback::backoff(operation::attempts(&row)));
+            row.backing_off = true;
+            store(ctx, &run, &row);
+            return Ok(());
+        }
+        (reply::Kind::Error(error), false) => ended(ctx, &row, &outcome::Kind::Failed(error.clone())),
+        (reply::Kind::Outcome(outcome), false) => ended(ctx, &row, outcome.kind.as_ref().ok_or_else(unfit)?),
+        (reply::Kind::OperationToken(token), false) => started(&row, token),
+        (reply::Kind::Error(error), true) => cancel_settled(&row, Some(bounded(ctx, error.clone()))),
+        (reply::Kind::CancelAccepted(_), true) => cancel_settled(&row, None),
+        (reply::Kind::CancelAccepted(_), false) | (reply::Kind::Outcome(_) | reply::Kind::OperationToken(_), true) => {
+            return Err(unfit().into());
+        }
+    };
+    record(ctx, &mut run, event, &op.links)?;
+    arm(ctx, &run, row.scheduled_event_id)?;
+    wake(ctx, run)
+}
+
+/// Records the outcome of an asynchronous operation. After a reset, the workflow's latest run takes it.
+pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<()> {
+    let (Some(wanted), Some(outcome)) = (&op.operation, op.outcome.as_ref().and_then(|outcome| outcome.kind.as_ref()))
+    else {
+        return Err(Reject::invalid_argument("a completion needs an operation and an outcome").into());
+    };
+    let sender = if op.sender.is_empty() { ctx.op_id.clone() } else { op.sender.clone().into_bytes() };
+    let (id, mut refusal) = (wanted.scheduled_event_id, Reject::workflow_completed());
+    for run_id in [wanted.run_id.as_str(), ""] {
+        let Some(mut run) = run::find(ctx.txn, &wanted.namespace_id, &wanted.workflow_id, run_id)? else { continue };
+        if tables::is_completed_by(ctx.txn, run.key, id, &sender)? {
+            return Ok(());
+        }
+        if !run.is_open() {
+            continue;
+        }
+        let Some(mut row) =
+            tables::nexus_operation(ctx.txn, run.key, id)?.filter(|row| row.request_id == wanted.request_id)
+        else {
+            refusal = Reject::not_found("operation not found");
+            continue;
+        };
+        operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
+        if !is_started(&row) {
+            record(ctx, &mut run, started(&row, &op.operation_token), &op.links)?;
+            row.operation_token.clone_from(&op.operation_token);
+        }
+        let event = ended(ctx, &row, outcome);
+        record(ctx, &mut run, event, &[])?;
+        tables::put_completed_by(ctx.txn, run.key, id, &sender);
+        return wake(ctx, run);
+    }
+    Err(refusal.into())
+}
+
+/// Times an operation out, or ends its backoff.
+pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
+    let Some((mut run, mut row)) = pending(ctx.txn, key.run, key.entity)? else { return Ok(()) };
+    operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
+    if let Some((_, kind)) = operation::timeout(&row).filter(|(due, _)| *due <= ctx.now) {
+        let event = timed_out(ctx, &row, kind);
+        record(ctx, &mut run, event, &[])?;
+        return wake(ctx, run);
+    }
+    row.backing_off &= row.ready_time > ctx.now;
+    store(ctx, &run, &row);
+    Ok(())
+}
+
+/// Deletes a due request whose operation has ended. The release from a quarantine can leave one behind.
+pub fn drop_request(ctx: &mut Context<'_, '_>, key: &[u8]) -> Decided<()> {
+    let key = NexusKey::decode(key).map_err(|_| Reject::invalid_argument("not the key of a Nexus request"))?;
+    if of_request(ctx.txn, &key)?.is_none() {
+        key.delete(ctx.txn);
+    }
+    Ok(())
+}
+
+/// Arms an operation after an event has changed its row, unless the event has ended it.
+pub(super) fn arm(ctx: &mut Context<'_, '_>, run: &Run, scheduled_event_id: i64) -> Decided<()> {
+    if let Some(row) = tables::nexus_operation(ctx.txn, run.key, scheduled_event_id)? {
+        operation::arm(ctx.txn, run.key, &run.row.namespace_id, &row);
+    }
+    Ok(())
+}
+
+fn store(ctx: &mut Context<'_, '_>, run: &Run, row: &Operation) {
+    tables::put_nexus_operation(ctx.txn, run.key, row);
+    operation::arm(ctx.txn, run.key, &run.row.namespace_id, row);
+}
+
+fn record(ctx: &mut Context<'_, '_>, run: &mut Run, event: Attributes, links: &[Link]) -> Decided<()> {
+    run.record(ctx, event, Extras { links: links.to_vec(), ..Default::default() }).map(drop)
+}
+
+/// Gives the workflow a task for the new events, and stores the run.
+fn wake(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
+    close::enforce_buffer_limits(ctx, &mut run)?;
+    task::schedule(ctx, &mut run, 0)?;
+    run.finish(ctx)
+}
+
+#[expect(deprecated, reason = "older SDKs read the token as the operation's id")]
+fn started(row: &Operation, token: &str) -> Attributes {
+    Attributes::NexusOperationStartedEventAttributes(history::NexusOperationStartedEventAttributes {
+        scheduled_event_id: row.scheduled_event_id,
+        request_id: row.request_id.clone(),
+        operation_id: token.into(),
+        operation_token: token.into(),
+    })
+}
+
+fn ended(ctx: &Context<'_, '_>, row: &Operation, outcome: &outcome::Kind) -> Attributes {
+    let (scheduled_event_id, request_id) = (row.scheduled_event_id, row.request_id.clone());
+    match outcome {
+        outcome::Kind::Succeeded(success) => {
+            let result = success.result.clone();
+            let completed = history::NexusOperationCompletedEventAttributes { scheduled_event_id, result, request_id };
+            Attributes::NexusOperationCompletedEventAttributes(completed)
+        }
+        outcome::Kind::Failed(cause) => {
+            let failure = Some(unsuccessful(ctx, row, cause.clone()));
+            let failed = history::NexusOperationFailedEventAttributes { scheduled_event_id, failure, request_id };
+            Attributes::NexusOperationFailedEventAttributes(failed)
+        }
+        outcome::Kind::Canceled(cause) => {
+            let failure = Some(unsuccessful(ctx, row, cause.clone()));
+            let canceled = history::NexusOperationCanceledEventAttributes { scheduled_event_id, failure, request_id };
+            Attributes::NexusOperationCanceledEventAttributes(canceled)
+        }
+    }
+}
+
+fn timed_out(ctx: &Context<'_, '_>, row: &Operation, kind: TimeoutType) -> Attributes {
+    let info = TimeoutFailureInfo { timeout_type: kind as i32, ..Default::default() };
+    let cause = Failure {
+        message: "operation timed out".into(),
+        failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
+        ..Default::default()
+    };
+    Attributes::NexusOperationTimedOutEventAttributes(history::NexusOperationTimedOutEventAttributes {
+        scheduled_event_id: row.scheduled_event_id,
+        failure: Some(unsuccessful(ctx, row, cause)),
+        request_id: row.request_id.clone(),
+    })
+}
+
+fn cancel_settled(row: &Operation, failure: Option<Failure>) -> Attributes {
+    let scheduled_event_id = row.scheduled_event_id;
+    let requested_event_id = row.cancellation.as_ref().map_or(0, |cancellation| cancellation.requested_event_id);
+    match failure {
+        None => Attributes::NexusOperationCancelRequestCompletedEventAttributes(
+            history::NexusOperationCancelRequestCompletedEventAttributes {
+                requested_event_id,
+                scheduled_event_id,
+                ..Default::default()
+            },
+        ),
+        failure => Attributes::NexusOperationCancelRequestFailedEventAttributes(
+            history::NexusOperationCancelRequestFailedEventAttributes {
+                requested_event_id,
+                scheduled_event_id,
+                failure,
+                ..Default::default()
+            },
+        ),
+    }
+}
+
+/// Wraps a cause in the failure that SDKs raise in the calling workflow.
+#[expect(deprecated, reason = "older SDKs read the token as the operation's id")]
+fn unsuccessful(ctx: &Context<'_, '_>, row: &Operation, cause: Failure) -> Failure {
+    let info = NexusOperationFailureInfo {
+        scheduled_event_id: row.scheduled_event_id,
+        endpoint: row.endpoint.clone(),
+        service: row.service.clone(),
+        operation: row.operation.clone(),
+        operation_id: row.operation_token.clone(),
+        operation_token: row.operation_token.clone(),
+    };
+    Failure {
+        message: "nexus operation completed unsuccessfully".into(),
+        cause: Some(Box::new(bounded(ctx, cause))),
+        failure_info: Some(FailureInfo::NexusOperationExecutionFailureInfo(info)),
+        ..Default::default()
+    }
+}
+
+fn bounded(ctx: &Context<'_, '_>, failure: Failure) -> Failure {
+    failure::for_event(&failure, ctx.limits.blob_bytes).unwrap_or(failure)
+}
