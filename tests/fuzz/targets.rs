@@ -2,7 +2,8 @@
 
 use crate::apply;
 use crate::parsers::{
-    auth, backup, callbacks, config, http_api, peers, proto, queries, requests, schedules, storage, tables, times, web,
+    auth, backup, callbacks, config, http_api, nexus, peers, proto, queries, requests, schedules, storage, tables,
+    times, web,
 };
 
 #[derive(Clone, Copy)]
@@ -51,6 +52,7 @@ targets! {
     time_zone: schedules::time_zone, 200;
     callback_url: callbacks::url, 2000;
     callback_answer: callbacks::answer, 500;
+    nexus_message: nexus::message, 2000;
     token: requests::token, 200;
     request_headers: requests::headers, 1000;
     http_request: http_api::request, 1000;

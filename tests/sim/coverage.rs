@@ -40,6 +40,10 @@ situations! {
     NamespaceRemoved,
     /// A callback is delivered after a failed attempt.
     CallbackRetried,
+    /// A Nexus request gets its reply after a failed attempt.
+    NexusRequestRetried,
+    /// The cancel request of a Nexus operation gets its reply.
+    NexusCancelSent,
     /// A schedule accepts a backfill.
     Backfill,
     /// A batch operation has processed all its targets.

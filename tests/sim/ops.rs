@@ -4,7 +4,7 @@
 //! fail until its step makes the core accept it, in every format that has it.
 
 use prost::Message;
-use proto::everstep::{batch, deployment, key, schedule, standalone};
+use proto::everstep::{batch, deployment, key, nexus, schedule, standalone};
 use statemachine::op::{op::Kind, Op};
 use statemachine::{Format, Rule};
 
@@ -166,6 +166,15 @@ ops! {
         SetDrainage = SetDrainage by CheckDrainage;
         CopyRouting = CopyRouting by CopyRouting;
         Reroute = Reroute by Reroute;
+    }
+    Nexus in nexus since Nexus {
+        CreateEndpoint = CreateEndpoint by ChangeEndpoint;
+        UpdateEndpoint = UpdateEndpoint by ChangeEndpoint;
+        DeleteEndpoint = DeleteEndpoint by ChangeEndpoint;
+        AllowCallers = AllowCallers by ChangeEndpoint;
+        SettleOperation = Settle by SettleOperation;
+        DropRequest = DropRequest by SettleOperation;
+        CompleteOperation = Complete by CompleteOperation;
     }
     Key in key since ApiKeys {
         CreateKey = Create by CreateKey;

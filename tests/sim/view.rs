@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use proto::everstep::batch::v1::{Job, Target};
+use proto::everstep::nexus::v1::Operation;
 use proto::everstep::quarantine::v1::{Quarantine, Totals};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::{Execution, Latest};
@@ -14,7 +15,9 @@ use statemachine::state::{
     Activity, BufferedEvent, Callback, Child, Cleanup, Current, External, Outbox, ReadyTask, ResetDraft, Run, Timer,
     Update, Visible,
 };
-use statemachine::tables::{self, CallbackKey, KeyReader, ReadyKey, RunKey, RunningBatch, Shelf, Table, VisibleKey};
+use statemachine::tables::{
+    self, CallbackKey, KeyReader, NexusKey, ReadyKey, RunKey, RunningBatch, Shelf, Table, VisibleKey,
+};
 use statemachine::{Fault, MemoryKv};
 
 use crate::{Checked, Violation};
@@ -37,6 +40,7 @@ pub struct RunRows<'k> {
     pub updates: Vec<Update>,
     pub buffered: Vec<BufferedEvent>,
     pub callbacks: Vec<Callback>,
+    pub operations: Vec<Operation>,
     pub signal_ids: usize,
     /// Work on these rows that later entries will do.
     pub cleanup: Option<Cleanup>,
@@ -106,6 +110,7 @@ pub struct ShardView<'k> {
     /// Numbers of the quarantines that have parked rows. Those rows are also listed as if they were in their places.
     pub parked: BTreeSet<u64>,
     pub ready_callbacks: Vec<CallbackKey>,
+    pub due_requests: Vec<NexusKey>,
     pub deadlines: Vec<Deadline>,
     pub ready: Vec<(ReadyKey, ReadyTask)>,
     /// The runs that the Pinned table lists.
@@ -208,6 +213,8 @@ impl<'k> ShardView<'k> {
             self.running_batches.extend(RunningBatch::first(&only(key), 1).map_err(fault)?);
         } else if table == Table::CallbackReady as u8 {
             self.ready_callbacks.extend(CallbackKey::page(&only(key), None, 1, 1).map_err(fault)?.ready);
+        } else if table == Table::NexusReady as u8 {
+            self.due_requests.push(NexusKey::decode(key).map_err(fault)?);
         } else if table == Table::Ready as u8 || table == Table::Lane as u8 {
             self.ready.push((ReadyKey::decode(key).map_err(fault)?, decode(value)?));
         } else if table == Table::Pinned as u8 {
@@ -290,6 +297,8 @@ impl<'k> ShardView<'k> {
             t if t == Table::Update as u8 => rows.updates.push(decode(value)?),
             t if t == Table::Buffered as u8 => rows.buffered.push(decode(value)?),
             t if t == Table::Callback as u8 => rows.callbacks.push(decode(value)?),
+            t if t == Table::NexusOperation as u8 => rows.operations.push(decode(value)?),
+            t if t == Table::NexusCompletion as u8 => {}
             t if t == Table::Cleanup as u8 => rows.cleanup = Some(decode(value)?),
             t if t == Table::SignalId as u8 => rows.signal_ids += 1,
             _ => {

@@ -187,6 +187,15 @@ pub fn workflow_task(world: &mut World, choices: &mut Choices<'_>) {
         if let (Some(request), Some(worker)) = (op.request.as_mut(), deployments::worker_of(&task)) {
             (request.deployment_options, request.versioning_behavior) = (Some(worker), choices.of(&[1, 2, 0]));
         }
+        op.nexus_endpoints = statemachine::testing::nexus::endpoints();
+        for command in op.request.iter_mut().flat_map(|request| &mut request.commands) {
+            if let Some(
+                proto::temporal::api::command::v1::command::Attributes::ScheduleNexusOperationCommandAttributes(sent),
+            ) = &mut command.attributes
+            {
+                sent.endpoint = "ep".into();
+            }
+        }
         op.other_namespaces = world.namespaces.iter().filter(|other| other.id != task.namespace_id).cloned().collect();
     }
     propose(world, choices, kind);

@@ -10,6 +10,7 @@ mod calls;
 mod deployments;
 mod known;
 mod leader;
+mod nexus;
 mod reads;
 mod shard;
 mod validation;
@@ -25,7 +26,7 @@ const STEPS_MAX: usize = 100;
 type Step = fn(&mut World, &mut Choices<'_>);
 
 /// The steps to choose from. Steps that advance workflows are listed several times, to be chosen more often.
-const STEPS: [Step; 35] = [
+const STEPS: [Step; 36] = [
     calls::start,
     calls::workflow_task,
     calls::activity_task,
@@ -61,6 +62,7 @@ const STEPS: [Step; 35] = [
     leader::deliver,
     deployments::change,
     deployments::roll_out,
+    nexus::reply,
 ];
 
 pub fn check(input: &[u8]) {

@@ -69,22 +69,21 @@ impl Shard {
 fn may_record_refusal(proposal: &Proposal, answer: &Answer, message: &str, kv: &MemoryKv) -> bool {
     let has_row = |table: Table| kv.rows.keys().any(|key| key[2] == table as u8);
     let is_over_limit = message.starts_with("Workflow history ") && message.ends_with(" exceeds limit.");
-    let is_recorded = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-        // A workflow task fails for invalid commands or for too many heartbeats. For invalid commands, the error
-        // message begins with the cause's name.
-        Some(Kind::CompleteWorkflowTask(_)) => is_task_failure(message),
-        // If the subject is quarantined, these leader ops park the row that triggered them.
-        Some(Kind::StartTask(_) | Kind::UnqueueTask(_) | Kind::SettleCallback(_) | Kind::Batch(_))
-            if message.contains(" is quarantined because ") =>
-        {
-            true
-        }
-        // A reset writes its draft, or discards it.
-        Some(Kind::ResetWorkflow(_)) => answer.repeat || has_row(Table::ResetDraft),
-        // The Started event may exceed the limit of the history, which terminates the run.
-        Some(Kind::StartTask(_)) => proposal.limits.is_some() && message == "workflow execution already completed",
-        _ => false,
-    };
+    let is_recorded =
+        match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+            // A workflow task fails for invalid commands or for too many heartbeats. For invalid commands, the error
+            // message begins with the cause's name.
+            Some(Kind::CompleteWorkflowTask(_)) => is_task_failure(message),
+            // If the subject is quarantined, these leader ops park the row that triggered them.
+            Some(
+                Kind::StartTask(_) | Kind::UnqueueTask(_) | Kind::SettleCallback(_) | Kind::Batch(_) | Kind::Nexus(_),
+            ) if message.contains(" is quarantined because ") => true,
+            // A reset writes its draft, or discards it.
+            Some(Kind::ResetWorkflow(_)) => answer.repeat || has_row(Table::ResetDraft),
+            // The Started event may exceed the limit of the history, which terminates the run.
+            Some(Kind::StartTask(_)) => proposal.limits.is_some() && message == "workflow execution already completed",
+            _ => false,
+        };
     let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
     is_over_limit
         || is_recorded

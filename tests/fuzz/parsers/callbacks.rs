@@ -2,8 +2,8 @@
 
 use everstep::api::validate;
 use everstep::config::AllowedAddress;
-use everstep::effects::callbacks::caller::{failure_of, request, Outcome};
-use everstep::effects::callbacks::completion::Completion;
+use everstep::effects::callbacks::message_of;
+use everstep::nexus::client::{error_of, post};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use statemachine::callback::destination;
 
@@ -19,16 +19,7 @@ pub fn url(input: &[u8]) {
     if !["http", "https"].contains(&checked.scheme.as_str()) || checked.host.is_empty() {
         return;
     }
-    let completion = Completion {
-        namespace_id: String::new(),
-        workflow_id: String::new(),
-        run_id: String::new(),
-        attempt: 0,
-        url: url.to_string(),
-        headers: Ok(HeaderMap::new()),
-        body: Default::default(),
-    };
-    if let Ok(request) = request(&completion) {
+    if let Ok(request) = post(&url, &Default::default(), Default::default()) {
         assert_eq!(request.uri().authority().map(|authority| authority.as_str()), Some(checked.host));
         assert_eq!(request.uri().scheme_str(), Some(checked.scheme.as_str()));
     }
@@ -60,8 +51,6 @@ pub fn answer(input: &[u8]) {
     for (name, value) in ["content-type", "nexus-request-retryable"].into_iter().zip(parts.by_ref()) {
         headers.extend(HeaderValue::from_bytes(value).map(|value| (http::HeaderName::from_static(name), value)));
     }
-    match failure_of(status, &headers, parts.next().unwrap_or_default()) {
-        Outcome::Failed { message, .. } => assert!((1..=2000).contains(&message.len())),
-        Outcome::Delivered => panic!("an error counts as delivered"),
-    }
+    let message = message_of(&error_of(status, &headers, parts.next().unwrap_or_default()));
+    assert!((1..=2000).contains(&message.len()));
 }

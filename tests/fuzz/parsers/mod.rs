@@ -5,6 +5,7 @@ pub mod backup;
 pub mod callbacks;
 pub mod config;
 pub mod http_api;
+pub mod nexus;
 pub mod peers;
 pub mod proto;
 pub mod queries;

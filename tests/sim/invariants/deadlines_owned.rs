@@ -16,7 +16,8 @@ use crate::{require, Checked};
 const NAME: &str = "deadlines_owned";
 
 /// Kinds of the deadlines of a run's activities and timers.
-const OF_PENDING: [DeadlineKind; 3] = [DeadlineKind::ActivityTimeout, DeadlineKind::ActivityRetry, DeadlineKind::Timer];
+const OF_PENDING: [DeadlineKind; 4] =
+    [DeadlineKind::NexusOperation, DeadlineKind::ActivityTimeout, DeadlineKind::ActivityRetry, DeadlineKind::Timer];
 
 /// Deadline kinds that no other row refers to. Such deadlines are due at once, or within a second.
 const UNOWNED: [DeadlineKind; 5] = [
@@ -92,6 +93,11 @@ fn of_pending(owned: &mut Owned, run: RunKey, rows: &RunRows<'_>) {
     }
     for timer in rows.timers.iter().filter(|_| rows.is_open()) {
         owned.add(timer.due, DeadlineKind::Timer, run, timer.started_event_id, timer.stamp);
+    }
+    for row in rows.operations.iter().filter(|_| rows.is_open()) {
+        let timeout = statemachine::nexus::operation::timeout(row).map(|(due, _)| due);
+        let due = timeout.into_iter().chain(row.backing_off.then_some(row.ready_time)).min().unwrap_or_default();
+        owned.add(due, DeadlineKind::NexusOperation, run, row.scheduled_event_id, 0);
     }
     for callback in rows.callbacks.iter().filter(|callback| callback.state() == CallbackState::BackingOff) {
         let (number, attempt) = (callback.number as i64, callback.attempt as u64);

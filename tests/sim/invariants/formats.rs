@@ -11,7 +11,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 22] = [
+const NEWER_TABLES: [(Table, Rule); 26] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -34,6 +34,10 @@ const NEWER_TABLES: [(Table, Rule); 22] = [
     (Table::Routing, Rule::WorkerDeployments),
     (Table::QueueVersions, Rule::WorkerDeployments),
     (Table::Pinned, Rule::WorkerDeployments),
+    (Table::Endpoint, Rule::Nexus),
+    (Table::NexusOperation, Rule::Nexus),
+    (Table::NexusCompletion, Rule::Nexus),
+    (Table::NexusReady, Rule::Nexus),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

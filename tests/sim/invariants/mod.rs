@@ -28,6 +28,7 @@ pub mod news_have_a_task;
 pub mod no_orphans;
 pub mod nothing_left;
 pub mod one_close_event;
+pub mod operations_end_once;
 pub mod outbox_ids;
 pub mod pending_counts;
 pub mod postings;
@@ -78,6 +79,7 @@ const OF_RUNS: &[fn(&Subject<'_>) -> Checked] = &[
     externals_end_once::check,
     news_have_a_task::check,
     one_close_event::check,
+    operations_end_once::check,
     pending_counts::check,
     timers_in_time::check,
     updates_once::check,
@@ -89,6 +91,7 @@ const OF_SHARDS: &[fn(&ShardView<'_>) -> Checked] = &[
     callbacks::check,
     current_runs::check,
     no_orphans::check,
+    operations_end_once::check_requests,
     outbox_ids::check,
     quarantines::check,
     ready_rows::check,

@@ -31,6 +31,13 @@ fn is_news(event: &HistoryEvent) -> bool {
             | T::SignalExternalWorkflowExecutionFailed
             | T::ExternalWorkflowExecutionCancelRequested
             | T::RequestCancelExternalWorkflowExecutionFailed
+            | T::NexusOperationStarted
+            | T::NexusOperationCompleted
+            | T::NexusOperationFailed
+            | T::NexusOperationCanceled
+            | T::NexusOperationTimedOut
+            | T::NexusOperationCancelRequestCompleted
+            | T::NexusOperationCancelRequestFailed
             | T::WorkflowTaskFailed
             | T::WorkflowTaskTimedOut)
     )

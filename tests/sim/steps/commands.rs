@@ -1,5 +1,6 @@
 //! Commands with which workers answer workflow tasks. Most of them fit the state of the run, some do not.
 
+use proto::everstep::nexus::v1::Operation;
 use proto::temporal::api::command::v1::{command::Attributes as A, *};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{
@@ -10,8 +11,9 @@ use statemachine::op::TaskRef;
 use statemachine::state::{Activity, Child, Timer};
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
+use statemachine::Rule;
 
-use super::updates;
+use super::{nexus, updates};
 use crate::invariants::signals_once;
 use crate::values::Draw;
 use crate::{sound, Checked};
@@ -47,6 +49,8 @@ struct Pending {
     activities: Vec<Activity>,
     timers: Vec<Timer>,
     children: Vec<Child>,
+    /// The Nexus operations that can still be canceled.
+    operations: Vec<Operation>,
 }
 
 /// Returns commands and messages for a task, based on the state of the run that its worker can know.
@@ -57,12 +61,20 @@ pub fn of_task(draw: &mut Draw<'_>, task: &TaskRef) -> Checked<(Vec<Command>, Ve
         activities: sound(tables::activities(kv, key))?,
         timers: sound(tables::timers(kv, key))?,
         children: sound(tables::children(kv, key))?,
+        operations: sound(tables::nexus_operations(kv, key))?
+            .into_iter()
+            .filter(|row| row.cancellation.is_none())
+            .collect(),
     };
     let (mut commands, messages) = updates::answers(draw, &sound(tables::updates(kv, key))?);
     let count = if draw.is_odd() { 12 } else { draw.random.below(4) };
     let mut types: Vec<Type> = draw.several(count, |draw| draw.random.one_of(USUAL));
     if pending.activities.iter().any(can_be_asked) && draw.percent(40) {
         types.push(Type::RequestCancelActivityTask);
+    }
+    if draw.world.format().has(Rule::Nexus) {
+        types.extend(draw.maybe(15, |_| Type::ScheduleNexusOperation));
+        types.extend(draw.maybe(40, |_| Type::RequestCancelNexusOperation));
     }
     types.extend(draw.maybe(14, |draw| draw.random.one_of(CLOSING)));
     for kind in types {
@@ -152,8 +164,14 @@ fn attributes(draw: &mut Draw<'_>, kind: Type, pending: &Pending) -> Option<A> {
         Type::ContinueAsNewWorkflowExecution => {
             A::ContinueAsNewWorkflowExecutionCommandAttributes(continue_as_new(draw))
         }
-        Type::ScheduleNexusOperation => A::ScheduleNexusOperationCommandAttributes(Default::default()),
-        Type::RequestCancelNexusOperation => A::RequestCancelNexusOperationCommandAttributes(Default::default()),
+        Type::ScheduleNexusOperation => A::ScheduleNexusOperationCommandAttributes(nexus::schedule_command(draw)),
+        Type::RequestCancelNexusOperation => {
+            let known = draw.random.pick(&pending.operations).map(|row| row.scheduled_event_id);
+            let scheduled_event_id = if draw.is_wrong() { draw.count(30) } else { known? };
+            A::RequestCancelNexusOperationCommandAttributes(RequestCancelNexusOperationCommandAttributes {
+                scheduled_event_id,
+            })
+        }
     })
 }
 

@@ -13,6 +13,7 @@ pub mod faults;
 pub mod formats;
 pub mod members;
 pub mod namespaces;
+pub mod nexus;
 pub mod operators;
 pub mod resets;
 pub mod schedules;
@@ -146,6 +147,10 @@ kinds! {
     OverrideVersion 3 Deployments since WorkerDeployments => deployments::set_override,
     CopyRouting 8 Vital since WorkerDeployments => deployments::copy_routing,
     Reroute 6 Vital since WorkerDeployments => deployments::reroute,
+
+    ChangeEndpoint 2 Namespaces since Nexus => nexus::change_endpoint,
+    SettleOperation 8 Vital since Nexus => nexus::settle,
+    CompleteOperation 3 Clients since Nexus => nexus::complete,
 
     RefreshNamespaces 4 Vital => namespaces::refresh,
     RegisterNamespace 1 Namespaces => namespaces::register,

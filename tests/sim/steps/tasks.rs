@@ -118,6 +118,7 @@ pub fn answer_task(
         request: Some(request),
         other_namespaces: world.namespaces.used.iter().filter(|other| other.name != own.name).cloned().collect(),
         namespace: Some(own),
+        nexus_endpoints: statemachine::testing::nexus::endpoints(),
         bad_binary: !world.winding_down && random.percent(1),
     });
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);

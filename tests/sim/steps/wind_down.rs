@@ -13,8 +13,8 @@ use statemachine::time::{DAY, SECOND};
 use statemachine::{Rule, TaskType};
 
 use super::{
-    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, operators, schedules,
-    standalone, sweeps, tasks,
+    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus, operators,
+    schedules, standalone, sweeps, tasks,
 };
 use crate::settings::with_full_budget;
 use crate::targets::Target;
@@ -148,6 +148,7 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
             if !ids.is_empty() {
                 world.call(random, shard, Kind::AckOutbox(AckOutbox { ids }))?;
             }
+            nexus::drop_orphans(world, random, shard)?;
             until_done(|| callbacks::settle_one(world, random, shard))?;
             until_done(|| {
                 let is_due =
@@ -238,6 +239,7 @@ fn end_all(world: &mut World, random: &mut Random) -> Checked {
 }
 
 fn delete_namespaces(world: &mut World, random: &mut Random) -> Checked {
+    nexus::delete_endpoints(world, random)?;
     let rows = sound(tables::namespaces(&world.shards[SYSTEM].kv, None, usize::MAX))?;
     for row in rows.into_iter().filter(|row| row.id != SYSTEM_ID) {
         let op = DeleteNamespace { namespace_id: row.id, ..Default::default() };
