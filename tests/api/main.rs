@@ -5,6 +5,7 @@ mod batches;
 mod commands;
 mod compression;
 mod deep_failures;
+mod deployments;
 mod health;
 mod history;
 mod http;

@@ -1,6 +1,7 @@
 //! Tests backups: what they restore, and that the backup commands and status report any damage.
 
 mod continuous;
+mod deployments;
 mod losses;
 mod moments;
 
