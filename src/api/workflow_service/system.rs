@@ -23,6 +23,9 @@ pub async fn system_info(
         supports_schedules: true,
         upsert_memo: true,
         eager_workflow_start: frontend.config.features.eager_workflow_start,
+        // Without this, SDKs leave their build id out of the workflow tasks that they complete. It does not depend on
+        // the format, because SDKs ask once, possibly before this node knows the cluster.
+        build_id_based_versioning: true,
         sdk_metadata: true,
         count_group_by_execution_status: true,
         nexus: frontend.router.directory.format().has(statemachine::Rule::Nexus),
