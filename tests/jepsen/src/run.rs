@@ -122,6 +122,8 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     ensure!(!delays, "slow needs --net proxy: this kernel cannot delay packets");
     let keeps_node_one = spares == 0 && options.nodes > 1;
     ensure!(options.restores.is_none() || keeps_node_one, "--restores needs several nodes, none of which is replaced");
+    let rolls_out = options.workload.contains(&Workload::Rollout);
+    ensure!(options.restores.is_none() || !rolls_out, "--restores does not start the versioned workers of rollout");
     Ok(cluster::Plan {
         everstep,
         folder: folder.to_owned(),
@@ -133,6 +135,7 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
         small_logs: options.small_logs,
         backup: options.restores.is_some(),
         tls: options.tls,
+        drains_versions: rolls_out,
     })
 }
 

@@ -17,6 +17,7 @@ mod lists;
 mod reads;
 mod register;
 pub mod revived;
+mod rollout;
 mod schedules;
 mod sdk;
 mod settled;
@@ -50,6 +51,7 @@ pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {
         chains::check(history),
         schedules::check(history, outages),
         batches::check(history),
+        rollout::check(history),
         closes::check(history),
         lists::check(history),
         digests::check(history),

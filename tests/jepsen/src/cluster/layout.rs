@@ -129,6 +129,11 @@ pub fn config(id: u64, plan: &Plan, addresses: &Addresses, join: &[SocketAddr]) 
     if plan.backup {
         text.push_str(&crate::backup::settings(&plan.folder));
     }
+    if plan.drains_versions {
+        text.push_str(
+            "[deployments]\ndrainage_grace_period = \"1s\"\ndrainage_interval = \"1s\"\npoller_ttl = \"3s\"\n",
+        );
+    }
     if plan.small_logs {
         text.push_str("[raft]\nsnapshot_log_bytes = 1000000\nlog_entries_kept = 300\n");
         text.push_str("[storage]\nflush_every = \"5s\"\nflush_log_bytes = 500000\n");

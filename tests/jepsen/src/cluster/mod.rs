@@ -54,6 +54,8 @@ pub struct Plan {
     /// The nodes keep a continuous backup in the folder.
     pub backup: bool,
     pub tls: bool,
+    /// Whether worker deployment versions are drained, and can be deleted, within seconds.
+    pub drains_versions: bool,
 }
 
 /// An error that means the cluster failed to do something in time. It counts as a violation, not as a harness failure.

@@ -66,8 +66,10 @@ fn facts(event: &Of) -> Value {
         Of::WorkflowTaskFailedEventAttributes(failed) => json!({ "cause": failed.cause().as_str_name() }),
         Of::ActivityTaskScheduledEventAttributes(scheduled) => json!({ "activity": scheduled.activity_id }),
         Of::ActivityTaskStartedEventAttributes(started) => {
-            json!({ "scheduled": started.scheduled_event_id, "attempt": started.attempt })
+            json!({ "scheduled": started.scheduled_event_id, "attempt": started.attempt, "worker": started.identity })
         }
+        Of::WorkflowTaskStartedEventAttributes(started) => json!({ "worker": started.identity }),
+        Of::WorkflowTaskCompletedEventAttributes(done) => json!({ "worker": done.identity }),
         Of::ActivityTaskCompletedEventAttributes(done) => {
             json!({ "scheduled": done.scheduled_event_id, "result": value_in(done.result.as_ref()) })
         }

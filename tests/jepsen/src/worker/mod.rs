@@ -21,9 +21,9 @@ use crate::client::{self, Client, NAMESPACE};
 use crate::workload::Context;
 
 /// Deadline of a poll request, longer than the server's long poll timeout.
-const POLL: Duration = Duration::from_secs(15);
-const ANSWER: Duration = Duration::from_secs(4);
-const TIMEOUT: Duration = Duration::from_secs(8);
+pub const POLL: Duration = Duration::from_secs(15);
+pub const ANSWER: Duration = Duration::from_secs(4);
+pub const TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(100);
 const MEMBER_CHECKS: Duration = Duration::from_secs(1);
 const POLLERS: usize = 6;
@@ -70,7 +70,7 @@ async fn run_workflow_tasks(context: Arc<Context>, node: u64) {
 }
 
 /// Waits after a failed poll, and until the node is a member, since spare nodes join later.
-async fn pause(context: &Context, node: u64) {
+pub async fn pause(context: &Context, node: u64) {
     tokio::time::sleep(PAUSE).await;
     while !context.cluster.ids().contains(&node) {
         tokio::time::sleep(MEMBER_CHECKS).await;
@@ -99,12 +99,12 @@ async fn answer(clients: &[(u64, Client)], node: u64, task: PollWorkflowTaskQueu
 }
 
 /// Returns the client for `node` on the first attempt, and for the next node after each failure.
-fn another(clients: &[(u64, Client)], node: u64, tried: usize) -> Client {
+pub fn another(clients: &[(u64, Client)], node: u64, tried: usize) -> Client {
     let own = clients.iter().position(|(id, _)| *id == node).unwrap_or(0);
     clients[(own + tried) % clients.len()].1.clone()
 }
 
-async fn whole_history(
+pub async fn whole_history(
     clients: &[(u64, Client)],
     node: u64,
     task: &PollWorkflowTaskQueueResponse,

@@ -8,6 +8,7 @@ mod batches;
 mod chains;
 mod children;
 mod register;
+pub mod rollout;
 mod schedules;
 pub mod sdk;
 mod session;
@@ -55,6 +56,8 @@ pub enum Workload {
     Schedules,
     /// Batch operations.
     Batches,
+    /// A roll-out of a worker deployment version, with 1,000 open workflows.
+    Rollout,
 }
 
 impl Workload {
@@ -70,6 +73,7 @@ impl Workload {
             Self::Chains => "chains",
             Self::Schedules => "schedules",
             Self::Batches => "batches",
+            Self::Rollout => "rollout",
         }
     }
 
@@ -89,6 +93,7 @@ impl Workload {
             Self::Chains => chains::start(context, clients),
             Self::Schedules => schedules::start(context, clients),
             Self::Batches => batches::start(context, clients),
+            Self::Rollout => rollout::start(context, clients),
         }
     }
 }
