@@ -17,12 +17,13 @@ pub(super) enum Tab {
     Activities,
     TaskQueues,
     Workers,
+    Deployments,
     Settings,
 }
 
 impl Tab {
     /// All tabs in navigation order, each with its label and the last segment of its URL.
-    pub(super) const ALL: [(Self, &str, Option<&str>); 9] = [
+    pub(super) const ALL: [(Self, &str, Option<&str>); 10] = [
         (Self::Overview, "Overview", None),
         (Self::Attention, "Needs attention", Some("attention")),
         (Self::Workflows, "Workflows", Some("workflows")),
@@ -31,6 +32,7 @@ impl Tab {
         (Self::Activities, "Standalone activities", Some("activities")),
         (Self::TaskQueues, "Task queues", Some("task-queues")),
         (Self::Workers, "Workers", Some("workers")),
+        (Self::Deployments, "Deployments", Some("deployments")),
         (Self::Settings, "Settings", Some("settings")),
     ];
 

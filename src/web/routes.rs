@@ -6,8 +6,8 @@ use axum::Router;
 
 use super::login::Login;
 use super::pages::{
-    activities, attention, batches, cluster, exported, namespaces, overview, schedules, settings, task_queues, workers,
-    workflow, workflows,
+    activities, attention, batches, cluster, deployments, exported, namespaces, overview, schedules, settings,
+    task_queues, workers, workflow, workflows,
 };
 
 /// Maximum size of an uploaded history file.
@@ -42,6 +42,8 @@ pub(super) fn pages() -> Router<Login> {
         .route("/task-queues", get(task_queues::list))
         .route("/task-queues/{queue}", get(task_queues::one))
         .route("/workers", get(workers::list))
+        .route("/deployments", get(deployments::list))
+        .route("/deployments/{deployment}", get(deployments::one).post(deployments::change))
         .route("/settings", get(settings::page).post(settings::change))
         .route("/settings/attributes", post(settings::change_attributes));
     Router::new()

@@ -11,6 +11,9 @@ use proto::everstep::admin::v1::{NodeStatus, ShardReplica, ShardStatus};
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
+use proto::temporal::api::deployment::v1::{
+    worker_deployment_info::WorkerDeploymentVersionSummary, WorkerDeploymentInfo,
+};
 use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -150,6 +153,23 @@ answers! {
     describe_task_queue(DescribeTaskQueueRequest) -> DescribeTaskQueueResponse = |_| {
         let pollers = vec![PollerInfo { identity: HOSTILE.into(), ..Default::default() }];
         Ok(DescribeTaskQueueResponse { pollers, ..Default::default() })
+    };
+    list_worker_deployments(ListWorkerDeploymentsRequest) -> ListWorkerDeploymentsResponse = |_| {
+        let summary = list_worker_deployments_response::WorkerDeploymentSummary { name: HOSTILE.into(), ..Default::default() };
+        Ok(ListWorkerDeploymentsResponse { worker_deployments: vec![summary], ..Default::default() })
+    };
+    describe_worker_deployment(DescribeWorkerDeploymentRequest) -> DescribeWorkerDeploymentResponse = |_| {
+        let deployment_version = Some(statemachine::deployment::version::new("d", HOSTILE));
+        let version_summaries = vec![WorkerDeploymentVersionSummary { deployment_version, ..Default::default() }];
+        let info = WorkerDeploymentInfo { version_summaries, manager_identity: HOSTILE.into(), ..Default::default() };
+        Ok(DescribeWorkerDeploymentResponse { worker_deployment_info: Some(info), ..Default::default() })
+    };
+    describe_worker_deployment_version(DescribeWorkerDeploymentVersionRequest) -> DescribeWorkerDeploymentVersionResponse = |_| {
+        let queue = describe_worker_deployment_version_response::VersionTaskQueue { name: HOSTILE.into(), ..Default::default() };
+        Ok(DescribeWorkerDeploymentVersionResponse { version_task_queues: vec![queue], ..Default::default() })
+    };
+    set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest) -> SetWorkerDeploymentCurrentVersionResponse = |_| {
+        Ok(Default::default())
     };
     list_workers(ListWorkersRequest) -> ListWorkersResponse = |_| {
         let workers = vec![WorkerListInfo { worker_identity: HOSTILE.into(), ..Default::default() }];
@@ -307,6 +327,8 @@ async fn user_data_is_escaped_on_every_page() {
         ("/namespaces/a/task-queues", StatusCode::OK),
         ("/namespaces/a/task-queues/q", StatusCode::OK),
         ("/namespaces/a/workers", StatusCode::OK),
+        ("/namespaces/a/deployments", StatusCode::OK),
+        ("/namespaces/a/deployments/d", StatusCode::OK),
         ("/namespaces/a/settings", StatusCode::OK),
         ("/cluster", StatusCode::OK),
     ];

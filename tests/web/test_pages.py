@@ -13,6 +13,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from steps import NAMESPACE, WORKFLOWS, dialog, expect_completed_batch, fill_and_send, link, new_id, open_dialog
+from temporalio.api.workflowservice.v1 import SetWorkerDeploymentCurrentVersionRequest
 from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
@@ -40,6 +41,11 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster, nginx):
     action = ScheduleActionStartWorkflow(Order.run, False, id=HOSTILE, task_queue=HOSTILE)
     schedule = Schedule(action=action, spec=ScheduleSpec(cron_expressions=["0 0 1 1 *"]))
     cluster.run(cluster.client.create_schedule(HOSTILE, schedule))
+    for build_id in ("first", HOSTILE):
+        current = SetWorkerDeploymentCurrentVersionRequest(
+            namespace="default", deployment_name="shop", build_id=build_id, allow_no_pollers=True, identity=HOSTILE
+        )
+        cluster.run(cluster.client.workflow_service.set_worker_deployment_current_version(current))
     page.goto(link(HOSTILE))
     run = page.url.removeprefix(nginx.url)
     hostile = quote(HOSTILE, safe="")
@@ -55,6 +61,8 @@ def test_every_page_shows_text_as_text_and_is_accessible(page, cluster, nginx):
         "task-queues",
         f"task-queues/{hostile}",
         "workers",
+        "deployments",
+        "deployments/shop",
         "settings",
     ]
     pages = [

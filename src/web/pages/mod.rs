@@ -5,6 +5,7 @@ pub(super) mod activities;
 pub(super) mod attention;
 pub(super) mod batches;
 pub(super) mod cluster;
+pub(super) mod deployments;
 pub(super) mod error;
 pub(super) mod exported;
 mod forms;

@@ -144,6 +144,23 @@ async fn a_change_that_a_reader_tries_is_in_the_audit_log() {
 }
 
 #[tokio::test]
+async fn a_roll_out_needs_the_write_role_and_a_form_of_this_site() {
+    let provider = Provider::start(Behavior::default()).await;
+    let login = with_authenticator(authenticator(&provider.auth(), &Default::default(), Arc::default()), None);
+    let (path, form) = ("/namespaces/a/deployments/d", "action=current&build_id=2");
+    for (role, may) in [("a:read", false), ("a:write", true)] {
+        let cookie = format!("everstep-session={}", Signer(0).sign(&json!({ "permissions": [role] })));
+        let request = Request::builder().uri(path).header("cookie", &cookie).body(Body::empty()).expect("a request");
+        let page = body_of(pages(login.clone()).oneshot(request).await.expect("infallible")).await;
+        assert!(page.contains("Build id") && page.contains("Make current") == may, "{role}: {page}");
+        let status = ask_pages(login.clone(), "POST", path, &[("cookie", &cookie)], form).await.0;
+        assert_eq!(status, if may { 303 } else { 403 }, "{role}");
+        let foreign = [("cookie", cookie.as_str()), ("sec-fetch-site", "cross-site")];
+        assert_eq!(ask_pages(login.clone(), "POST", path, &foreign, form).await.0, 403, "{role}");
+    }
+}
+
+#[tokio::test]
 async fn users_log_in_at_an_identity_provider() {
     let provider =
         Provider::start(Behavior { id_token: json!({ "groups": ["operators"] }), ..Behavior::default() }).await;
