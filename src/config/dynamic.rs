@@ -24,6 +24,7 @@ pub enum Rule {
 use Rule::{Always, Later, Nothing, Sets};
 
 const CHASM: &str = "selects an implementation inside Temporal";
+const BUILD_ID_RULES: &str = "worker deployments replace the deprecated build id rules";
 const PARTITIONS: &str = "task queues have no partitions here";
 const PERSISTENCE: &str = "there is no separate database";
 const CONSTANT: &str = "always Temporal's default here";
@@ -134,13 +135,13 @@ pub const KEYS: &[Key] = &[
     key("activity.startDelayEnabled", Always(true)),
     key("frontend.workerCommandsEnabled", Later("worker commands")),
     key("system.enableCancelActivityWorkerCommand", Later("worker commands")),
-    key("frontend.workerVersioningRuleAPIs", Later("worker versioning")),
-    key("frontend.workerVersioningDataAPIs", Later("worker versioning")),
-    key("frontend.workerVersioningWorkflowAPIs", Later("worker versioning")),
-    key("frontend.enableVersioningDataAPIs", Later("worker versioning")),
-    key("frontend.enableVersioningWorkflowAPIs", Later("worker versioning")),
-    key("worker.buildIdScavengerEnabled", Later("worker versioning")),
-    key("worker.removableBuildIdDurationSinceDefault", Later("worker versioning")),
+    key("frontend.workerVersioningRuleAPIs", Nothing(BUILD_ID_RULES)),
+    key("frontend.workerVersioningDataAPIs", Nothing(BUILD_ID_RULES)),
+    key("frontend.workerVersioningWorkflowAPIs", Always(true)),
+    key("frontend.enableVersioningDataAPIs", Nothing(BUILD_ID_RULES)),
+    key("frontend.enableVersioningWorkflowAPIs", Always(true)),
+    key("worker.buildIdScavengerEnabled", Nothing(BUILD_ID_RULES)),
+    key("worker.removableBuildIdDurationSinceDefault", Nothing(BUILD_ID_RULES)),
     key("matching.maxDeployments", Sets("deployments.per_namespace")),
     key("matching.maxVersionsInDeployment", Sets("deployments.versions")),
     key("matching.maxTaskQueuesInDeploymentVersion", Sets("deployments.queues_per_version")),

@@ -1,4 +1,4 @@
-"""Follows the pages for newcomers with the binary in argv[1]: README, getting started, overviews, HTTP API."""
+"""Follows the pages for newcomers with the binary in argv[1]: README, getting started, overviews and guides."""
 
 import dataclasses
 import pathlib
@@ -151,11 +151,57 @@ def follow_http_api(desk, page):
     server.press_ctrl_c()
 
 
+def follow_deployments(desk, page):
+    """Starts workflows between the page's sections, and checks which version completes them."""
+    (worker,) = page.find("Run a versioned worker", "python")
+    (desk.folder / "shop.py").write_text(worker.text)
+    seconds = ("wv.VersionDrainageStatusVisibilityGracePeriod", "wv.VersionDrainageStatusRefreshInterval")
+    flags = (f"--dynamic-config-value 'matching.{key}=\"1s\"'" for key in (*seconds, "PollerHistoryTTL"))
+    server = desk.start_server(f"everstep dev --nodes 3 {' '.join(flags)}")
+    workers = [desk.start(f"exec {sys.executable} shop.py {build_id}") for build_id in (1, 2)]
+
+    def wait_for(command, text):
+        desk.run(f"until {command} | grep -q '{text}'; do sleep 0.2; done")
+
+    def follow(heading):
+        for command in page.take(heading):
+            desk.run(command)
+
+    def start(order):
+        desk.run(f"temporal workflow start --type Order --task-queue orders --workflow-id {order}")
+        wait_for(f"temporal workflow show --workflow-id {order}", "WorkflowTaskCompleted")
+
+    def expect_version(order, build_id):
+        desk.run(f"temporal workflow signal --workflow-id {order} --name pay")
+        result = desk.run(f"temporal workflow result --workflow-id {order}")
+        if f"shipped by version {build_id}" not in result:
+            raise SystemExit(f"FAIL: {order} was not completed by version {build_id}:\n{result}")
+
+    describe = "temporal worker deployment describe-version --deployment-name shop --build-id"
+    for build_id in (1, 2):
+        wait_for(f"{describe} {build_id}", "orders")
+    follow("Run a versioned worker")
+    start("before")
+    follow("Release a version")
+    start("after")
+    start("rescued")
+    expect_version("before", 1)
+    expect_version("after", 2)
+    follow("Roll back")
+    wait_for(f"{describe} 2", "drained")
+    expect_version("rescued", 1)
+    workers[1].process.terminate()
+    for command in page.take("Retire a version"):
+        desk.run(f"until {command}; do sleep 0.5; done")
+    workers[0].process.terminate()
+    server.press_ctrl_c()
+
+
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
     readme, guide = Page("README.md"), Page("docs/getting-started.md")
     overviews = [Page(f"docs/{name}.md") for name in OVERVIEWS]
-    http_api = Page("docs/http-api.md")
+    http_api, deployments = Page("docs/http-api.md"), Page("docs/worker-deployments.md")
     compare_code(readme, guide)
     with Desk(binary) as desk, Desk(binary) as other_desk:
         # They download and compile in the background, while the README is followed.
@@ -164,7 +210,8 @@ def main():
         follow_guide(desk, guide, programs)
         follow_overviews(desk, overviews)
         follow_http_api(desk, http_api)
-    pages = [readme, guide, *overviews, http_api]
+        follow_deployments(other_desk, deployments)
+    pages = [readme, guide, *overviews, http_api, deployments]
     not_run = [(page.path, command) for page in pages for command in page.commands() if command not in page.taken]
     for path, command in not_run:
         print(f"FAIL: nothing runs `{command}` of {path}")
