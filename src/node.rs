@@ -48,9 +48,9 @@ use crate::cluster::{
 };
 use crate::config::{Config, NamespaceSeed};
 use crate::effects::{
-    lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher, LeaderContext, NexusSender,
-    PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers, LEADERSHIPS_MAX,
-    TASK_REQUESTS_MAX,
+    count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
+    LeaderContext, NexusSender, PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers,
+    LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
 };
 use crate::listener::Listener;
 use crate::matching::{self, Matching, PeerService};
@@ -358,6 +358,7 @@ impl Backend {
         let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
         router.hold_logs(crate::raft::LogHoldOptions { bytes_max, is_continuous });
         tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
+        tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
         let config = Arc::new(config.clone());

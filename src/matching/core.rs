@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use statemachine::{op, QueueKey, TaskType};
 
+use super::concurrency::Concurrency;
 use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome};
 use super::namespace_usage::NamespaceUsage;
 use super::queue::{Listing, Queue};
@@ -47,6 +48,7 @@ pub(super) struct Core {
     pub(super) epoch: u32,
     /// Task queue configurations, including those of queues that are not in this node's memory.
     pub(super) settings: HashMap<QueueKey, Settings>,
+    pub(super) concurrency: Concurrency,
     /// For each worker that was shut down (by namespace id and instance key), the time until which its polls return
     /// empty.
     pub(super) stopped_workers: HashMap<(String, String), i64>,
@@ -78,6 +80,7 @@ impl Core {
             reservations: HashMap::new(),
             epoch: 1,
             settings: HashMap::new(),
+            concurrency: Concurrency::default(),
             stopped_workers: HashMap::new(),
             due: BTreeSet::new(),
             buffered: 0,
@@ -104,6 +107,7 @@ impl Core {
     /// Starts the grace period in which pollers register at their queues' new homes after a leader change.
     pub(super) fn homes_moved(&mut self, now: i64) {
         self.homes_settled_at = now + span::HOME_SETTLE_TIME;
+        self.concurrency.homes_moved(self.homes_settled_at);
     }
 
     /// Applies a task queue's configuration to its queues of all versions. If the fairness weights have changed, the backlog is rebuilt with the new
@@ -118,6 +122,7 @@ impl Core {
             }
             queue.rate_limits.configure(now, settings.clone());
         }
+        self.concurrency.configure(&key, settings.concurrency, self.homes_settled_at);
         if settings.is_default() {
             self.settings.remove(&key);
         } else if self.settings.len() < self.limits.queues || self.settings.contains_key(&key) {
@@ -212,10 +217,16 @@ impl Core {
 
     /// Takes the queue's next task, if that task is more urgent (has a lower priority number) than `priority`.
     fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
-        let next = self.queues.get_mut(key)?.next(now).filter(|(lane, _)| lane.priority < priority);
+        let next = self.next(now, key).filter(|(lane, _)| lane.priority < priority);
         let task = next.and_then(|next| self.take(now, key, &next));
         self.revisit(now, key);
         task.map(Box::new)
+    }
+
+    /// Returns the queue's next task, if the rate limits and the concurrency limit allow it now.
+    fn next(&mut self, now: i64, key: &QueueKey) -> Option<(LaneKey, Place)> {
+        let next = self.queues.get_mut(key)?.next(now)?;
+        self.concurrency.allows(now, key, &next.1).then_some(next)
     }
 
     /// Takes a task out of a backlog. If the node is at its limit on lanes, the task's lane is evicted once it has no
@@ -223,7 +234,8 @@ impl Core {
     pub(super) fn take(&mut self, now: i64, key: &QueueKey, next: &(LaneKey, Place)) -> Option<Task> {
         let is_crowded = !self.has_room_for_lanes();
         let queue = self.queues.get_mut(key)?;
-        let task = queue.take(now, now + self.skew, next);
+        let mut task = queue.take(now, now + self.skew, next);
+        task.iter_mut().for_each(|task| self.concurrency.dispatched(now, task));
         if is_crowded && queue.backlog.lanes().len() >= SHARE_MIN {
             queue.backlog.evict(&next.0);
         }
@@ -416,6 +428,7 @@ impl Core {
             self.end(now, poller, Delivery::Moved);
         }
         self.share_rate_limits(now);
+        self.concurrency.tick(now);
         waiting.sort_unstable();
         for key in waiting {
             self.revisit(now, &key);
@@ -465,14 +478,14 @@ impl Core {
 
     /// Brings a queue up to date after a change:
     ///
-    /// * dispatches waiting tasks to parked pollers, as far as the rate limits allow;
+    /// * dispatches waiting tasks to parked pollers, as far as the limits allow;
     /// * returns started tasks whose expected poll is overdue;
     /// * at the home of a polled queue, asks the shard leaders for the queue's lanes or, once the lanes are known, for
     ///   the tasks that will soon be dispatched;
-    /// * sets the queue's timer for the next rate limit token or overdue task.
+    /// * sets the queue's timer for the next rate limit token, count of running tasks or overdue task.
     pub(super) fn revisit(&mut self, now: i64, key: &QueueKey) {
-        let dispatchable = |queue: &mut Queue| Some((queue.first()?, queue.next(now)?));
-        while let Some((poller, next)) = self.queues.get_mut(key).and_then(dispatchable) {
+        while let Some(poller) = self.queues.get(key).and_then(Queue::first) {
+            let Some(next) = self.next(now, key) else { break };
             let task = self.take(now, key, &next).expect("it was just found");
             self.serve(now, poller, Delivery::Task(Box::new(task)));
         }
@@ -491,7 +504,8 @@ impl Core {
         }
         recount(&mut self.buffered, queue);
         let throttled = queue.first().and_then(|_| queue.throttled_until(now));
-        let later = queue.expected_polls.next_overdue().into_iter().chain(throttled).min();
+        let recount = self.concurrency.next_count(now, key);
+        let later = queue.expected_polls.next_overdue().into_iter().chain(throttled).chain(recount).min();
         if let Some(time) = later.filter(|&time| queue.due.is_none_or(|due| time < due)) {
             if let Some(due) = queue.due.replace(time) {
                 self.due.remove(&(due, key.clone()));

@@ -32,6 +32,7 @@
 mod arrivals;
 mod backlog;
 mod calls;
+mod concurrency;
 mod core;
 mod describe;
 mod expected_polls;
@@ -62,6 +63,7 @@ mod workers;
 
 pub use backlog::{merge_pages, Page};
 pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
+pub use concurrency::Count;
 pub use describe::{Levels, PollerInfo, QueueInfo, QueueLevel};
 pub use peer::PeerService;
 pub use query::{QueryAnswer, QueryError, QueryRequest};

@@ -26,12 +26,13 @@ pub(super) fn candidates(backlog: &Backlog, time: i64) -> impl Iterator<Item = &
 }
 
 impl Core {
-    /// Returns whether an activity may start eagerly, bypassing its queue. It may not if the queue has a rate limit or
+    /// Returns whether an activity may start eagerly, bypassing its queue. It may not if the queue has a limit or
     /// its tasks have waited for a second. A shorter backlog is tolerated: under load, the declined activities would
     /// join that backlog and keep it from ever draining.
     pub(super) fn allows_eager(&self, now: i64, key: &QueueKey) -> bool {
         let Some(queue) = self.queues.get(key) else {
-            return !self.settings.get(key).is_some_and(|settings| settings.has_rate());
+            let settings = self.settings.get(key.without_version().as_ref().unwrap_or(key));
+            return !settings.is_some_and(|settings| settings.has_limit());
         };
         let is_behind = queue.backlog.next_ready_time().is_some_and(|ready| ready + span::SECOND <= now + self.skew);
         !(queue.rate_limits.is_limited() || is_behind || queue.home_is_behind)

@@ -103,7 +103,7 @@ impl Queue {
     }
 
     /// Returns whether a new task may go straight to a local poller. It may not if older tasks might be waiting, or if
-    /// the queue has a rate limit, which only the queue's home node can enforce for the whole cluster.
+    /// the queue has a limit, which only the queue's home node can enforce for the whole cluster.
     pub(super) fn may_skip_backlog(&self) -> bool {
         let nothing_waits = match self.home {
             QueueHome::Here => self.listing == Listing::Done && self.backlog.is_empty(),

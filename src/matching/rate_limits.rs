@@ -20,15 +20,19 @@ pub(super) struct Settings {
     /// Rate limit for a fairness key with weight 1. Each key's limit is this rate times its weight.
     key_rate: Option<f64>,
     weights: BTreeMap<String, f32>,
+    /// Maximum number of running tasks, which `concurrency` enforces.
+    pub(super) concurrency: Option<u64>,
 }
 
 impl From<TaskQueueConfig> for Settings {
     fn from(config: TaskQueueConfig) -> Self {
         let rate = |limit: Option<RateLimitConfig>| limit?.rate_limit.map(|rate| f64::from(rate.requests_per_second));
+        let concurrency = config.queue_concurrency_limit.and_then(|config| config.concurrency_limit);
         Self {
             rate: rate(config.queue_rate_limit),
             key_rate: rate(config.fairness_keys_rate_limit_default),
             weights: config.fairness_weight_overrides,
+            concurrency: concurrency.map(|limit| limit.concurrent_tasks.max(0) as u64),
         }
     }
 }
@@ -38,8 +42,8 @@ impl Settings {
         *self == Self::default()
     }
 
-    pub(super) fn has_rate(&self) -> bool {
-        self.rate.is_some() || self.key_rate.is_some()
+    pub(super) fn has_limit(&self) -> bool {
+        self.rate.is_some() || self.key_rate.is_some() || self.concurrency.is_some()
     }
 }
 
@@ -101,10 +105,10 @@ impl RateLimits {
         }
     }
 
-    /// Returns whether the queue or its fairness keys have a rate limit. A limit applies across all nodes, so only the
-    /// home dispatches a limited queue's tasks.
+    /// Returns whether the queue or its fairness keys have a rate or concurrency limit. A limit applies across all
+    /// nodes, so only the home dispatches a limited queue's tasks.
     pub(super) fn is_limited(&self) -> bool {
-        self.queue.is_some() || self.settings.key_rate.is_some()
+        self.queue.is_some() || self.settings.has_limit()
     }
 
     /// Returns whether a rate of zero holds back all tasks.

@@ -53,6 +53,8 @@ pub(super) struct Shared {
     /// runtime.
     runtime: Handle,
     changed: Notify,
+    /// Signals that a queue with a concurrency limit needs its running tasks counted.
+    pub(super) count_due: Notify,
     /// Signals that queue homes may have moved.
     home_moves: watch::Sender<()>,
     draining: CancellationToken,
@@ -102,6 +104,7 @@ impl Matching {
             clock,
             runtime: Handle::current(),
             changed: Notify::new(),
+            count_due: Notify::new(),
             home_moves: watch::Sender::new(()),
             draining: stopped.child_token(),
             stopped,
@@ -359,6 +362,9 @@ impl Matching {
         let outputs = inner.flush();
         if inner.wakes_earlier() {
             self.shared.changed.notify_one();
+        }
+        if inner.core.concurrency.is_count_due() {
+            self.shared.count_due.notify_one();
         }
         drop(inner);
         for output in outputs {

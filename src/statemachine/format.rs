@@ -156,6 +156,11 @@ rules! {
     BufferOverflowKeepsAttempt since V3;
     /// A batch operation that terminates or cancels follows continue-as-new and includes paused workflows.
     BatchFollowsChains since V3;
+    /// Workflows, updates and standalone activities keep the serialization context of the Nexus caller that started
+    /// them.
+    SerializationContextKept since V3;
+    /// An activity task queue can limit how many of its tasks run at once.
+    QueueConcurrency since V3;
 
     // Time zones
     /// The rules of time zones are data that the cluster agrees on through the log.

@@ -12,6 +12,7 @@
 
 mod backup;
 mod callbacks;
+mod concurrency;
 mod dev;
 mod encryption;
 mod faults;

@@ -18,7 +18,7 @@ use statemachine::op::{answer, NamespaceMetadata};
 use statemachine::standalone::options::{check_mask, has_path};
 use statemachine::standalone::start::scheduled;
 use statemachine::tables::{self, List};
-use statemachine::{Reject, Rule};
+use statemachine::{QueueKey, Reject, Rule, TaskType};
 use tokio::time::{timeout_at, Instant};
 
 use super::visibility::{open_token, seal_token, search_shards};
@@ -86,6 +86,11 @@ pub async fn start(
     require_registered(&namespace)?;
     let metadata = namespace_metadata(&namespace);
     check_start(&mut call.message, &frontend.config.limits, &metadata)?;
+    if call.message.request_eager_execution {
+        let name = call.message.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
+        let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Activity, name };
+        call.message.request_eager_execution = frontend.matching.allows_eager(&queue);
+    }
     let deadline = call.until(CALL_TIMEOUT);
     let activity_id = call.message.activity_id.clone();
     let mut link = link::Activity { namespace: metadata.name.clone(), activity_id, run_id: String::new() };

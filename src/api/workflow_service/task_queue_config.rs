@@ -1,18 +1,18 @@
-//! Changes the settings of a task queue: its rate limits, and the weights of fairness keys.
+//! Changes the settings of a task queue: its rate limits, its concurrency limit, and the weights of fairness keys.
 
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::{UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, UpdateQueueConfig};
-use statemachine::Reject;
+use statemachine::{Reject, Rule};
 
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
 use crate::api::validate;
 
-/// Maximum length of the reason for a rate limit change (Temporal: limit.maxIDLength).
+/// Maximum length of the reason for changing a limit (Temporal: limit.maxIDLength).
 const REASON_CHARACTERS_MAX: usize = 1000;
 /// Temporal's maximum length of a fairness key.
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
@@ -24,6 +24,11 @@ pub async fn update(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     check(&call.message)?;
+    let has_rule = frontend.router.directory.format().has(Rule::QueueConcurrency);
+    if call.message.update_queue_concurrency_limit.is_some() && !has_rule {
+        let text = "a concurrency limit can be set once the cluster has switched to data format 3";
+        return Err(Reject::failed_precondition(text).into());
+    }
     let op = UpdateQueueConfig { namespace_id: namespace.id.clone(), request: Some(call.message) };
     match frontend.propose_to_system(Kind::UpdateQueueConfig(op), deadline).await?.answer {
         answer::Kind::QueueConfig(answer) => Ok(UpdateTaskQueueConfigResponse { config: answer.config }),
@@ -47,6 +52,7 @@ pub fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     }
     check_rate("UpdateQueueRateLimit", request.update_queue_rate_limit.as_ref())?;
     check_rate("UpdateFairnessKeyRateLimitDefault", request.update_fairness_key_rate_limit_default.as_ref())?;
+    check_concurrency(request)?;
     validate::length("Identity", &request.identity)?;
     for (key, weight) in &request.set_fairness_weight_overrides {
         if key.len() > FAIRNESS_KEY_BYTES_MAX {
@@ -71,7 +77,22 @@ fn check_rate(field: &str, update: Option<&RateLimitUpdate>) -> Result<(), Rejec
         let text = format!("RequestsPerSecond for {field} rate limit must be non-negative.");
         return Err(Reject::invalid_argument(text));
     }
-    if update.reason.len() > REASON_CHARACTERS_MAX {
+    check_reason(field, &update.reason)
+}
+
+fn check_concurrency(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
+    let Some(update) = &request.update_queue_concurrency_limit else { return Ok(()) };
+    if request.task_queue_type() != TaskQueueType::Activity {
+        return Err(Reject::invalid_argument("A concurrency limit can only be set on activity task queues."));
+    }
+    if update.concurrency_limit.is_some_and(|limit| limit.concurrent_tasks < 0) {
+        return Err(Reject::invalid_argument("ConcurrentTasks for UpdateQueueConcurrencyLimit must be non-negative."));
+    }
+    check_reason("UpdateQueueConcurrencyLimit", &update.reason)
+}
+
+fn check_reason(field: &str, reason: &str) -> Result<(), Reject> {
+    if reason.len() > REASON_CHARACTERS_MAX {
         let text = format!("{field}.Reason field too long (max {REASON_CHARACTERS_MAX} characters).");
         return Err(Reject::invalid_argument(text));
     }

@@ -1,6 +1,7 @@
 //! Tests the matching core by itself, and the async shell with three nodes in one process.
 
 mod backlog;
+mod concurrency;
 mod core;
 mod expected_polls;
 mod queries;

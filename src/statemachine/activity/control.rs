@@ -86,7 +86,7 @@ pub fn pause_one(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, mut activity
     if activity.pause.is_some() {
         return;
     }
-    transitions::release(ctx, owner, &mut activity);
+    transitions::release_rows(ctx, owner, &mut activity);
     if !is_started(&activity) {
         activity.stamp = owner.next_stamp();
         activity.retry_due = 0;
@@ -151,7 +151,7 @@ pub fn reset_one(
     mut activity: Activity,
     request: &ResetActivityRequest,
 ) {
-    transitions::release(ctx, owner, &mut activity);
+    transitions::release_rows(ctx, owner, &mut activity);
     activity.attempt = 1;
     activity.reset_requested = true;
     activity.reset_heartbeats |= request.reset_heartbeat;

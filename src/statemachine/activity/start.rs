@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
-use super::{options, texts, transitions};
+use super::{concurrency, options, texts, transitions};
 use crate::deployment::{route, transition, version, Version};
 use crate::op::{self, answer, StartTask, TaskRef};
 use crate::reject::Decided;
@@ -56,6 +56,9 @@ pub fn hand_out(
             return Err(owner.not_running());
         }
         activity.last_deployment_version = worker;
+        if op.task.as_ref().is_some_and(|task| task.counted) {
+            concurrency::count(ctx, owner, &mut activity);
+        }
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
     }
     Ok(activity)

@@ -7,8 +7,8 @@
 use proto::temporal::api::enums::v1::RetryState;
 use proto::temporal::api::failure::v1::Failure;
 
-use super::deadlines;
 use super::owner::Owner;
+use super::{concurrency, deadlines};
 use crate::state::Activity;
 use crate::{failure, retry_policy, task_queue, Context, Rule};
 
@@ -24,8 +24,15 @@ pub fn expires(activity: &Activity) -> i64 {
     }
 }
 
-/// Removes the activity from the ready table and the deadline table.
+/// Ends the current attempt's wait or run: removes its ready and deadline rows, and frees its place under the queue's
+/// concurrency limit.
 pub fn release(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
+    concurrency::uncount(ctx, owner, activity);
+    release_rows(ctx, owner, activity);
+}
+
+/// Removes the activity from the ready table and the deadline table, before a change that a running attempt survives.
+pub fn release_rows(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
     if std::mem::take(&mut activity.queued) {
         task_queue::ready_key_of_activity(owner, activity).delete(ctx.txn);
     }
@@ -49,7 +56,7 @@ pub fn begin(
     identity: &str,
     request_id: &str,
 ) {
-    release(ctx, owner, activity);
+    release_rows(ctx, owner, activity);
     activity.started_time = ctx.now;
     activity.request_id = request_id.into();
     activity.identity = identity.into();

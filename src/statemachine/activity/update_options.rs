@@ -63,7 +63,7 @@ pub fn change(
     mask: Option<&FieldMask>,
 ) -> Decided<()> {
     let was_in_backoff = activity.retry_due != 0;
-    transitions::release(ctx, owner, activity);
+    transitions::release_rows(ctx, owner, activity);
     match mask {
         None => restore(activity),
         Some(mask) => {

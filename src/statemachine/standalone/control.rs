@@ -59,7 +59,7 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind>
         if !matches!(state, State::Scheduled | State::Started) {
             return Err(Reject::failed_precondition(format!("activity is in non-pausable state {state:?}")).into());
         }
-        transitions::release(ctx, execution, &mut activity);
+        transitions::release_rows(ctx, execution, &mut activity);
         activity.pause = Some(info);
         go_on(ctx, execution, activity, ctx.now);
         Ok(())
@@ -82,7 +82,7 @@ pub fn unpause(ctx: &mut Context<'_, '_>, op: &Unpause) -> Decided<op::answer::K
         if !matches!(state, State::Paused | State::PauseRequested) && !stops_timeouts {
             return Err(Reject::failed_precondition(format!("activity is in non-unpausable state {state:?}")).into());
         }
-        transitions::release(ctx, execution, &mut activity);
+        transitions::release_rows(ctx, execution, &mut activity);
         activity.pause = None;
         let earliest = control::jittered(ctx, request.jitter.as_ref());
         go_on(ctx, execution, activity, earliest);
@@ -114,7 +114,7 @@ pub fn reset(ctx: &mut Context<'_, '_>, op: &Reset) -> Decided<op::answer::Kind>
             State::ResetRequested => return Err(refuse("reset").into()),
             State::Scheduled | State::Paused | State::Started | State::PauseRequested => {}
         }
-        transitions::release(ctx, execution, &mut activity);
+        transitions::release_rows(ctx, execution, &mut activity);
         activity.reset_requested = true;
         activity.reset_heartbeats |= request.reset_heartbeat;
         activity.reset_restores_options = request.restore_original_options;

@@ -96,7 +96,7 @@ fn update_open(
         let why = format!("Cannot update options for activity in state {state:?}");
         return Err(Reject::failed_precondition(why).into());
     }
-    transitions::release(ctx, execution, &mut activity);
+    transitions::release_rows(ctx, execution, &mut activity);
     if let Some(mask) = mask {
         // Each path is applied once, however often the request repeats it.
         let paths = mask.paths.iter().map(|path| control::snake_case(path)).collect::<BTreeSet<_>>();

@@ -1,6 +1,7 @@
-//! Settings of task queues: rate limits for the queue and for each fairness key, and weights of fairness keys.
+//! Settings of task queues: rate limits for the queue and for each fairness key, a concurrency limit, and weights of
+//! fairness keys.
 
-use proto::temporal::api::taskqueue::v1::{ConfigMetadata, RateLimitConfig};
+use proto::temporal::api::taskqueue::v1::{ConcurrencyLimitConfig, ConfigMetadata, RateLimitConfig};
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 
@@ -40,6 +41,11 @@ pub fn update(ctx: &mut Context<'_, '_>, op: &UpdateQueueConfig) -> Decided<answ
     if let Some(sent) = &request.update_fairness_key_rate_limit_default {
         config.fairness_keys_rate_limit_default = Some(rate_limit(ctx, request, sent));
     }
+    if let Some(sent) = request.update_queue_concurrency_limit.as_ref().filter(|_| ctx.has(Rule::QueueConcurrency)) {
+        let metadata = Some(metadata(ctx, request, &sent.reason));
+        config.queue_concurrency_limit =
+            Some(ConcurrencyLimitConfig { concurrency_limit: sent.concurrency_limit, metadata });
+    }
     for key in &request.unset_fairness_weight_overrides {
         config.fairness_weight_overrides.remove(key);
     }
@@ -61,13 +67,14 @@ fn rate_limit(
     request: &UpdateTaskQueueConfigRequest,
     sent: &RateLimitUpdate,
 ) -> RateLimitConfig {
-    RateLimitConfig {
-        rate_limit: sent.rate_limit,
-        metadata: Some(ConfigMetadata {
-            reason: sent.reason.clone(),
-            update_identity: request.identity.clone(),
-            update_time: Some(timestamp(ctx.now)),
-        }),
+    RateLimitConfig { rate_limit: sent.rate_limit, metadata: Some(metadata(ctx, request, &sent.reason)) }
+}
+
+fn metadata(ctx: &Context<'_, '_>, request: &UpdateTaskQueueConfigRequest, reason: &str) -> ConfigMetadata {
+    ConfigMetadata {
+        reason: reason.into(),
+        update_identity: request.identity.clone(),
+        update_time: Some(timestamp(ctx.now)),
     }
 }
 

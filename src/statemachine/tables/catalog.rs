@@ -110,6 +110,7 @@ tables! {
     NexusOperation = 96, OfRun, Some(Shape::NEXUS_OPERATION);
     NexusCompletion = 97, OfRun, None;
     NexusReady = 98, Queue, None;
+    RunningTasks = 100, Owned, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -24,6 +24,7 @@ mod postings;
 mod quarantine;
 mod ready;
 mod rows;
+mod running;
 mod schedules;
 mod standalone;
 mod systems;
@@ -49,6 +50,7 @@ pub use postings::{postings_made, put_postings_made, Posted, Range, Term, Texts,
 pub use quarantine::*;
 pub use ready::ReadyKey;
 pub use rows::*;
+pub use running::{put_running_tasks, running_tasks};
 pub use schedules::*;
 pub use standalone::*;
 pub use systems::*;

@@ -19,6 +19,7 @@ pub mod nexus;
 pub mod postings;
 pub mod print;
 mod properties;
+mod running_tasks;
 mod schedules;
 pub mod script;
 mod standalone;

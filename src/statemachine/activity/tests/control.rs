@@ -211,3 +211,18 @@ fn invalid_option_changes_are_refused_with_a_reason() {
     assert_eq!(world.row().start_to_close, 10 * SECOND);
     assert!(!world.nothing_ready());
 }
+
+#[test]
+fn a_running_attempt_counts_against_the_concurrency_limit_whatever_operators_change() {
+    let running = |world: &World| tables::running_tasks(&world.harness.kv, &world.harness.namespace.id, "q").ok();
+    let mut world = World::new(vec![schedule("a", &|_| {})]);
+    let (task, _) = world.poll();
+    assert_done(world.pause("a"));
+    assert_done(world.unpause("a"));
+    assert_done(world.reset(false));
+    let task_queue = Some(TaskQueue { name: "other".into(), ..Default::default() });
+    world.update(&["task_queue.name"], Some(ActivityOptions { task_queue, ..Default::default() }), false);
+    assert_eq!((world.row().task_queue.as_str(), running(&world)), ("other", Some(1)));
+    assert_done(world.complete(task));
+    assert_eq!(running(&world), Some(0));
+}

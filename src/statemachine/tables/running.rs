@@ -1,0 +1,26 @@
+//! The number of a shard's running activities that count against a task queue's concurrency limit.
+//!
+//! The key is `[0xFFFF][RunningTasks][namespace id 16][task queue name]`, and the value is a u64. A count of zero has
+//! no row.
+
+use super::{id_bytes, KeyWriter, Table};
+use crate::slot::SHARD_WIDE;
+use crate::{Fault, Kv, Txn};
+
+fn key(namespace_id: &str, queue: &str) -> Vec<u8> {
+    let namespace = id_bytes(namespace_id).unwrap_or_default();
+    KeyWriter::new(SHARD_WIDE, Table::RunningTasks).raw(&namespace).raw(queue.as_bytes()).done()
+}
+
+pub fn running_tasks(kv: &dyn Kv, namespace_id: &str, queue: &str) -> Result<u64, Fault> {
+    let Some(value) = kv.get(&key(namespace_id, queue))? else { return Ok(0) };
+    let bytes = value.as_slice().try_into().map_err(|_| Fault::corrupt("running tasks row", "wrong length"))?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+pub fn put_running_tasks(txn: &mut Txn<'_>, namespace_id: &str, queue: &str, count: u64) {
+    match count {
+        0 => txn.delete(key(namespace_id, queue)),
+        _ => txn.put(key(namespace_id, queue), count.to_be_bytes().to_vec()),
+    }
+}
