@@ -58,6 +58,8 @@ setting::section! {
         end_polls_on_shutdown: bool = true;
         /// Ask workers to send heartbeats with their status, which the worker list shows.
         worker_heartbeats: bool = true;
+        /// List the request ids of up to 1,000 signals, with their events, in a workflow's description.
+        signal_request_ids: bool = false;
         /// Send histories as raw, encoded event batches. Enable it only if all clients support this, as Temporal's Go
         /// SDK does.
         raw_history: bool = false;

@@ -90,6 +90,7 @@ fn info(execution: Execution, activity: Activity, definition: Definition) -> Act
         user_metadata: definition.user_metadata,
         canceled_reason: execution.cancel.map(|request| request.reason).unwrap_or_default(),
         links: definition.links,
+        propagated_nexus_serialization_context: definition.serialization_context,
         start_delay: duration_if_set(execution.start_delay),
         execution_time: Some(timestamp(execution.schedule_time.saturating_add(execution.start_delay))),
         activity_id: execution.activity_id,

@@ -20,6 +20,8 @@ use statemachine::{state, Kv, Reject};
 
 /// Go's zero time, which Temporal returns for a run without a timeout (golden scenarios).
 const YEAR_ONE: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
+/// Maximum number of signals' request ids in a description, which must stay far below a client's message size limit.
+const SIGNAL_IDS_MAX: usize = 1000;
 
 /// Finds the run that a request names; without a run id, the workflow's latest run.
 pub fn resolve(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<(RunKey, Box<state::Run>)> {
@@ -140,11 +142,27 @@ fn info(run: &state::Run) -> WorkflowExecutionInfo {
     }
 }
 
+/// Adds the request ids of a run's signals to its description.
+pub fn add_signals(kv: &dyn Kv, namespace_id: &str, described: &mut DescribeWorkflowExecutionResponse) -> Decided<()> {
+    let execution = described.workflow_execution_info.as_ref().and_then(|info| info.execution.as_ref());
+    let Some(key) = execution.and_then(|run| RunKey::new(namespace_id, &run.workflow_id, &run.run_id)) else {
+        return Ok(());
+    };
+    let infos = &mut described.workflow_extended_info.get_or_insert_default().request_id_infos;
+    for (request_id, seen) in tables::signal_events(kv, key, SIGNAL_IDS_MAX)? {
+        // A signal-with-start has one request id for two events, and the start keeps its entry.
+        infos.entry(request_id).or_insert(request_id_info(&seen));
+    }
+    Ok(())
+}
+
+fn request_id_info(seen: &state::RequestIdInfo) -> RequestIdInfo {
+    let event_id = if seen.buffered { 0 } else { seen.event_id };
+    RequestIdInfo { event_type: seen.event_type, event_id, buffered: seen.buffered }
+}
+
 fn extended_info(run: &state::Run) -> WorkflowExecutionExtendedInfo {
-    let request_ids = run.request_ids.iter().map(|(request_id, seen)| {
-        let event_id = if seen.buffered { 0 } else { seen.event_id };
-        (request_id.clone(), RequestIdInfo { event_type: seen.event_type, event_id, buffered: seen.buffered })
-    });
+    let request_ids = run.request_ids.iter().map(|(request_id, seen)| (request_id.clone(), request_id_info(seen)));
     WorkflowExecutionExtendedInfo {
         execution_expiration_time: timestamp_if_set(run.execution_deadline),
         run_expiration_time: Some(run_expiration(run)),

@@ -65,6 +65,12 @@ impl<'a, 'b> Context<'a, 'b> {
         self.format.has(rule)
     }
 
+    /// Returns an optional field of a request, or `None` if the nodes that lack the rule would drop it when they decode
+    /// the entry.
+    pub fn kept<T: Clone>(&self, rule: Rule, field: &Option<T>) -> Option<T> {
+        field.clone().filter(|_| self.has(rule))
+    }
+
     /// Caps the number of items that an op lists, so that listing them takes only a small part of the entry's budget.
     pub fn items_max(&self, wanted: usize) -> usize {
         const STEPS_PER_ITEM: u64 = 256;

@@ -11,6 +11,7 @@ mod http;
 mod limits;
 mod lists;
 mod namespaces;
+mod newer_fields;
 mod permissions;
 #[path = "../cluster/ports.rs"]
 mod ports;

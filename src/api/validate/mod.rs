@@ -26,7 +26,7 @@ pub use link::links;
 pub use payload::{blob, blob_is_too_big, memo, shortened_failure};
 pub use policy::{signal_with_start_policies, start_policies};
 pub use retry::retry_policy;
-pub use start::{signal_with_start, start};
+pub use start::{no_time_skipping, signal_with_start, start};
 pub use timeout::timeout;
 
 /// Prefix of Temporal's task queue partition names. Users' task queue names must not start with it.
@@ -56,6 +56,11 @@ pub fn length(what: &str, value: &str) -> Checked {
         return Err(refuse(format!("{what} length exceeds limit.")));
     }
     Ok(())
+}
+
+/// Refuses a worker's or an activity's `session_options`, which ask that a workflow's tasks go to one worker.
+pub fn no_session<T>(options: Option<&T>) -> Checked {
+    options.map_or(Ok(()), |_| Err(refuse("session_options are not supported")))
 }
 
 pub fn required(what: &str, value: &str) -> Checked {

@@ -1,7 +1,6 @@
 //! Validates StartWorkflowExecution and SignalWithStartWorkflowExecution requests.
 
 use prost_types::Duration;
-use proto::temporal::api::common::v1::TimeSkippingConfig;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::VersioningOverride;
 use proto::temporal::api::workflowservice::v1::{
@@ -48,6 +47,7 @@ pub fn start(
     request.links.retain(|link| !of_callbacks.contains(&link));
     links(request.links.iter().chain(of_callbacks), limits)?;
     no_time_skipping(request.time_skipping_config.as_ref())?;
+    no_time_skipping(request.time_skipping_state_propagation.as_ref())?;
     blob(request.input.as_ref(), limits)?;
     blob(request.header.as_ref(), limits)?;
     blob(request.last_completion_result.as_ref(), limits)?;
@@ -86,7 +86,7 @@ pub fn signal_with_start(
 }
 
 /// Refuses time skipping. Temporal 1.31.2 does not know the field and ignores it.
-fn no_time_skipping(sent: Option<&TimeSkippingConfig>) -> Checked {
+pub fn no_time_skipping<T>(sent: Option<&T>) -> Checked {
     if sent.is_some() {
         return Err(refuse("time skipping is not supported"));
     }
@@ -174,6 +174,8 @@ mod tests {
     fn time_is_not_skipped() {
         let skipping = Some(Default::default());
         assert_eq!(refusal(|r| r.time_skipping_config = skipping), "time skipping is not supported");
+        let inherited = Some(Default::default());
+        assert_eq!(refusal(|r| r.time_skipping_state_propagation = inherited), "time skipping is not supported");
     }
 
     #[test]

@@ -138,6 +138,7 @@ pub fn activity_task(
     let task = started.task.ok_or(ApiError::Internal("a started activity has no TaskRef"))?;
     let mut response = started.response.ok_or(ApiError::Internal("a started activity has no response"))?;
     response.task_token = frontend.tokens()?.seal(TokenKind::ActivityTask, &task.namespace_id, &task);
+    response.scheduled_event_id = task.scheduled_event_id;
     Ok(*response)
 }
 

@@ -16,5 +16,10 @@ pub async fn describe(
     let execution = validate::execution(call.message.execution.as_ref())?;
     let rows = frontend.read(&namespace.id, &execution.workflow_id, call.until(CALL_TIMEOUT)).await?;
     let now = crate::cluster::now();
-    Ok(reads::describe::describe(&rows, &namespace.id, &execution.workflow_id, &execution.run_id, now)?)
+    let mut described =
+        reads::describe::describe(&rows, &namespace.id, &execution.workflow_id, &execution.run_id, now)?;
+    if frontend.config.features.signal_request_ids {
+        reads::describe::add_signals(&rows, &namespace.id, &mut described)?;
+    }
+    Ok(described)
 }

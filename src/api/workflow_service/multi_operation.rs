@@ -180,6 +180,7 @@ impl UpdateWithStartCall {
 fn start_response(answer: StartWorkflowAnswer) -> StartWorkflowExecutionResponse {
     StartWorkflowExecutionResponse {
         run_id: answer.run_id,
+        first_execution_run_id: answer.first_run_id,
         started: answer.started,
         status: answer.status,
         link: answer.link,

@@ -89,6 +89,7 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
         workflow_pause: true,
         standalone_activities: has_activities,
         standalone_activity_start_delay: has_activities,
+        standalone_activity_batch_operations: has_activities,
         standalone_activity_operator_commands: has_activities,
         worker_poll_complete_on_shutdown: config.features.end_polls_on_shutdown,
         ..Default::default()

@@ -60,6 +60,7 @@ pub async fn workflow_task_queue(
     let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
     validate::length("Identity", &call.message.identity)?;
     validate::task_queue(&mut call.message.task_queue)?;
+    validate::no_session(call.message.session_options.as_ref())?;
     #[expect(deprecated, reason = "older workers send checksums")]
     let binary_checksum = call.message.binary_checksum.clone();
     if is_bad_binary(&namespace, &binary_checksum) {
@@ -90,6 +91,7 @@ pub async fn activity_task_queue(
     let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
     validate::length("Identity", &call.message.identity)?;
     validate::task_queue(&mut call.message.task_queue)?;
+    validate::no_session(call.message.session_options.as_ref())?;
     #[expect(deprecated, reason = "older workers say their version so")]
     let poller = Poller {
         identity: call.message.identity.clone(),

@@ -42,6 +42,7 @@ pub async fn completed(
     validate::length("Identity", &call.message.identity)?;
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
     check_versioning(frontend, &call.message)?;
+    check_supported(frontend, &namespace, &task, &call).await?;
     let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.config.limits);
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
@@ -71,7 +72,8 @@ pub async fn completed(
             );
             metrics::counter!("everstep_workflow_tasks_too_large_total").increment(1);
             if budget::is_too_heavy(&reject) {
-                fail_as_too_large(frontend, &namespace, task, why, deadline).await?;
+                let message = format!("{why}; spread the commands over several tasks");
+                fail(frontend, &namespace, task, WorkflowTaskFailedCause::RequestTooLarge, message, deadline).await?;
             }
             return Err(reject.into());
         }
@@ -106,7 +108,7 @@ fn check_versioning(frontend: &Frontend, request: &RespondWorkflowTaskCompletedR
     Ok(())
 }
 
-/// Turns off eager execution for activities whose task queue has a rate limit or a backlog that is falling behind, so
+/// Turns off eager execution for activities whose task queue has a limit or a backlog that is falling behind, so
 /// that they neither bypass the limit nor overtake waiting tasks.
 fn decline_eager_activities(
     frontend: &Frontend,
@@ -126,21 +128,40 @@ fn decline_eager_activities(
     }
 }
 
-/// Fails a workflow task whose completion is too large for a log entry, so that the workflow's history shows the
-/// reason.
-async fn fail_as_too_large(
+/// Refuses a completion that comes in pages, or that schedules an activity in a session.
+async fn check_supported(
+    frontend: &Frontend,
+    namespace: &state::Namespace,
+    task: &TaskRef,
+    call: &Call<RespondWorkflowTaskCompletedRequest>,
+) -> Result<(), ApiError> {
+    if call.message.intermediate_page || call.message.page_number != 0 {
+        return Err(Reject::invalid_argument("workflow task completions in pages are not supported").into());
+    }
+    let checked = call.message.commands.iter().try_for_each(|command| match &command.attributes {
+        Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) => {
+            validate::no_session(activity.session_options.as_ref().and_then(|options| options.placement.as_ref()))
+        }
+        _ => Ok(()),
+    });
+    let Err(reject) = checked else { return Ok(()) };
+    let cause = WorkflowTaskFailedCause::BadScheduleActivityAttributes;
+    fail(frontend, namespace, task.clone(), cause, reject.message().into(), call.until(CALL_TIMEOUT)).await?;
+    Err(reject.into())
+}
+
+/// Fails a workflow task whose completion cannot be proposed, so that the workflow's history shows the reason.
+async fn fail(
     frontend: &Frontend,
     namespace: &state::Namespace,
     task: TaskRef,
-    why: &str,
+    cause: WorkflowTaskFailedCause,
+    message: String,
     deadline: Instant,
 ) -> Result<(), ApiError> {
     let request = RespondWorkflowTaskFailedRequest {
-        cause: WorkflowTaskFailedCause::RequestTooLarge as i32,
-        failure: Some(Failure {
-            message: format!("{why}; spread the commands over several tasks"),
-            ..Default::default()
-        }),
+        cause: cause as i32,
+        failure: Some(Failure { message, ..Default::default() }),
         ..Default::default()
     };
     let workflow_id = task.workflow_id.clone();

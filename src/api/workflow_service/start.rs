@@ -49,11 +49,11 @@ pub async fn start(
     };
     Ok(StartWorkflowExecutionResponse {
         run_id: answer.run_id,
+        first_execution_run_id: answer.first_run_id,
         started: answer.started,
         status: answer.status,
         eager_workflow_task,
         link: answer.link,
-        ..Default::default()
     })
 }
 
@@ -77,6 +77,7 @@ pub async fn signal_with_start(
     };
     Ok(SignalWithStartWorkflowExecutionResponse {
         run_id: answer.run_id,
+        first_execution_run_id: answer.first_run_id,
         started: answer.started,
         ..Default::default()
     })

@@ -43,5 +43,6 @@ pub fn check(options: Option<&WorkflowExecutionOptions>, mask: Option<&FieldMask
     let mask = mask.ok_or_else(|| Reject::invalid_argument("UpdateMask is required"))?;
     let options = options.ok_or_else(|| Reject::invalid_argument("WorkflowExecutionOptions is required"))?;
     check_mask(&mask.paths)?;
+    validate::no_time_skipping(options.time_skipping_config.as_ref().filter(|sent| **sent != Default::default()))?;
     validate::priority(options.priority.as_ref())
 }

@@ -138,6 +138,8 @@ fn start_new(
         user_metadata: request.user_metadata.clone(),
         links: request.links.clone(),
         start_delay,
+        serialization_context: ctx
+            .kept(Rule::SerializationContextKept, &request.propagated_nexus_serialization_context),
     };
     tables::put_definition(ctx.txn, key, &definition);
     list_entry::add(ctx, &execution, &definition)?;

@@ -52,7 +52,8 @@ fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &StartTask) ->
 
 /// Returns the task of a started attempt.
 pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &Activity) -> Decided<answer::Kind> {
-    let mut scheduled = tables::definition(ctx.txn, execution.key)?.scheduled.unwrap_or_default();
+    let definition = tables::definition(ctx.txn, execution.key)?;
+    let mut scheduled = definition.scheduled.unwrap_or_default();
     // Send the current timeouts, which may differ from the original options: the worker paces its heartbeats by them.
     scheduled.schedule_to_close_timeout = Some(duration(activity.schedule_to_close));
     scheduled.start_to_close_timeout = Some(duration(activity.start_to_close));
@@ -60,6 +61,7 @@ pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &A
     let mut started = start::answer(execution, activity, &scheduled);
     if let Some(response) = started.response.as_mut() {
         response.scheduled_time = Some(timestamp(execution.row.schedule_time));
+        response.propagated_nexus_serialization_context = definition.serialization_context;
     }
     Ok(answer::Kind::ActivityTaskStarted(started))
 }

@@ -194,8 +194,23 @@ pub fn signals_seen(kv: &dyn Kv, key: RunKey) -> Result<Vec<String>, Fault> {
     bad.map_or(Ok(found), Err)
 }
 
-pub fn put_signal_seen(txn: &mut Txn<'_>, key: RunKey, request_id: &str) {
-    txn.put(key.in_table(Table::SignalId).raw(request_id.as_bytes()).done(), Vec::new());
+/// Remembers a signal's request id, and its event if `info` names one.
+pub fn put_signal_seen(txn: &mut Txn<'_>, key: RunKey, request_id: &str, info: state::RequestIdInfo) {
+    txn.put(key.in_table(Table::SignalId).raw(request_id.as_bytes()).done(), info.encode_to_vec());
+}
+
+/// Returns the events of the signals with the first `max` request ids, except those whose event was not remembered.
+pub fn signal_events(kv: &dyn Kv, key: RunKey, max: usize) -> Result<Vec<(String, state::RequestIdInfo)>, Fault> {
+    let (prefix, mut found, mut left) = (key.in_table(Table::SignalId).done(), Vec::new(), max);
+    kv.scan(&prefix, &prefix_end(&prefix), &mut |row_key, value| {
+        if !value.is_empty() {
+            let request_id = String::from_utf8_lossy(row_key.get(prefix.len()..).unwrap_or_default());
+            found.push(decode("signal id row", value).map(|info| (request_id.into_owned(), info)));
+        }
+        left = left.saturating_sub(1);
+        left > 0
+    })?;
+    found.into_iter().collect()
 }
 
 /// Returns the pending child that this event initiated.

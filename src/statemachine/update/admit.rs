@@ -62,10 +62,16 @@ pub(super) fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request)
     let number = run.next_stamp();
     run.row.updates_refused.retain(|refused| refused != id);
     run.row.updates_in_flight.push(id.to_owned());
-    let row = Update { update_id: id.to_owned(), number, request: Some(request.clone()), ..Default::default() };
+    let row = Update { update_id: id.to_owned(), number, request: Some(stored(ctx, request)), ..Default::default() };
     tables::put_update(ctx.txn, run.key, &row);
     run.updates_changed = true;
     Ok((answer(run, id, number), true))
+}
+
+/// Returns a request as the shard's format stores it.
+pub(super) fn stored(ctx: &Context<'_, '_>, request: &Request) -> Request {
+    let context = ctx.kept(Rule::SerializationContextKept, &request.propagated_nexus_serialization_context);
+    Request { propagated_nexus_serialization_context: context, ..request.clone() }
 }
 
 pub(super) fn is_refused(row: &Update) -> bool {
@@ -128,4 +134,20 @@ pub fn closing() -> Reject {
 
 pub(super) fn not_ready(message: &str) -> Reject {
     Reject::with_detail(code::FAILED_PRECONDITION, message, &WorkflowNotReadyFailure::default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Format, MemoryKv, Txn};
+
+    /// A node of version 0.2.0 drops the field when it decodes the entry, and all replicas must store the same bytes.
+    #[test]
+    fn the_serialization_context_is_stored_only_from_format_3_on() {
+        let sent = Request { propagated_nexus_serialization_context: Some(Default::default()), ..Default::default() };
+        for (format, expected) in [(Format::V2, Request::default()), (Format::V3, sent.clone())] {
+            let kv = MemoryKv::default();
+            assert_eq!(stored(&Context::new(&mut Txn::new(&kv), 0, format, &Default::default()), &sent), expected);
+        }
+    }
 }

@@ -108,7 +108,7 @@ fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<
     check_size(ctx, message)?;
     let id = message.protocol_instance_id.as_str();
     let known = tables::update(ctx.txn, run.key, id)?.filter(|row| !admit::is_refused(row));
-    let row = match known.or_else(|| recreated(id, &body)) {
+    let row = match known.or_else(|| recreated(ctx, id, &body)) {
         Some(row) => row,
         None => {
             return Err(bad(format!(
@@ -197,8 +197,8 @@ fn state_of(row: &Update) -> State {
 }
 
 /// Rebuilds an update that the server does not know from the request in the worker's message.
-fn recreated(id: &str, body: &Body) -> Option<Update> {
-    let request = body.request()?.clone();
+fn recreated(ctx: &Context<'_, '_>, id: &str, body: &Body) -> Option<Update> {
+    let request = admit::stored(ctx, body.request()?);
     Some(Update { update_id: id.to_owned(), request: Some(request), sent_with: u64::MAX, ..Default::default() })
 }
 

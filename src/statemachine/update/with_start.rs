@@ -60,7 +60,7 @@ fn known(
     } else if again {
         existing_answer(&run)
     } else if completed {
-        StartWorkflowAnswer { run_id: run.row.run_id.clone(), status: run.row.status, ..Default::default() }
+        start::plain_answer(&run)
     } else {
         return Ok(None);
     };

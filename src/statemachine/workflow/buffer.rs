@@ -12,7 +12,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::weight::Shape;
 
-use super::{events, Run};
+use super::{events, signal, Run};
 use crate::reject::Decided;
 use crate::{state, tables, Context, Format, Rule};
 
@@ -87,6 +87,7 @@ pub fn flush(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<bool> {
         event.event_id = run.row.next_event_id;
         link(&mut event, &mut started);
         place_request_id(run, &event);
+        signal::place(ctx, run, &mut event);
         place_child_start(ctx, run, &event)?;
         run.push(event);
     }

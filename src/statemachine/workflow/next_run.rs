@@ -125,6 +125,7 @@ fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decide
         workflow_run_timeout: first.workflow_run_timeout,
         workflow_task_timeout: first.workflow_task_timeout,
         header: first.header,
+        propagated_nexus_serialization_context: first.propagated_nexus_serialization_context,
         memo: first.memo,
         search_attributes: first.search_attributes,
         retry_policy: first.retry_policy,

@@ -151,7 +151,7 @@ impl Run {
     /// Adds an event, or buffers it if a workflow task is running. The state changes at once in both cases. Returns the
     /// event id, or 0 if the event was buffered.
     pub fn record(&mut self, ctx: &mut Context<'_, '_>, attributes: Attributes, extras: Extras) -> Decided<i64> {
-        let waits = (self.task_started() || self.buffers_events) && events::is_buffered(&attributes);
+        let waits = self.is_buffering() && events::is_buffered(&attributes);
         if !waits {
             return self.add_with(ctx, attributes, extras);
         }
@@ -163,6 +163,11 @@ impl Run {
         buffer::put(ctx, self, event);
         self.caused_events += i32::from(self.buffers_events);
         Ok(0)
+    }
+
+    /// Returns whether events from outside the workflow task wait for that task's end.
+    pub fn is_buffering(&self) -> bool {
+        self.task_started() || self.buffers_events
     }
 
     /// Appends an event whose state change is already applied.

@@ -1,14 +1,15 @@
 //! Signals: recorded in order of arrival, once per request id.
 
-use proto::temporal::api::enums::v1::ResourceExhaustedCause;
+use proto::temporal::api::enums::v1::{EventType, ResourceExhaustedCause};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::WorkflowExecutionSignaledEventAttributes;
+use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes};
 
 use super::run::Extras;
 use super::{close, retried_calls, task, Run};
 use crate::op::{answer, Done, SignalWorkflow};
 use crate::reject::Decided;
-use crate::{tables, Context, Fault, Reject};
+use crate::state::RequestIdInfo;
+use crate::{tables, Context, Fault, Reject, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWorkflow) -> Decided<answer::Kind> {
     let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("signal op", "no namespace"))?;
@@ -79,9 +80,28 @@ pub fn receive(
         return Err(Reject::invalid_argument("exceeded workflow execution limit for signal events").into());
     }
     let request_id = std::mem::take(&mut signaled.request_id);
-    if !request_id.is_empty() {
-        tables::put_signal_seen(ctx.txn, run.key, &request_id);
+    let has_rule = ctx.has(Rule::DetailsOfTemporal132);
+    if has_rule && run.is_buffering() {
+        // The buffered event carries the request id until `place` learns the event's id.
+        signaled.request_id.clone_from(&request_id);
     }
-    run.record(ctx, Attributes::WorkflowExecutionSignaledEventAttributes(signaled), extras)?;
+    let event_id = run.record(ctx, Attributes::WorkflowExecutionSignaledEventAttributes(signaled), extras)?;
+    if !request_id.is_empty() {
+        let info = if has_rule { event_info(event_id) } else { RequestIdInfo::default() };
+        tables::put_signal_seen(ctx.txn, run.key, &request_id, info);
+    }
     close::enforce_buffer_limits(ctx, run)
+}
+
+/// Records the event id of a signal that leaves the buffer, and takes the request id out of its event.
+pub(super) fn place(ctx: &mut Context<'_, '_>, run: &Run, event: &mut HistoryEvent) {
+    let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signaled)) = &mut event.attributes else { return };
+    let request_id = std::mem::take(&mut signaled.request_id);
+    if !request_id.is_empty() {
+        tables::put_signal_seen(ctx.txn, run.key, &request_id, event_info(event.event_id));
+    }
+}
+
+fn event_info(event_id: i64) -> RequestIdInfo {
+    RequestIdInfo { event_type: EventType::WorkflowExecutionSignaled as i32, event_id, buffered: event_id == 0 }
 }

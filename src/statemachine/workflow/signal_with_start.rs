@@ -76,8 +76,7 @@ fn signal_running(
 /// Returns the answer to a signal-with-start. `started` is true only for the op that started the run, not for another
 /// op with the same request id.
 fn answered(run: &Run, started: bool) -> answer::Kind {
-    let (run_id, status) = (run.row.run_id.clone(), run.row.status);
-    answer::Kind::StartWorkflow(StartWorkflowAnswer { run_id, started, status, ..Default::default() })
+    answer::Kind::StartWorkflow(StartWorkflowAnswer { started, ..start::plain_answer(run) })
 }
 
 fn start_and_signal(

@@ -101,7 +101,8 @@ pub fn started_answer(run: &Run) -> StartWorkflowAnswer {
     StartWorkflowAnswer { started: true, link: Some(started_link(run, None)), ..plain_answer(run) }
 }
 
-fn plain_answer(run: &Run) -> StartWorkflowAnswer {
+/// Returns the fields that every answer to a start has.
+pub fn plain_answer(run: &Run) -> StartWorkflowAnswer {
     StartWorkflowAnswer {
         run_id: run.row.run_id.clone(),
         status: run.row.status,
@@ -196,7 +197,7 @@ fn already_started(run: &Run, what: &str, why: &str) -> Reject {
         &WorkflowExecutionAlreadyStartedFailure {
             start_request_id: run.row.create_request_id.clone(),
             run_id: run_id.clone(),
-            ..Default::default()
+            first_execution_run_id: run.row.first_run_id.clone(),
         },
     )
 }
@@ -334,6 +335,8 @@ pub fn from_request(
         versioning_override: request.versioning_override.clone(),
         priority: request.priority.clone(),
         workflow_id: request.workflow_id.clone(),
+        propagated_nexus_serialization_context: ctx
+            .kept(Rule::SerializationContextKept, &request.propagated_nexus_serialization_context),
         ..Default::default()
     };
     let extras =

@@ -28,7 +28,7 @@ pub fn copy(ctx: &mut Context<'_, '_>, run: &mut Run, events: Vec<HistoryEvent>)
 /// Copies the request ids of the base run's signals to the new run, so that retried signals are still deduplicated.
 pub fn copy_signal_ids(ctx: &mut Context<'_, '_>, run: &Run, base: &Run) -> Decided<()> {
     for request_id in tables::signals_seen(ctx.txn, base.key)? {
-        tables::put_signal_seen(ctx.txn, run.key, &request_id);
+        tables::put_signal_seen(ctx.txn, run.key, &request_id, Default::default());
         ctx.txn.budget.check()?;
     }
     Ok(())
