@@ -15,6 +15,8 @@ const SHAPES: &[(&str, &str)] = &[
     ("UPDATE", ".everstep.state.v1.Update"),
     ("CALLBACK", ".everstep.state.v1.Callback"),
     ("NEXUS_OPERATION", ".everstep.nexus.v1.Operation"),
+    ("OPERATION_EXECUTION", ".everstep.nexus.v1.Execution"),
+    ("OPERATION_REQUEST", ".temporal.api.workflowservice.v1.StartNexusOperationExecutionRequest"),
     ("VISIBLE", ".everstep.state.v1.Visible"),
     ("RESET_DRAFT", ".everstep.state.v1.ResetDraft"),
     ("NAMESPACE", ".everstep.state.v1.Namespace"),

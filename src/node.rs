@@ -125,7 +125,8 @@ impl Node {
         }
         let memory::Shares { storage, api: api_memory } = memory::Shares::claim(&config);
         let config = Arc::new(Config { storage, ..config });
-        let files = Files::claim(config.callbacks.concurrent)?;
+        let to_nexus_servers = config.nexus.callback_url.as_ref().map_or(0, |_| config.nexus.concurrent);
+        let files = Files::claim(config.callbacks.concurrent + to_nexus_servers)?;
         let mut certificates = Certificates::read(&config)?;
         let backup = open_backup(&config)?;
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;

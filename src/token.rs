@@ -30,6 +30,7 @@ pub enum TokenKind {
     ActivityState = 8,
     NexusTask = 12,
     NexusCallback = 13,
+    OperationState = 14,
 }
 
 /// Body of the token of a query or a Nexus task: identifies it, and the node on which it waits for the worker's result.

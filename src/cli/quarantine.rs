@@ -186,6 +186,7 @@ fn kind(subject: &Subject) -> &'static str {
         SubjectKind::Schedule => "schedule",
         SubjectKind::Activity => "activity",
         SubjectKind::Batch => "batch",
+        SubjectKind::Operation => "operation",
     }
 }
 

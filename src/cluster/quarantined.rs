@@ -12,8 +12,8 @@ use tonic::Status;
 use super::{Directory, RouteError, Router, Target, SYSTEM_SHARD};
 
 const PAGE_SIZE: usize = 500;
-const KINDS: [SubjectKind; 4] =
-    [SubjectKind::Workflow, SubjectKind::Schedule, SubjectKind::Activity, SubjectKind::Batch];
+const KINDS: [SubjectKind; 5] =
+    [SubjectKind::Workflow, SubjectKind::Schedule, SubjectKind::Activity, SubjectKind::Batch, SubjectKind::Operation];
 
 /// The position after which the next page starts: the shard and subject of the previous page's last item.
 #[derive(Message)]

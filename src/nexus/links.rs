@@ -12,6 +12,7 @@ use proto::temporal::api::common::v1::link::{Activity, NexusOperation, Variant, 
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::nexus::v1::Link as NexusLink;
+use statemachine::state;
 use statemachine::text::pascal_case;
 
 use super::headers;
@@ -30,6 +31,22 @@ pub fn to_event(namespace: &str, workflow_id: &str, run_id: &str, reference: Ref
     let (namespace, workflow_id, run_id) = (namespace.into(), workflow_id.into(), run_id.into());
     let event = WorkflowEvent { namespace, workflow_id, run_id, reference: Some(reference) };
     Link { variant: Some(Variant::WorkflowEvent(event)) }
+}
+
+/// Returns a link to a signal's event, which may still be buffered and have no id.
+pub fn to_signal(namespace: &str, workflow_id: &str, run_id: &str, request_id: String) -> Link {
+    let request = RequestIdReference { request_id, event_type: EventType::WorkflowExecutionSignaled as i32 };
+    to_event(namespace, workflow_id, run_id, Reference::RequestIdRef(request))
+}
+
+/// Returns a link to the event that accepted an update, or to the run's start if there is none.
+pub fn to_update(run: &state::Run, update: &state::Update) -> Link {
+    let (event_id, event_type) = match update.accepted_event_id {
+        0 => (1, EventType::WorkflowExecutionStarted),
+        id => (id, EventType::WorkflowExecutionUpdateAccepted),
+    };
+    let event = EventReference { event_id, event_type: event_type as i32 };
+    to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::EventRef(event))
 }
 
 /// Returns `None` for the kinds of links that have no URL.

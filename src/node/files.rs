@@ -27,7 +27,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Raises the limit as far as the system allows and divides it. `callbacks` is the number of concurrent callbacks.
+    /// Raises the limit as far as the system allows and divides it. `callbacks` is the number of concurrent callbacks
+    /// and requests to Nexus servers.
     pub(super) fn claim(callbacks: usize) -> anyhow::Result<Self> {
         let limit = raise_limit();
         let files = Self::share(limit, callbacks as u64)?;

@@ -36,6 +36,7 @@ pub fn describe(
     let definition = tables::definition(kv, key)?;
     let input = definition.scheduled.as_ref().and_then(|scheduled| scheduled.input.clone());
     let outcome = execution.outcome.clone().filter(|_| request.include_outcome);
+    let callbacks = if execution.callbacks == 0 { Vec::new() } else { tables::callbacks(kv, key)? };
     let mut info = info(execution, activity, definition);
     info.heartbeat_details.take_if(|_| !request.include_heartbeat_details);
     info.last_failure.take_if(|_| !request.include_last_failure);
@@ -44,8 +45,27 @@ pub fn describe(
         input: input.filter(|_| request.include_input),
         outcome,
         info: Some(info),
+        callbacks: callbacks.into_iter().map(callback).collect(),
         ..Default::default()
     })
+}
+
+fn callback(row: statemachine::state::Callback) -> proto::temporal::api::activity::v1::CallbackInfo {
+    use proto::temporal::api::activity::v1::callback_info::{trigger::Variant, ActivityClosed, Trigger};
+    let is_backing_off = row.state() == proto::temporal::api::enums::v1::CallbackState::BackingOff;
+    let info = proto::temporal::api::callback::v1::CallbackInfo {
+        callback: row.callback,
+        registration_time: Some(timestamp(row.registration_time)),
+        state: row.state,
+        attempt: row.attempt,
+        last_attempt_complete_time: timestamp_if_set(row.last_attempt_time),
+        last_attempt_failure: row.last_failure,
+        next_attempt_schedule_time: is_backing_off.then(|| timestamp(row.ready_time)),
+        blocked_reason: String::new(),
+        request_id: row.request_id,
+    };
+    let trigger = Trigger { variant: Some(Variant::ActivityClosed(ActivityClosed {})) };
+    proto::temporal::api::activity::v1::CallbackInfo { trigger: Some(trigger), info: Some(info) }
 }
 
 fn info(execution: Execution, activity: Activity, definition: Definition) -> ActivityExecutionInfo {

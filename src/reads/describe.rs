@@ -4,7 +4,9 @@ use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CallbackState, PendingActivityState, PendingWorkflowTaskState, TaskQueueKind};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::workflow::v1::callback_info::{trigger::Variant, Trigger, WorkflowClosed};
+use proto::temporal::api::workflow::v1::callback_info::{
+    trigger::Variant, Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed,
+};
 use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::{Manual, PausedBy};
 use proto::temporal::api::workflow::v1::pending_activity_info::PauseInfo;
 use proto::temporal::api::workflow::v1::{
@@ -78,7 +80,12 @@ fn callbacks(kv: &dyn Kv, key: RunKey, run: &state::Run) -> Decided<Vec<Callback
         return Ok(Vec::new());
     }
     let shown = tables::callbacks(kv, key)?.into_iter().map(|row| CallbackInfo {
-        trigger: Some(Trigger { variant: Some(Variant::WorkflowClosed(WorkflowClosed {})) }),
+        trigger: Some(Trigger {
+            variant: Some(match row.update_id.clone() {
+                update_id if update_id.is_empty() => Variant::WorkflowClosed(WorkflowClosed {}),
+                update_id => Variant::UpdateWorkflowExecutionCompleted(UpdateWorkflowExecutionCompleted { update_id }),
+            }),
+        }),
         registration_time: Some(timestamp(row.registration_time)),
         state: row.state,
         attempt: row.attempt,

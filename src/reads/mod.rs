@@ -22,7 +22,7 @@ pub mod history;
 #[cfg(test)]
 mod index_test;
 pub mod namespaces;
-mod nexus;
+pub mod nexus;
 mod page;
 pub mod pending;
 mod plan;

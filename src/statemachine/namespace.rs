@@ -6,7 +6,7 @@ use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{DeadlineKey, List, RunKey, VisibleKey};
 use crate::workflow::{delete, Run};
-use crate::{batch, paging, quarantine, schedule, standalone, tables, visibility, Context};
+use crate::{batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context};
 
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;
@@ -21,7 +21,7 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
     let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
     let (mut keys, mut is_cut) = (Vec::new(), false);
     // Schedules and batch operations come first, as they create work for workflows.
-    for list in [List::Schedules, List::Batches, List::Activities, List::Workflows] {
+    for list in [List::Schedules, List::Batches, List::Activities, List::Operations, List::Workflows] {
         if !is_cut {
             is_cut = paging::list_keys(ctx, &list.id(&op.namespace_id), None, max, &mut keys)?;
         }
@@ -48,6 +48,7 @@ fn remove(ctx: &mut Context<'_, '_>, key: VisibleKey) -> Decided<()> {
         List::Schedules => SubjectKind::Schedule,
         List::Batches => SubjectKind::Batch,
         List::Activities => SubjectKind::Activity,
+        List::Operations => SubjectKind::Operation,
         List::Workflows => SubjectKind::Workflow,
     };
     if !remove_subject(ctx, kind, key.run)? {
@@ -68,6 +69,7 @@ fn remove_subject(ctx: &mut Context<'_, '_>, kind: SubjectKind, key: RunKey) -> 
         SubjectKind::Schedule => schedule::remove(ctx, key)?,
         SubjectKind::Batch => batch::remove(ctx, key)?,
         SubjectKind::Activity => standalone::remove(ctx, key)?,
+        SubjectKind::Operation => nexus::standalone::removal::remove(ctx, key)?,
         SubjectKind::Workflow => match tables::run(ctx.txn, key)? {
             Some(row) => delete::delete(ctx, Run::new(key, row))?,
             None => return Ok(false),

@@ -78,7 +78,8 @@ pub fn purpose(op: &op::Op) -> Purpose {
     match kind {
         K::Schedule(op) => schedule::purpose(op),
         K::Standalone(op) => standalone_purpose(op),
-        K::Deployment(_) | K::Nexus(_) => Purpose::Running,
+        K::Nexus(op) => crate::nexus::purpose(op),
+        K::Deployment(_) => Purpose::Running,
         K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
         | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,
         K::ChangeSearchAttributes(_) | K::RequestCancelWorkflow(_) | K::ResetSticky(_) | K::StartTask(_)
@@ -167,7 +168,7 @@ fn created_tasks(op: &op::Op) -> Option<TaskHints> {
         Kind::CancelActivity(op) => wakes(op.task.as_ref()),
         Kind::Standalone(_) => Some(new_activity(standalone_start(op.kind.as_ref()?)?)),
         Kind::Nexus(op) => {
-            let of = crate::nexus::operation_of(op)?.clone();
+            let of = crate::nexus::caller_woken_by(op)?.clone();
             let run = RunRef { namespace_id: of.namespace_id, workflow_id: of.workflow_id, run_id: of.run_id };
             Some(TaskHints { run: Some(run), ..Default::default() })
         }

@@ -38,7 +38,7 @@ pub fn resume(ctx: &mut Context<'_, '_>) -> Decided<()> {
     let kind_of = |list| match list {
         List::Workflows => Some(DeadlineKind::ResyncRun),
         List::Schedules => Some(DeadlineKind::ResyncSchedule),
-        List::Batches | List::Activities => None,
+        List::Batches | List::Activities | List::Operations => None,
     };
     match wake_page(ctx, position, 0, kind_of)? {
         Some(position) => continue_from(ctx, position),

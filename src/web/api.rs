@@ -238,11 +238,15 @@ calls! { workflows, WORKFLOWS, workflow {
 
 calls! { operators, OPERATORS, operator {
     add_search_attributes(AddSearchAttributesRequest) -> AddSearchAttributesResponse;
+    create_nexus_endpoint(CreateNexusEndpointRequest) -> CreateNexusEndpointResponse;
+    delete_nexus_endpoint(DeleteNexusEndpointRequest) -> DeleteNexusEndpointResponse;
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse;
     remove_search_attributes(RemoveSearchAttributesRequest) -> RemoveSearchAttributesResponse;
 } }
 
 calls! { admin, ADMIN, admin {
+    allow_callers(AllowCallersRequest) -> AllowCallersResponse;
     drain_node(DrainNodeRequest) -> ChangeResponse;
+    list_endpoints(ListEndpointsRequest) -> ListEndpointsResponse;
     transfer_leader(TransferLeaderRequest) -> ChangeResponse;
 } }

@@ -37,6 +37,7 @@ pub(super) async fn add(State(settings): State<Arc<Web>>, request: Request, next
     }
     if let Some(user) = response.extensions().get::<Api>() {
         frame.problems = user.cluster_problems().await;
+        frame.may_operate = user.may_operate();
     }
     frame.around(response)
 }
@@ -51,6 +52,8 @@ struct Frame<'s> {
     begun: Instant,
     /// Success message of the user's last change, and the `Set-Cookie` value that clears it.
     notice: Option<(String, String)>,
+    /// Whether the user may change the cluster, and so sees its Nexus endpoints.
+    may_operate: bool,
     /// The cluster's health problems, which the page header shows.
     problems: Vec<String>,
     settings: &'s Web,
@@ -58,7 +61,7 @@ struct Frame<'s> {
 
 impl<'s> Frame<'s> {
     fn new(request: HeaderMap, settings: &'s Web) -> Self {
-        Self { request, begun: Instant::now(), notice: None, problems: Vec::new(), settings }
+        Self { request, begun: Instant::now(), notice: None, may_operate: false, problems: Vec::new(), settings }
     }
 
     fn around(&self, response: Response) -> Response {
@@ -119,6 +122,7 @@ impl<'s> Frame<'s> {
                     a.namespace href=(Link::home()) title="Other namespaces" { (namespace) }
                 }
                 div.end {
+                    @if self.may_operate { a href=(Link::to(&["endpoints"])) { "Nexus" } }
                     @if self.problems.is_empty() { a #health href=(Link::to(&["cluster"])) { "Cluster" } } @else {
                         a #health.label.red href=(Link::to(&["cluster"])) title=(self.problems.join("; ")) { "Cluster not healthy" }
                     }

@@ -6,8 +6,8 @@ use axum::Router;
 
 use super::login::Login;
 use super::pages::{
-    activities, attention, batches, cluster, deployments, exported, namespaces, overview, schedules, settings,
-    task_queues, workers, workflow, workflows,
+    activities, attention, batches, cluster, deployments, endpoints, exported, namespaces, overview, schedules,
+    settings, task_queues, workers, workflow, workflows,
 };
 
 /// Maximum size of an uploaded history file.
@@ -51,6 +51,7 @@ pub(super) fn pages() -> Router<Login> {
         .route("/namespaces", post(namespaces::create))
         .nest("/namespaces/{namespace}", in_namespace.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
         .route("/cluster", get(cluster::page).post(cluster::change))
+        .route("/endpoints", get(endpoints::list).post(endpoints::change))
         .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(FILE_BYTES_MAX)))
 }
 

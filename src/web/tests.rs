@@ -217,6 +217,15 @@ impl admin::admin_server::Admin for Hostile {
     ) -> Result<Answer<admin::ListQuarantinedResponse>, Status> {
         Ok(Answer::new(admin::ListQuarantinedResponse { quarantined: vec![quarantined()], ..Default::default() }))
     }
+
+    async fn list_endpoints(
+        &self,
+        _: Call<admin::ListEndpointsRequest>,
+    ) -> Result<Answer<admin::ListEndpointsResponse>, Status> {
+        let callers = [("id".into(), HOSTILE.into())].into();
+        let endpoints = vec![proto::everstep::nexus::v1::Endpoint { callers, ..Default::default() }];
+        Ok(Answer::new(admin::ListEndpointsResponse { endpoints }))
+    }
 }
 
 #[tonic::async_trait]
@@ -331,6 +340,7 @@ async fn user_data_is_escaped_on_every_page() {
         ("/namespaces/a/deployments/d", StatusCode::OK),
         ("/namespaces/a/settings", StatusCode::OK),
         ("/cluster", StatusCode::OK),
+        ("/endpoints", StatusCode::OK),
     ];
     for (path, expected) in pages {
         let (status, body) = text(path).await;

@@ -13,6 +13,7 @@ mod limits;
 mod lists;
 mod namespaces;
 mod newer_fields;
+mod nexus;
 mod permissions;
 #[path = "../cluster/ports.rs"]
 mod ports;

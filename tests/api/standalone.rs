@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::temporal::api::activity::v1::{activity_execution_outcome::Value, ActivityExecutionInfo};
 use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::{
-    link, ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution,
+    callback, link, ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution,
 };
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, CommandType, PendingActivityState, RetryState};
 use proto::temporal::api::failure::v1::Failure;
@@ -139,10 +139,13 @@ async fn a_start_with_a_negative_delay_or_with_callbacks_is_refused() {
     let mut client = Client::new(channel);
     let late = service::StartActivityExecutionRequest { start_delay: Some(seconds(-1)), ..start_request("a") };
     let called = service::StartActivityExecutionRequest {
-        completion_callbacks: vec![Callback::default()],
+        completion_callbacks: vec![Callback {
+            variant: Some(callback::Variant::Nexus(Default::default())),
+            links: Vec::new(),
+        }],
         ..start_request("a")
     };
-    for (request, why) in [(late, "negative duration"), (called, "completion callbacks of activities")] {
+    for (request, why) in [(late, "negative duration"), (called, "invalid url")] {
         let refused = client.start_activity_execution(request).await.expect_err("refused");
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(why), "{}", refused.message());

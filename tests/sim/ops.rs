@@ -175,6 +175,10 @@ ops! {
         SettleOperation = Settle by SettleOperation;
         DropRequest = DropRequest by SettleOperation;
         CompleteOperation = Complete by CompleteOperation;
+        StartOperation = Start by StartOperation;
+        CancelOperation = RequestCancel by EndOperation;
+        TerminateOperation = Terminate by EndOperation;
+        DeleteOperation = Delete by EndOperation;
     }
     Key in key since ApiKeys {
         CreateKey = Create by CreateKey;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use proto::everstep::batch::v1::{Job, Target};
-use proto::everstep::nexus::v1::Operation;
+use proto::everstep::nexus::v1::{Execution as OperationExecution, Operation};
 use proto::everstep::quarantine::v1::{Quarantine, Totals};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::{Execution, Latest};
@@ -111,6 +111,8 @@ pub struct ShardView<'k> {
     pub parked: BTreeSet<u64>,
     pub ready_callbacks: Vec<CallbackKey>,
     pub due_requests: Vec<NexusKey>,
+    /// The standalone Nexus operations.
+    pub operations: BTreeMap<RunKey, OperationExecution>,
     pub deadlines: Vec<Deadline>,
     pub ready: Vec<(ReadyKey, ReadyTask)>,
     /// The runs that the Pinned table lists.
@@ -254,6 +256,8 @@ impl<'k> ShardView<'k> {
             t if t == Table::ScheduleId as u8 => drop(self.schedule_ids.insert((run, text()), named())),
             t if t == Table::BatchId as u8 => drop(self.batch_ids.insert((run, text()), named())),
             t if t == Table::StandaloneId as u8 => drop(self.standalone_ids.insert((run, text()), decode(value)?)),
+            t if t == Table::OperationExecution as u8 => drop(self.operations.insert(key, decode(value)?)),
+            t if t == Table::OperationRequest as u8 || t == Table::OperationId as u8 => {}
             t if t == Table::Batch as u8 => {
                 let rows = self.batches.entry(key).or_default();
                 match part {

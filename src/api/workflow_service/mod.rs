@@ -12,6 +12,7 @@ mod history;
 pub mod inspect;
 mod multi_operation;
 mod namespace;
+mod nexus_operation;
 mod nexus_task;
 mod pause;
 mod poll;
@@ -85,6 +86,22 @@ serve! { workflow_service_server::WorkflowService {
     respond_nexus_task_completed(RespondNexusTaskCompletedRequest)
         -> RespondNexusTaskCompletedResponse = nexus_task::completed;
     respond_nexus_task_failed(RespondNexusTaskFailedRequest) -> RespondNexusTaskFailedResponse = nexus_task::failed;
+    start_nexus_operation_execution(StartNexusOperationExecutionRequest)
+        -> StartNexusOperationExecutionResponse = nexus_operation::start;
+    describe_nexus_operation_execution(DescribeNexusOperationExecutionRequest)
+        -> DescribeNexusOperationExecutionResponse = nexus_operation::describe;
+    poll_nexus_operation_execution(PollNexusOperationExecutionRequest)
+        -> PollNexusOperationExecutionResponse = nexus_operation::poll;
+    list_nexus_operation_executions(ListNexusOperationExecutionsRequest)
+        -> ListNexusOperationExecutionsResponse = nexus_operation::list;
+    count_nexus_operation_executions(CountNexusOperationExecutionsRequest)
+        -> CountNexusOperationExecutionsResponse = nexus_operation::count;
+    request_cancel_nexus_operation_execution(RequestCancelNexusOperationExecutionRequest)
+        -> RequestCancelNexusOperationExecutionResponse = nexus_operation::request_cancel;
+    terminate_nexus_operation_execution(TerminateNexusOperationExecutionRequest)
+        -> TerminateNexusOperationExecutionResponse = nexus_operation::terminate;
+    delete_nexus_operation_execution(DeleteNexusOperationExecutionRequest)
+        -> DeleteNexusOperationExecutionResponse = nexus_operation::delete;
     record_activity_task_heartbeat(RecordActivityTaskHeartbeatRequest)
         -> RecordActivityTaskHeartbeatResponse = respond_activity::heartbeat;
     record_activity_task_heartbeat_by_id(RecordActivityTaskHeartbeatByIdRequest)

@@ -114,6 +114,7 @@ fn prepare_update(
 ) -> Result<Stage, Reject> {
     check_namespace(&update.namespace, name)?;
     let stage = update::prepare(update, &frontend.config.limits)?;
+    update::check_callbacks(frontend, update)?;
     let execution = validate::execution(update.workflow_execution.as_ref())?;
     if execution.workflow_id != start.workflow_id {
         return Err(Reject::invalid_argument("WorkflowId is not consistent with previous operation(s)."));

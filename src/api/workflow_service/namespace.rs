@@ -75,6 +75,7 @@ fn state_of(namespace: &state::Namespace) -> NamespaceState {
 /// Describes a namespace with its capabilities, from which workers choose the features they use.
 fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> DescribeNamespaceResponse {
     let config = &frontend.config;
+    let has_nexus = frontend.router.directory.format().has(Rule::Nexus);
     let has_activities = frontend.router.directory.format().has(Rule::StandaloneActivities);
     let mut response = reads::namespaces::describe(namespace, &config.cluster_name);
     let info = response.namespace_info.get_or_insert_default();
@@ -87,6 +88,8 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
         worker_heartbeats: config.features.worker_heartbeats,
         poller_autoscaling: true,
         workflow_pause: true,
+        workflow_update_callbacks: has_nexus,
+        standalone_nexus_operation: has_nexus,
         standalone_activities: has_activities,
         standalone_activity_start_delay: has_activities,
         standalone_activity_batch_operations: has_activities,

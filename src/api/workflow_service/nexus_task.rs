@@ -35,7 +35,6 @@ pub async fn poll(
     let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
     super::worker::record(frontend, &namespace.id, std::mem::take(&mut call.message.worker_heartbeat))?;
     validate::length("Identity", &call.message.identity)?;
-    call.message.task_queue.get_or_insert_default();
     validate::task_queue(&mut call.message.task_queue)?;
     #[expect(deprecated, reason = "older workers say their version so")]
     let poller = Poller {

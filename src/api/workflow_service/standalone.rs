@@ -86,6 +86,16 @@ pub async fn start(
     require_registered(&namespace)?;
     let metadata = namespace_metadata(&namespace);
     check_start(&mut call.message, &frontend.config.limits, &metadata)?;
+    if !call.message.completion_callbacks.is_empty()
+        || call.message.on_conflict_options.is_some_and(|o| o.attach_request_id || o.attach_links)
+    {
+        frontend.require("callbacks and on_conflict_options of activities", Rule::Nexus)?;
+        validate::callbacks(&mut call.message.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
+        validate::links(
+            call.message.completion_callbacks.iter().flat_map(|callback| &callback.links),
+            &frontend.config.limits,
+        )?;
+    }
     if call.message.request_eager_execution {
         let name = call.message.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
         let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Activity, name };
@@ -126,12 +136,6 @@ pub fn check_start(
     }
     validate::blob(request.header.as_ref(), limits)?;
     validate::links(&request.links, limits)?;
-    if !request.completion_callbacks.is_empty() {
-        return Err(Reject::invalid_argument("completion callbacks of activities are not supported"));
-    }
-    if request.on_conflict_options.is_some_and(|o| o.attach_request_id || o.attach_links) {
-        return Err(Reject::invalid_argument("on_conflict_options of activities are not supported"));
-    }
     // Store the search attributes as sent, because DescribeActivityExecution returns them that way. Only attributes
     // without a value are dropped.
     let mut checked = request.search_attributes.clone();
@@ -200,7 +204,7 @@ pub async fn poll(
 }
 
 /// Result of one read in an activity long poll: the response, or a reason to keep waiting.
-enum Step<T> {
+pub(super) enum Step<T> {
     Done(T),
     /// The caller waits for a change of this run.
     Wait {
@@ -210,7 +214,7 @@ enum Step<T> {
 
 /// Calls `read` on the activity's shard, and again after each change to the activity, until it returns `Step::Done`.
 /// Returns `None` if the long poll times out or this node shuts down.
-async fn wait<T, M>(
+pub(super) async fn wait<T, M>(
     frontend: &Frontend,
     namespace: &Namespace,
     call: &Call<M>,
@@ -347,13 +351,13 @@ fn ids(activity_id: &str, run_id: &str) -> Result<(), Reject> {
 
 /// Validates a request id, and generates one if it is missing, so that the op stays idempotent when the server itself
 /// retries the proposal.
-fn check_request_id(id: &mut String) -> Result<(), Reject> {
+pub(super) fn check_request_id(id: &mut String) -> Result<(), Reject> {
     length("request ID", id)?;
     validate::request_id(id)
 }
 
 /// Checks the length of an id, with the message that Temporal has for standalone activities.
-fn length(what: &str, value: &str) -> Result<(), Reject> {
+pub(super) fn length(what: &str, value: &str) -> Result<(), Reject> {
     if value.len() > ID_BYTES_MAX {
         let why = format!("{what} exceeds length limit. Length={} Limit={ID_BYTES_MAX}", value.len());
         return Err(Reject::invalid_argument(why));

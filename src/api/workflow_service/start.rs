@@ -70,15 +70,18 @@ pub async fn signal_with_start(
     search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = call.message.workflow_id.clone();
+    let linked =
+        (!call.message.links.is_empty()).then(|| (call.message.namespace.clone(), call.message.request_id.clone()));
     let op = SignalWithStart { namespace: Some(metadata), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWithStart(op), deadline).await?;
     let answer::Kind::StartWorkflow(answer) = done.answer else {
         return Err(ApiError::Internal("unexpected answer to SignalWithStart"));
     };
     Ok(SignalWithStartWorkflowExecutionResponse {
+        signal_link: linked
+            .map(|(namespace, id)| crate::nexus::links::to_signal(&namespace, &workflow_id, &answer.run_id, id)),
         run_id: answer.run_id,
         first_execution_run_id: answer.first_run_id,
         started: answer.started,
-        ..Default::default()
     })
 }

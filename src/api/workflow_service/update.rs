@@ -34,6 +34,7 @@ pub async fn update(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Update)?;
     let stage = prepare(&mut call.message, &frontend.config.limits)?;
+    let is_linked = check_callbacks(frontend, &mut call.message)?;
     let workflow_id = validate::execution(call.message.workflow_execution.as_ref())?.workflow_id.clone();
     let end = WaitEnd::of(frontend, &call);
     let deadline = call.until(CALL_TIMEOUT);
@@ -44,7 +45,13 @@ pub async fn update(
     };
     let rows = frontend.read_after(shard, index, deadline).await?;
     let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id: &workflow_id, stage, end };
-    wait_for_admitted(frontend, rows, &wanted, admitted).await
+    let mut response = wait_for_admitted(frontend, rows, &wanted, admitted.clone()).await?;
+    if let Some(rows) = is_linked.then(|| frontend.router.directory.local(shard)).flatten() {
+        let (key, run) = reads::describe::resolve(&rows, &namespace.id, &workflow_id, &admitted.run_id)?;
+        let update = statemachine::tables::update(&rows, key, &admitted.update_id)?.unwrap_or_default();
+        response.link = Some(crate::nexus::links::to_update(&run, &update));
+    }
+    Ok(response)
 }
 
 pub async fn poll(
@@ -80,6 +87,25 @@ pub async fn poll(
     Ok(PollWorkflowExecutionUpdateResponse { outcome, stage: stage as i32, update_ref, ..Default::default() })
 }
 
+/// Checks the parts of an update that a Nexus handler adds. Returns whether there are any.
+pub(super) fn check_callbacks(
+    frontend: &Frontend,
+    request: &mut UpdateWorkflowExecutionRequest,
+) -> Result<bool, Reject> {
+    let update = request.request.get_or_insert_default();
+    if update.completion_callbacks.is_empty() && update.links.is_empty() {
+        return Ok(false);
+    }
+    frontend
+        .router
+        .directory
+        .require("callbacks and links of updates", statemachine::Rule::Nexus)
+        .map_err(Reject::failed_precondition)?;
+    validate::length("RequestId", &update.request_id)?;
+    validate::callbacks(&mut update.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
+    Ok(true)
+}
+
 /// Checks an update and fills in defaults. Returns the stage to wait for.
 pub fn prepare(request: &mut UpdateWorkflowExecutionRequest, limits: &Limits) -> Result<Stage, Reject> {
     validate::execution(request.workflow_execution.as_ref())?;
@@ -95,12 +121,7 @@ pub fn prepare(request: &mut UpdateWorkflowExecutionRequest, limits: &Limits) ->
         return Err(unset("Update name"));
     }
     validate::blob(input.args.as_ref(), limits)?;
-    if !update.completion_callbacks.is_empty() {
-        return Err(Reject::invalid_argument("completion callbacks of updates are not supported"));
-    }
-    if !update.links.is_empty() {
-        return Err(Reject::invalid_argument("links of updates are not supported"));
-    }
+    validate::links(update.links.iter().chain(update.completion_callbacks.iter().flat_map(|one| &one.links)), limits)?;
     match stage_of(request.wait_policy.as_ref()) {
         Stage::Unspecified => Ok(Stage::Completed),
         Stage::Admitted => {
@@ -229,7 +250,7 @@ fn reference(workflow_id: &str, run_id: &str, update_id: &str) -> UpdateRef {
 
 #[cfg(test)]
 mod tests {
-    use proto::temporal::api::common::v1::{Callback, Link};
+    use proto::temporal::api::common::v1::Link;
     use proto::temporal::api::update::v1::{Input, Meta, Request};
 
     use super::*;
@@ -254,14 +275,10 @@ mod tests {
         assert_eq!(refusal(|r| r.request = update(Some(Meta::default()), None)), "Update input is not set on request.");
         let nameless = update(Some(Meta::default()), Some(Input::default()));
         assert_eq!(refusal(|r| r.request = nameless), "Update name is not set on request.");
-        let called = |request: &mut UpdateWorkflowExecutionRequest| {
-            request.request.get_or_insert_default().completion_callbacks.push(Callback::default());
-        };
-        assert_eq!(refusal(called), "completion callbacks of updates are not supported");
         let linked = |request: &mut UpdateWorkflowExecutionRequest| {
             request.request.get_or_insert_default().links.push(Link::default());
         };
-        assert_eq!(refusal(linked), "links of updates are not supported");
+        assert_eq!(refusal(linked), "unsupported link variant");
     }
 
     #[test]

@@ -6,15 +6,19 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use proto::everstep::nexus::v1::{outcome::Kind, Outcome, Success};
+use proto::everstep::standalone::v1::Execution;
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value as ActivityValue;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::link::workflow_event::{EventReference, Reference, RequestIdReference};
-use proto::temporal::api::common::v1::Link;
-use proto::temporal::api::enums::v1::EventType;
+use proto::temporal::api::common::v1::{link, Link, Payloads};
+use proto::temporal::api::enums::v1::{ActivityExecutionStatus, EventType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{CanceledFailureInfo, Failure, TerminatedFailureInfo, TimeoutFailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use statemachine::tables::{self, CallbackKey};
-use statemachine::{state, Fault, Kv};
+use proto::temporal::api::update::v1::outcome::Value as UpdateValue;
+use statemachine::tables::{self, CallbackKey, RunKey};
+use statemachine::time::nanos_of_timestamp;
+use statemachine::{state, update, Fault, Kv};
 
 use crate::nexus::client::{self, HttpRequest};
 use crate::nexus::{self, content, failure, headers, links};
@@ -25,6 +29,8 @@ pub struct Completion {
     pub namespace_id: String,
     pub workflow_id: String,
     pub run_id: String,
+    pub of_activity: bool,
+    pub of_update: bool,
     pub attempt: i32,
     pub url: String,
     /// The callback's own headers, with names in lower case.
@@ -38,29 +44,17 @@ pub struct Completion {
 impl Completion {
     /// Reads a callback. Returns `None` if it does not have to be delivered any more.
     pub fn read(kv: &dyn Kv, key: &CallbackKey) -> Result<Option<Self>, Fault> {
-        let Some(run) = tables::run(kv, key.run)? else { return Ok(None) };
-        let Some(row) = tables::callback(kv, key.run, key.number)? else { return Ok(None) };
-        if row.ready_time != key.ready_time {
-            return Ok(None);
-        }
-        let close = tables::event(kv, key.run, run.next_event_id - 1)?;
-        let link = link(&run, &row);
+        let row = tables::callback(kv, key.run, key.number)?;
+        let Some(row) = row.filter(|row| row.ready_time == key.ready_time) else { return Ok(None) };
+        let reported = match row.of_activity {
+            true => tables::standalone(kv, key.run)?.map(of_activity),
+            false => tables::run(kv, key.run)?.map(|run| of_run(kv, key.run, run, &row)).transpose()?,
+        };
         let (url, header) = match row.callback.and_then(|callback| callback.variant) {
             Some(Variant::Nexus(nexus)) => (nexus.url, nexus.header),
             _ => Default::default(),
         };
-        Ok(Some(Self {
-            namespace_id: run.namespace_id,
-            workflow_id: run.workflow_id,
-            run_id: run.run_id,
-            attempt: row.attempt,
-            url,
-            header,
-            outcome: nexus::outcome(outcome_of(close.attributes)),
-            start_time: run.start_time,
-            close_time: run.close_time,
-            link,
-        }))
+        Ok(reported.map(|reported| Self { attempt: row.attempt, url, header, ..reported }))
     }
 
     /// Builds the request. An error means that the callback can never be sent.
@@ -85,6 +79,67 @@ impl Completion {
     }
 }
 
+fn of_run(kv: &dyn Kv, key: RunKey, run: Box<state::Run>, row: &state::Callback) -> Result<Completion, Fault> {
+    let (outcome, link, close_time) = match row.update_id.as_str() {
+        "" => (outcome_of(tables::event(kv, key, run.next_event_id - 1)?.attributes), link(&run, row), run.close_time),
+        id => {
+            let update = tables::update(kv, key, id)?.unwrap_or_default();
+            let (outcome, close_time) = match update.completed_event_id {
+                0 => (Some(UpdateValue::Failure(update::outcome::closed())), run.close_time),
+                id => {
+                    let time = tables::event(kv, key, id)?.event_time.as_ref().map_or(0, nanos_of_timestamp);
+                    (update::outcome::stored(kv, key, &update)?.value, time)
+                }
+            };
+            let outcome = match outcome {
+                Some(UpdateValue::Success(result)) => succeeded(Some(result)),
+                Some(UpdateValue::Failure(failure)) => Kind::Failed(failure),
+                None => Kind::Failed(Failure::default()),
+            };
+            (outcome, links::to_update(&run, &update), close_time)
+        }
+    };
+    Ok(Completion {
+        namespace_id: run.namespace_id,
+        workflow_id: run.workflow_id,
+        run_id: run.run_id,
+        of_update: !row.update_id.is_empty(),
+        outcome: nexus::outcome(outcome),
+        start_time: run.start_time,
+        close_time,
+        link,
+        ..Default::default()
+    })
+}
+
+fn of_activity(row: Execution) -> Completion {
+    let is_canceled = row.status() == ActivityExecutionStatus::Canceled;
+    let outcome = match row.outcome.and_then(|outcome| outcome.value) {
+        Some(ActivityValue::Result(result)) => succeeded(Some(result)),
+        Some(ActivityValue::Failure(failure)) if is_canceled => Kind::Canceled(failure),
+        Some(ActivityValue::Failure(failure)) => Kind::Failed(failure),
+        None => Kind::Failed(Failure::default()),
+    };
+    let to =
+        link::Activity { namespace: row.namespace, activity_id: row.activity_id.clone(), run_id: row.run_id.clone() };
+    Completion {
+        namespace_id: row.namespace_id,
+        workflow_id: row.activity_id,
+        run_id: row.run_id,
+        of_activity: true,
+        outcome: nexus::outcome(outcome),
+        start_time: row.schedule_time,
+        close_time: row.close_time,
+        link: Link { variant: Some(link::Variant::Activity(to)) },
+        ..Default::default()
+    }
+}
+
+/// An operation has one result, so it takes the first of several.
+fn succeeded(results: Option<Payloads>) -> Kind {
+    Kind::Succeeded(Success { result: results.and_then(|results| results.payloads.into_iter().next()) })
+}
+
 /// Returns a link to the event that started the workflow, or to the request that attached the callback.
 fn link(run: &state::Run, row: &state::Callback) -> Link {
     let reference = match row.request_id.is_empty() {
@@ -104,9 +159,7 @@ fn outcome_of(close: Option<Attributes>) -> Kind {
     let failure =
         |message: &str, info| Failure { message: message.into(), failure_info: Some(info), ..Default::default() };
     match close {
-        Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
-            Kind::Succeeded(Success { result: a.result.and_then(|result| result.payloads.into_iter().next()) })
-        }
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => succeeded(a.result),
         Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => Kind::Failed(a.failure.unwrap_or_default()),
         Some(Attributes::WorkflowExecutionCanceledEventAttributes(a)) => {
             let info = CanceledFailureInfo { details: a.details, ..Default::default() };

@@ -48,6 +48,10 @@ impl CallbackSender {
 
     async fn post(&self, completion: &Completion) -> Result<(), Failure> {
         let request = completion.request().map_err(|why| call_error(&why, false))?;
+        // A worker can write an update's request into the history, so the API may never have checked this address.
+        if completion.of_update {
+            outbound::http::check_allowed(&request, &self.config.callbacks)?;
+        }
         let time_limit = self.config.callbacks.request_timeout;
         let (head, body) =
             outbound::http::exchange(&self.client, request, ANSWER_BYTES_MAX, time_limit).await?.into_parts();
@@ -102,6 +106,7 @@ impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
             namespace_id: completion.namespace_id,
             workflow_id: completion.workflow_id,
             run_id: completion.run_id,
+            of_activity: completion.of_activity,
             number: key.number,
             attempt: completion.attempt,
             delivered: error.is_none(),
@@ -130,7 +135,9 @@ mod tests {
 
     fn answered(status: u16, headers: &[(&'static str, &'static str)], body: &str) -> (String, bool) {
         let status = StatusCode::from_u16(status).expect("a status");
-        let header = |(name, value): &(_, _)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+        let header = |&(name, value): &(&'static str, &'static str)| {
+            (HeaderName::from_static(name), HeaderValue::from_static(value))
+        };
         let error = client::error_of(status, &headers.iter().map(header).collect(), body.as_bytes());
         (message_of(&error), is_retryable(&error))
     }

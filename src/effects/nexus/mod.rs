@@ -100,12 +100,7 @@ impl NexusSender {
         is_cancel: bool,
         time_limit: Duration,
     ) -> Result<Reply, Failure> {
-        let (scheme, host) = (request.uri().scheme_str(), request.uri().authority().map_or("", |host| host.as_str()));
-        let rule = self.config.callbacks.allowed_addresses.iter().find(|rule| rule.matches(host));
-        if !rule.is_some_and(|rule| rule.allow_insecure || scheme == Some("https")) {
-            let text = format!("callbacks.allowed_addresses does not allow {}://{host}", scheme.unwrap_or_default());
-            return Err(call_error(&text, true));
-        }
+        outbound::http::check_allowed(&request, &self.config.callbacks)?;
         let bytes_max = self.config.limits.blob_bytes;
         let (head, body) = outbound::http::exchange(&self.client, request, bytes_max, time_limit).await?.into_parts();
         // The status of an error is enough, so that an oversized error page ends no operation.

@@ -9,9 +9,20 @@ use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use proto::temporal::api::failure::v1::Failure;
 use tokio::time::timeout;
 
+use crate::config::Callbacks;
 use crate::http_client::HttpClient;
 use crate::nexus::client::HttpRequest;
 use crate::nexus::failure::call_error;
+
+/// Refuses an address that this node's settings do not allow. The error is retried, so that an operator can mend them.
+pub fn check_allowed(request: &HttpRequest, settings: &Callbacks) -> Result<(), Failure> {
+    let scheme = request.uri().scheme_str().unwrap_or_default();
+    let host = request.uri().authority().map_or("", |host| host.as_str());
+    match settings.allowed_addresses.iter().find(|rule| rule.matches(host)) {
+        Some(rule) if rule.allow_insecure || scheme == "https" => Ok(()),
+        _ => Err(call_error(&format!("callbacks.allowed_addresses does not allow {scheme}://{host}"), true)),
+    }
+}
 
 /// Returns the response, whose body is an error if it has more than `bytes_max` bytes or is cut off.
 pub async fn exchange(

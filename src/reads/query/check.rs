@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
+use statemachine::nexus::standalone;
 use statemachine::rfc3339;
 use statemachine::tables::List;
 
@@ -256,8 +257,15 @@ fn resolve(custom: &BTreeMap<String, i32>, list: List, written: &str) -> Option<
         return Some(Field::Attribute { name: written.to_owned(), kind });
     }
     let alias = match (written, list) {
-        ("ScheduleId", _) | ("ActivityId", List::Activities) => Some(System::WorkflowId),
-        ("ActivityType", List::Activities) => Some(System::WorkflowType),
+        ("ScheduleId", _) | ("ActivityId", List::Activities) | ("OperationId", List::Operations) => {
+            Some(System::WorkflowId)
+        }
+        ("ActivityType", List::Activities) | ("Operation", List::Operations) => Some(System::WorkflowType),
+        ("Endpoint", List::Operations) => Some(System::TaskQueue),
+        ("Service" | "RequestId", List::Operations) => {
+            let name = if written == "Service" { standalone::SERVICE } else { standalone::REQUEST_ID };
+            return Some(Field::Attribute { name: name.into(), kind: Kind::Keyword });
+        }
         _ => None,
     };
     if let Some(system) = alias {

@@ -1,5 +1,6 @@
-//! Completion callbacks: URLs that get a request when a workflow closes. A start request attaches them, either to its
-//! new run or to the running workflow that it reuses. The next run of a chain inherits them.
+//! Completion callbacks: URLs that get a request when a workflow or a standalone activity closes, or an update
+//! completes. A start request attaches them, either to its new run or to the running one that it reuses. The next run of
+//! a chain inherits a workflow's own callbacks.
 //!
 //! ```text
 //!   attach ─► STANDBY ──the run closes for good──► SCHEDULED ─► effects: the request ─► settle ─► SUCCEEDED | FAILED
@@ -10,6 +11,8 @@
 //! A scheduled callback has a row in the ready table, and a new leader continues from there. If the result of a request
 //! was not recorded, the request is repeated.
 
+pub mod of_update;
+
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
@@ -17,9 +20,9 @@ use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailure
 
 use crate::op::{answer, Done, SettleCallback};
 use crate::reject::Decided;
-use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind};
+use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{HOUR, SECOND};
-use crate::workflow::{run, Run};
+use crate::workflow::Run;
 use crate::{state, text, Context, Reject, Txn};
 use crate::{Fault, Kv};
 
@@ -35,21 +38,25 @@ const DESTINATION_MAX: usize = 1000;
 pub fn attach(txn: &mut Txn<'_>, run: &mut Run, sent: &[Callback], request_id: &str, time: i64) {
     for callback in sent {
         run.row.callbacks += 1;
-        let row = state::Callback {
-            number: run.row.callbacks as u64,
-            callback: Some(callback.clone()),
-            request_id: request_id.into(),
-            registration_time: time,
-            state: CallbackState::Standby as i32,
-            ..Default::default()
-        };
-        tables::put_callback(txn, run.key, &row);
+        tables::put_callback(txn, run.key, &standby(run.row.callbacks, callback, request_id, time));
+    }
+}
+
+/// Returns the row of a newly attached callback.
+pub(crate) fn standby(number: i32, callback: &Callback, request_id: &str, time: i64) -> state::Callback {
+    state::Callback {
+        number: number as u64,
+        callback: Some(callback.clone()),
+        request_id: request_id.into(),
+        registration_time: time,
+        state: CallbackState::Standby as i32,
+        ..Default::default()
     }
 }
 
 /// Refuses to attach `more` callbacks if the run would have too many.
 pub fn check_room(run: &Run, more: usize) -> Result<(), Reject> {
-    let attached = run.row.callbacks as usize;
+    let attached = (run.row.callbacks - run.row.update_callbacks) as usize;
     if attached + more > PER_RUN_MAX {
         let text = format!(
             "cannot attach more than {PER_RUN_MAX} callbacks to a workflow ({attached} callbacks already attached)"
@@ -65,15 +72,16 @@ pub fn on_standby(ctx: &Context<'_, '_>, run: &Run) -> Decided<Vec<Callback>> {
         return Ok(Vec::new());
     }
     let rows = tables::callbacks(ctx.txn, run.key)?;
-    Ok(rows.into_iter().filter(|row| row.state() == CallbackState::Standby).filter_map(|row| row.callback).collect())
+    let is_inherited = |row: &state::Callback| row.state() == CallbackState::Standby && row.update_id.is_empty();
+    Ok(rows.into_iter().filter(is_inherited).filter_map(|row| row.callback).collect())
 }
 
-/// Schedules all callbacks of a closed run that has no successor.
-pub fn schedule_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    if run.row.callbacks == 0 {
+/// Schedules all callbacks of a closed run that has no successor. `attached` is their number.
+pub fn schedule_all(ctx: &mut Context<'_, '_>, run: RunKey, attached: i32) -> Decided<()> {
+    if attached == 0 {
         return Ok(());
     }
-    for row in tables::callbacks(ctx.txn, run.key)? {
+    for row in tables::callbacks(ctx.txn, run)? {
         if row.state() == CallbackState::Standby {
             schedule(ctx, run, row);
         }
@@ -81,26 +89,26 @@ pub fn schedule_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     Ok(())
 }
 
-fn schedule(ctx: &mut Context<'_, '_>, run: &Run, mut row: state::Callback) {
+fn schedule(ctx: &mut Context<'_, '_>, run: RunKey, mut row: state::Callback) {
     row.set_state(CallbackState::Scheduled);
     row.ready_time = ctx.now;
     ready_key(run, &row).put(ctx.txn);
-    tables::put_callback(ctx.txn, run.key, &row);
+    tables::put_callback(ctx.txn, run, &row);
 }
 
-fn ready_key(run: &Run, row: &state::Callback) -> CallbackKey {
+fn ready_key(run: RunKey, row: &state::Callback) -> CallbackKey {
     let url = match row.callback.as_ref().and_then(|callback| callback.variant.as_ref()) {
         Some(Variant::Nexus(nexus)) => nexus.url.as_str(),
         _ => "",
     };
     let destination = destination(url).into();
-    CallbackKey { destination, ready_time: row.ready_time, run: run.key, number: row.number }
+    CallbackKey { destination, ready_time: row.ready_time, run, number: row.number }
 }
 
 /// Returns the encoded key of the ready row for the callback that a SettleCallback op names. The row may be gone.
 pub fn ready_key_of(kv: &dyn Kv, op: &SettleCallback) -> Result<Option<Vec<u8>>, Fault> {
-    let Some(run) = run::find(kv, &op.namespace_id, &op.workflow_id, &op.run_id)? else { return Ok(None) };
-    Ok(tables::callback(kv, run.key, op.number)?.map(|row| ready_key(&run, &row).encode()))
+    let Some(run) = owner(kv, op)? else { return Ok(None) };
+    Ok(tables::callback(kv, run, op.number)?.map(|row| ready_key(run, &row).encode()))
 }
 
 /// Returns a callback URL's scheme, host and port. Callbacks are grouped by this destination, so that an unavailable
@@ -111,15 +119,23 @@ pub fn destination(url: &str) -> &str {
     text::truncate(url, end.min(DESTINATION_MAX))
 }
 
+/// Returns the execution that a SettleCallback op names. The callbacks of a deleted run may outlive it for a while.
+fn owner(kv: &dyn Kv, op: &SettleCallback) -> Result<Option<RunKey>, Fault> {
+    Ok(match op.of_activity {
+        true => crate::standalone::find(kv, &op.namespace_id, &op.workflow_id, &op.run_id)?.map(|(key, _)| key),
+        false => crate::workflow::run::find(kv, &op.namespace_id, &op.workflow_id, &op.run_id)?.map(|run| run.key),
+    })
+}
+
 /// Records the result of a delivery attempt.
 pub fn settle(ctx: &mut Context<'_, '_>, op: &SettleCallback) -> Decided<answer::Kind> {
     let done = answer::Kind::Done(Done {});
-    let Some(run) = run::find(ctx.txn, &op.namespace_id, &op.workflow_id, &op.run_id)? else { return Ok(done) };
-    let Some(mut row) = tables::callback(ctx.txn, run.key, op.number)? else { return Ok(done) };
+    let Some(run) = owner(ctx.txn, op)? else { return Ok(done) };
+    let Some(mut row) = tables::callback(ctx.txn, run, op.number)? else { return Ok(done) };
     if row.state() != CallbackState::Scheduled || row.attempt != op.attempt {
         return Ok(done);
     }
-    ready_key(&run, &row).delete(ctx.txn);
+    ready_key(run, &row).delete(ctx.txn);
     row.attempt += 1;
     row.last_attempt_time = ctx.now;
     row.ready_time = 0;
@@ -130,10 +146,10 @@ pub fn settle(ctx: &mut Context<'_, '_>, op: &SettleCallback) -> Decided<answer:
         (false, true) => {
             row.set_state(CallbackState::BackingOff);
             row.ready_time = ctx.now.saturating_add(backoff(row.attempt));
-            deadline(&run, &row).put(ctx.txn, "");
+            deadline(run, &row).put(ctx.txn, "");
         }
     }
-    tables::put_callback(ctx.txn, run.key, &row);
+    tables::put_callback(ctx.txn, run, &row);
     Ok(done)
 }
 
@@ -152,33 +168,26 @@ pub(crate) fn backoff(attempts: i32) -> i64 {
     BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX)
 }
 
-fn deadline(run: &Run, row: &state::Callback) -> DeadlineKey {
+fn deadline(run: RunKey, row: &state::Callback) -> DeadlineKey {
     let stamp = row.attempt as u64;
-    DeadlineKey {
-        due: row.ready_time,
-        kind: DeadlineKind::CallbackRetry,
-        run: run.key,
-        entity: row.number as i64,
-        stamp,
-    }
+    DeadlineKey { due: row.ready_time, kind: DeadlineKind::CallbackRetry, run, entity: row.number as i64, stamp }
 }
 
 /// Schedules a callback again when its backoff has ended.
 pub fn retry(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(row) = tables::callback(ctx.txn, key.run, key.entity as u64)? else { return Ok(()) };
     if row.state() == CallbackState::BackingOff && row.attempt as u64 == key.stamp {
-        let run = run::stored(ctx, key.run)?;
-        schedule(ctx, &run, row);
+        schedule(ctx, key.run, row);
     }
     Ok(())
 }
 
 /// Removes the ready rows and deadlines of a deleted run's callbacks, which are never delivered.
-pub fn cancel_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
-    if run.row.callbacks == 0 {
+pub fn cancel_all(ctx: &mut Context<'_, '_>, run: RunKey, attached: i32) -> Decided<()> {
+    if attached == 0 {
         return Ok(());
     }
-    for row in tables::callbacks(ctx.txn, run.key)? {
+    for row in tables::callbacks(ctx.txn, run)? {
         match row.state() {
             CallbackState::Scheduled => ready_key(run, &row).delete(ctx.txn),
             CallbackState::BackingOff => deadline(run, &row).delete(ctx.txn),

@@ -51,6 +51,7 @@ fn owner(key: &DeadlineKey) -> Option<SubjectKind> {
         Schedule | ResyncSchedule => Some(SubjectKind::Schedule),
         Batch => Some(SubjectKind::Batch),
         Standalone => Some(SubjectKind::Activity),
+        StandaloneOperation => Some(SubjectKind::Operation),
         Dropped => SubjectKind::try_from(key.entity as i32).ok(),
         Release | Resync => None,
     }
@@ -68,6 +69,7 @@ fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, name: &str) -> Decided<()>
         DeadlineKind::Retention => workflow::retention::expire(ctx, key),
         DeadlineKind::CallbackRetry => callback::retry(ctx, key),
         DeadlineKind::NexusOperation => nexus::progress::fire(ctx, key),
+        DeadlineKind::StandaloneOperation => nexus::standalone::progress::fire(ctx, key),
         DeadlineKind::Schedule => schedule::fire(ctx, key),
         DeadlineKind::Batch => batch::fire(ctx, key),
         DeadlineKind::Standalone => standalone::fire(ctx, key),

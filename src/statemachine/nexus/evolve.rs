@@ -1,10 +1,10 @@
 //! Applies the events of Nexus operations to a run's state.
 
-use proto::everstep::nexus::v1::{Cancellation, Operation};
+use proto::everstep::nexus::v1::Operation;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::NexusOperationScheduledEventAttributes;
 
-use super::operation::{finish_attempt, is_started};
+use super::operation::{finish_attempt, request_cancel, start};
 use crate::time::nanos_or_zero;
 use crate::workflow::Run;
 use crate::{failure, tables, Fault, Txn};
@@ -28,16 +28,12 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, time: i64, attribu
             run.row.pending_nexus_operations += 1;
             Ok(())
         }
-        A::NexusOperationStartedEventAttributes(a) => change(txn, run, a.scheduled_event_id, |row| {
-            finish_attempt(row, time, None);
-            row.started_time = time;
-            row.operation_token.clone_from(&a.operation_token);
-            make_cancel_ready(row, time);
-        }),
-        A::NexusOperationCancelRequestedEventAttributes(a) => change(txn, run, a.scheduled_event_id, |row| {
-            row.cancellation = Some(Cancellation { requested_event_id: event_id, ..Default::default() });
-            make_cancel_ready(row, time);
-        }),
+        A::NexusOperationStartedEventAttributes(a) => {
+            change(txn, run, a.scheduled_event_id, |row| start(row, &a.operation_token, time))
+        }
+        A::NexusOperationCancelRequestedEventAttributes(a) => {
+            change(txn, run, a.scheduled_event_id, |row| request_cancel(row, event_id, time))
+        }
         A::NexusOperationCancelRequestCompletedEventAttributes(a) => {
             change(txn, run, a.scheduled_event_id, |row| finish_attempt(row, time, None))
         }
@@ -77,13 +73,4 @@ fn change(txn: &mut Txn<'_>, run: &Run, id: i64, change: impl FnOnce(&mut Operat
         tables::put_nexus_operation(txn, run.key, &row);
     }
     Ok(())
-}
-
-/// Makes the cancel request due once the workflow has asked for it and the handler has given a token.
-fn make_cancel_ready(row: &mut Operation, time: i64) {
-    let is_started = is_started(row);
-    if let Some(cancellation) = row.cancellation.as_mut().filter(|_| is_started) {
-        cancellation.requested_time = time;
-        row.ready_time = time;
-    }
 }

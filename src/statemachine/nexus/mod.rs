@@ -18,12 +18,14 @@ pub mod evolve;
 pub mod operation;
 pub mod progress;
 pub mod reset;
+pub mod standalone;
 #[cfg(test)]
 mod tests;
 
 use proto::everstep::nexus::v1::{op::Kind, Op, OperationRef};
 
 use crate::op::{answer, Done};
+use crate::op_metadata::Purpose;
 use crate::reject::Decided;
 use crate::system::calls::once;
 use crate::{Context, Reject};
@@ -38,18 +40,27 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
         Kind::Settle(op) => progress::settle(ctx, op).map(done),
         Kind::Complete(op) => progress::complete(ctx, op).map(done),
         Kind::DropRequest(op) => progress::drop_request(ctx, &op.key).map(done),
+        Kind::Start(op) => standalone::calls::start(ctx, op),
+        Kind::RequestCancel(op) => standalone::calls::request_cancel(ctx, op).map(done),
+        Kind::Terminate(op) => standalone::calls::terminate(ctx, op).map(done),
+        Kind::Delete(op) => standalone::calls::delete(ctx, op).map(done),
     }
 }
 
-/// Returns the operation that an op is about.
-pub fn operation_of(op: &Op) -> Option<&OperationRef> {
-    match op.kind.as_ref()? {
+pub(crate) fn purpose(op: &Op) -> Purpose {
+    match op.kind {
+        Some(Kind::Start(_)) => Purpose::New,
+        Some(Kind::Terminate(_) | Kind::Delete(_) | Kind::DeleteEndpoint(_) | Kind::AllowCallers(_)) => Purpose::Upkeep,
+        _ => Purpose::Running,
+    }
+}
+
+/// Returns the operation whose workflow may get a task by this op.
+pub(crate) fn caller_woken_by(op: &Op) -> Option<&OperationRef> {
+    let of = match op.kind.as_ref()? {
         Kind::Settle(op) => op.operation.as_ref(),
         Kind::Complete(op) => op.operation.as_ref(),
-        Kind::CreateEndpoint(_)
-        | Kind::UpdateEndpoint(_)
-        | Kind::DeleteEndpoint(_)
-        | Kind::AllowCallers(_)
-        | Kind::DropRequest(_) => None,
-    }
+        _ => None,
+    };
+    of.filter(|of| of.scheduled_event_id != standalone::NO_EVENT)
 }

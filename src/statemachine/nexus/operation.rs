@@ -1,11 +1,13 @@
-//! What follows from an operation's row: its next request, its timeout, and the rows that make the leader act on them.
+//! The rules for an operation's row, whoever its caller is: its next request, what a reply means, its timeout, and the
+//! rows that make the leader act on them.
 
-use proto::everstep::nexus::v1::{Attempts, Operation};
+use proto::everstep::nexus::v1::{outcome, reply, Attempts, Cancellation, Operation, Settle};
 use proto::temporal::api::enums::v1::{NexusHandlerErrorRetryBehavior as Behavior, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
+use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFailureInfo};
 
+use super::standalone::NO_EVENT;
 use crate::tables::{DeadlineKey, DeadlineKind, NexusKey, RunKey};
-use crate::Txn;
+use crate::{callback, failure, Reject, Txn};
 
 /// Maximum length of an operation token (Temporal: `component.nexusoperations.limit.operation.token.length`).
 pub const TOKEN_BYTES_MAX: usize = 4096;
@@ -32,6 +34,66 @@ pub(super) fn finish_attempt(row: &mut Operation, time: i64, last_failure: Optio
         (_, None) => {}
     }
     (row.ready_time, row.backing_off) = (0, false);
+}
+
+/// What a reply means for its operation.
+#[expect(clippy::large_enum_variant, reason = "one exists at a time")]
+pub(super) enum Progress<'r> {
+    Retry(&'r Failure),
+    Started(&'r str),
+    Ended(outcome::Kind),
+    /// The handler has accepted the cancel request, or has refused it for good.
+    CancelSettled(Option<&'r Failure>),
+}
+
+/// Interprets a reply. Returns `None` if it answers another request than the one that is due.
+pub(super) fn progress<'r>(row: &Operation, op: &'r Settle) -> Result<Option<Progress<'r>>, Reject> {
+    use reply::Kind::{CancelAccepted, Error, OperationToken, Outcome};
+    if row.ready_time == 0 || row.backing_off || is_started(row) != op.cancel || attempts(row) != op.attempt {
+        return Ok(None);
+    }
+    let unfit = || Reject::invalid_argument("the reply does not fit the Nexus request");
+    Ok(Some(match (op.reply.as_ref().and_then(|reply| reply.kind.as_ref()).ok_or_else(unfit)?, op.cancel) {
+        (Error(error), _) if is_retryable(error) => Progress::Retry(error),
+        (Error(error), false) => Progress::Ended(outcome::Kind::Failed(error.clone())),
+        (Outcome(outcome), false) => Progress::Ended(outcome.kind.clone().ok_or_else(unfit)?),
+        (OperationToken(token), false) => Progress::Started(token),
+        (Error(error), true) => Progress::CancelSettled(Some(error)),
+        (CancelAccepted(_), true) => Progress::CancelSettled(None),
+        (CancelAccepted(_), false) | (Outcome(_) | OperationToken(_), true) => return Err(unfit()),
+    }))
+}
+
+pub(super) fn back_off(row: &mut Operation, now: i64, error: &Failure) {
+    finish_attempt(row, now, Some(failure::for_retry(error)));
+    (row.ready_time, row.backing_off) = (now.saturating_add(callback::backoff(attempts(row))), true);
+}
+
+pub(super) fn start(row: &mut Operation, token: &str, time: i64) {
+    finish_attempt(row, time, None);
+    (row.started_time, row.operation_token) = (time, token.into());
+    make_cancel_due(row, time);
+}
+
+pub(super) fn request_cancel(row: &mut Operation, requested_event_id: i64, time: i64) {
+    row.cancellation = Some(Cancellation { requested_event_id, ..Default::default() });
+    make_cancel_due(row, time);
+}
+
+/// A cancel request is due once the caller has asked for it and the handler has given a token.
+fn make_cancel_due(row: &mut Operation, time: i64) {
+    let is_started = is_started(row);
+    if let Some(cancellation) = row.cancellation.as_mut().filter(|_| is_started) {
+        cancellation.requested_time = time;
+        row.ready_time = time;
+    }
+}
+
+/// Returns the cause with which the operation fails, if one of its timeouts has passed.
+pub(super) fn timed_out(row: &Operation, now: i64) -> Option<Failure> {
+    let (_, kind) = timeout(row).filter(|(due, _)| *due <= now)?;
+    let info = FailureInfo::TimeoutFailureInfo(TimeoutFailureInfo { timeout_type: kind as i32, ..Default::default() });
+    Some(Failure { message: "operation timed out".into(), failure_info: Some(info), ..Default::default() })
 }
 
 /// Returns the operation's earliest timeout.
@@ -76,7 +138,12 @@ pub fn ready_key(run: RunKey, namespace_id: &str, row: &Operation) -> Option<Nex
 
 fn deadline(run: RunKey, row: &Operation) -> Option<DeadlineKey> {
     let due = timeout(row).map(|(due, _)| due).into_iter().chain(row.backing_off.then_some(row.ready_time)).min()?;
-    Some(DeadlineKey { entity: row.scheduled_event_id, ..DeadlineKey::new(due, DeadlineKind::NexusOperation, run) })
+    let kind = if row.scheduled_event_id == NO_EVENT {
+        DeadlineKind::StandaloneOperation
+    } else {
+        DeadlineKind::NexusOperation
+    };
+    Some(DeadlineKey { entity: row.scheduled_event_id, ..DeadlineKey::new(due, kind, run) })
 }
 
 /// Stores an operation's deadline and its due request. Both are derived from the row, so [`disarm`] must precede every

@@ -1,71 +1,95 @@
-//! Moves an operation on: by a handler's reply, by its callback, or by a deadline.
+//! Moves a workflow's operation on: by a handler's reply, by its callback, or by a deadline. Ops for standalone
+//! operations are passed on from here.
 
-use proto::everstep::nexus::v1::{outcome, reply, Complete, Operation, OperationRef, Settle};
+use proto::everstep::nexus::v1::{outcome, Complete, Operation, OperationRef, Settle};
 use proto::temporal::api::common::v1::Link;
-use proto::temporal::api::enums::v1::TimeoutType;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
-use proto::temporal::api::failure::v1::{Failure, NexusOperationFailureInfo, TimeoutFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, NexusOperationFailureInfo};
 use proto::temporal::api::history::v1 as history;
 use proto::temporal::api::history::v1::history_event::Attributes;
 
-use super::operation::{self, is_started};
+use super::operation::{self, is_started, Progress};
+use super::standalone::{self, Execution, NO_EVENT};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, NexusKey, RunKey};
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close, task, Run};
-use crate::{callback, failure, Context, Fault, Kv, Reject};
+use crate::{failure, Context, Fault, Kv, Reject};
+
+/// A pending operation, with the ids of its caller.
+pub struct Pending {
+    pub of: OperationRef,
+    /// The name of the caller's namespace.
+    pub namespace: String,
+    pub row: Operation,
+}
 
 /// Returns an operation, if it is pending and its run is open.
-pub fn pending(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64) -> Result<Option<(Run, Operation)>, Fault> {
+fn pending(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64) -> Result<Option<(Run, Operation)>, Fault> {
     let run = tables::run(kv, key)?.map(|row| Run::new(key, row));
     let Some(run) = run.filter(Run::is_open) else { return Ok(None) };
     Ok(tables::nexus_operation(kv, key, scheduled_event_id)?.map(|row| (run, row)))
 }
 
-/// Returns the operation whose due request has this key.
-pub fn of_request(kv: &dyn Kv, key: &NexusKey) -> Result<Option<(Run, Operation)>, Fault> {
-    let found = pending(kv, key.run, key.number as i64)?;
-    Ok(found.filter(|(run, row)| operation::ready_key(run.key, &run.row.namespace_id, row).as_ref() == Some(key)))
+/// Finds a pending operation of a workflow, or a standalone one.
+fn of_any_caller(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64) -> Result<Option<Pending>, Fault> {
+    let found = match scheduled_event_id {
+        NO_EVENT => Execution::stored(kv, key)?.filter(Execution::is_open).and_then(|Execution { row, .. }| {
+            Some((row.namespace_id, row.namespace, row.operation_id, row.run_id, row.operation?))
+        }),
+        id => pending(kv, key, id)?
+            .map(|(Run { row: run, .. }, row)| (run.namespace_id, run.namespace, run.workflow_id, run.run_id, row)),
+    };
+    Ok(found.map(|(namespace_id, namespace, workflow_id, run_id, row)| {
+        let request_id = row.request_id.clone();
+        Pending {
+            of: OperationRef { namespace_id, workflow_id, run_id, scheduled_event_id, request_id },
+            namespace,
+            row,
+        }
+    }))
 }
 
-fn named(kv: &dyn Kv, wanted: Option<&OperationRef>) -> Result<Option<(Run, Operation)>, Fault> {
-    let Some(wanted) = wanted else { return Ok(None) };
-    let Some(key) = RunKey::new(&wanted.namespace_id, &wanted.workflow_id, &wanted.run_id) else { return Ok(None) };
-    Ok(pending(kv, key, wanted.scheduled_event_id)?.filter(|(_, row)| row.request_id == wanted.request_id))
+/// Returns the operation whose due request has this key.
+pub fn of_request(kv: &dyn Kv, key: &NexusKey) -> Result<Option<Pending>, Fault> {
+    let found = of_any_caller(kv, key.run, key.number as i64)?;
+    Ok(found.filter(|found| operation::ready_key(key.run, &found.of.namespace_id, &found.row).as_ref() == Some(key)))
+}
+
+fn key_of(wanted: &OperationRef) -> Option<RunKey> {
+    RunKey::new(&wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)
 }
 
 /// Returns the encoded key of the request that a Settle op answers, if that request is still due.
 pub fn ready_key_of(kv: &dyn Kv, op: &Settle) -> Result<Option<Vec<u8>>, Fault> {
-    let Some((run, row)) = named(kv, op.operation.as_ref())? else { return Ok(None) };
-    Ok(operation::ready_key(run.key, &run.row.namespace_id, &row).map(|key| key.encode()))
+    let Some((wanted, key)) = op.operation.as_ref().and_then(|wanted| Some((wanted, key_of(wanted)?))) else {
+        return Ok(None);
+    };
+    let found = of_any_caller(kv, key, wanted.scheduled_event_id)?;
+    Ok(found.and_then(|found| operation::ready_key(key, &found.of.namespace_id, &found.row)).map(|key| key.encode()))
 }
 
 /// Records the reply to a request. The reply to any other than the due request is ignored.
 pub fn settle(ctx: &mut Context<'_, '_>, op: &Settle) -> Decided<()> {
-    let Some((mut run, mut row)) = named(ctx.txn, op.operation.as_ref())? else { return Ok(()) };
-    let is_due = row.ready_time != 0 && !row.backing_off;
-    if !is_due || is_started(&row) != op.cancel || operation::attempts(&row) != op.attempt {
+    let Some((wanted, key)) = op.operation.as_ref().and_then(|wanted| Some((wanted, key_of(wanted)?))) else {
         return Ok(());
+    };
+    if wanted.scheduled_event_id == NO_EVENT {
+        return standalone::progress::settle(ctx, wanted, op);
     }
-    let unfit = || Reject::invalid_argument("the reply does not fit the Nexus request");
-    let reply = op.reply.as_ref().and_then(|reply| reply.kind.as_ref()).ok_or_else(unfit)?;
+    let found = pending(ctx.txn, key, wanted.scheduled_event_id)?;
+    let Some((mut run, mut row)) = found.filter(|(_, row)| row.request_id == wanted.request_id) else { return Ok(()) };
+    let Some(progress) = operation::progress(&row, op)? else { return Ok(()) };
     operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
-    let event = match (reply, op.cancel) {
-        (reply::Kind::Error(error), _) if operation::is_retryable(error) => {
-            operation::finish_attempt(&mut row, ctx.now, Some(failure::for_retry(error)));
-            row.ready_time = ctx.now.saturating_add(callback::backoff(operation::attempts(&row)));
-            row.backing_off = true;
+    let event = match progress {
+        Progress::Retry(error) => {
+            operation::back_off(&mut row, ctx.now, error);
             store(ctx, &run, &row);
             return Ok(());
         }
-        (reply::Kind::Error(error), false) => ended(ctx, &row, &outcome::Kind::Failed(error.clone())),
-        (reply::Kind::Outcome(outcome), false) => ended(ctx, &row, outcome.kind.as_ref().ok_or_else(unfit)?),
-        (reply::Kind::OperationToken(token), false) => started(&row, token),
-        (reply::Kind::Error(error), true) => cancel_settled(&row, Some(bounded(ctx, error.clone()))),
-        (reply::Kind::CancelAccepted(_), true) => cancel_settled(&row, None),
-        (reply::Kind::CancelAccepted(_), false) | (reply::Kind::Outcome(_) | reply::Kind::OperationToken(_), true) => {
-            return Err(unfit().into());
-        }
+        Progress::Started(token) => started(&row, token),
+        Progress::Ended(outcome) => ended(ctx, &row, &outcome),
+        Progress::CancelSettled(error) => cancel_settled(&row, error.map(|error| bounded(ctx, error.clone()))),
     };
     record(ctx, &mut run, event, &op.links)?;
     arm(ctx, &run, row.scheduled_event_id)?;
@@ -79,6 +103,9 @@ pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<()> {
         return Err(Reject::invalid_argument("a completion needs an operation and an outcome").into());
     };
     let sender = if op.sender.is_empty() { ctx.op_id.clone() } else { op.sender.clone().into_bytes() };
+    if wanted.scheduled_event_id == NO_EVENT {
+        return standalone::progress::complete(ctx, wanted, op, outcome, sender);
+    }
     let (id, mut refusal) = (wanted.scheduled_event_id, Reject::workflow_completed());
     for run_id in [wanted.run_id.as_str(), ""] {
         let Some(mut run) = run::find(ctx.txn, &wanted.namespace_id, &wanted.workflow_id, run_id)? else { continue };
@@ -111,8 +138,8 @@ pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<()> {
 pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some((mut run, mut row)) = pending(ctx.txn, key.run, key.entity)? else { return Ok(()) };
     operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
-    if let Some((_, kind)) = operation::timeout(&row).filter(|(due, _)| *due <= ctx.now) {
-        let event = timed_out(ctx, &row, kind);
+    if let Some(cause) = operation::timed_out(&row, ctx.now) {
+        let event = timed_out(ctx, &row, cause);
         record(ctx, &mut run, event, &[])?;
         return wake(ctx, run);
     }
@@ -185,13 +212,7 @@ fn ended(ctx: &Context<'_, '_>, row: &Operation, outcome: &outcome::Kind) -> Att
     }
 }
 
-fn timed_out(ctx: &Context<'_, '_>, row: &Operation, kind: TimeoutType) -> Attributes {
-    let info = TimeoutFailureInfo { timeout_type: kind as i32, ..Default::default() };
-    let cause = Failure {
-        message: "operation timed out".into(),
-        failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
-        ..Default::default()
-    };
+fn timed_out(ctx: &Context<'_, '_>, row: &Operation, cause: Failure) -> Attributes {
     Attributes::NexusOperationTimedOutEventAttributes(history::NexusOperationTimedOutEventAttributes {
         scheduled_event_id: row.scheduled_event_id,
         failure: Some(unsuccessful(ctx, row, cause)),
@@ -240,6 +261,6 @@ fn unsuccessful(ctx: &Context<'_, '_>, row: &Operation, cause: Failure) -> Failu
     }
 }
 
-fn bounded(ctx: &Context<'_, '_>, failure: Failure) -> Failure {
+pub(super) fn bounded(ctx: &Context<'_, '_>, failure: Failure) -> Failure {
     failure::for_event(&failure, ctx.limits.blob_bytes).unwrap_or(failure)
 }

@@ -152,6 +152,7 @@ fn ends_subject(kind: &Kind) -> bool {
             | Kind::DeleteWorkflow(_)
             | Kind::Schedule(schedule::Op { kind: Some(schedule::op::Kind::Delete(_)) })
             | Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Stop(_)) })
+            | Kind::Nexus(nexus::Op { kind: Some(nexus::op::Kind::Terminate(_) | nexus::op::Kind::Delete(_)) })
             | Kind::Standalone(standalone::Op { kind: Some(Terminate(_) | Delete(_)) })
     )
 }
@@ -167,6 +168,8 @@ fn has_open_run(ctx: &Context<'_, '_>, subject: &Subject) -> Result<bool, Fault>
             let latest = crate::standalone::find(ctx.txn, namespace_id, id, "")?;
             latest.is_some_and(|(_, row)| crate::standalone::is_open(row.status()))
         }
+        SubjectKind::Operation => crate::nexus::standalone::Execution::find(ctx.txn, namespace_id, id, "")?
+            .is_some_and(|found| found.is_open()),
         SubjectKind::Schedule | SubjectKind::Batch => false,
     })
 }

@@ -57,6 +57,9 @@ pub(super) fn drop_moot_deadlines(ctx: &mut Context<'_, '_>, row: &Quarantine) -
             FirstTask | TaskStartToClose | TaskScheduleToStart | ActivityTimeout | ActivityRetry | Timer => true,
             RunTimeout | ResyncRun | ResyncSchedule | NexusOperation => true,
             Schedule => tables::schedule(ctx.txn, key.run)?.is_none_or(|schedule| schedule.wake_time != key.due),
+            StandaloneOperation => {
+                tables::operation_execution(ctx.txn, key.run)?.is_none_or(|row| row.removal_due != key.due)
+            }
             Standalone => key.entity != standalone::REMOVAL,
             Retention | CallbackRetry | Batch | Cleanup | ResetDraft | Dropped | DeadlineKind::Release | Resync => {
                 false

@@ -8,6 +8,7 @@ use proto::everstep::{
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::{Subject, SubjectKind};
+use crate::nexus::standalone::NO_EVENT;
 use crate::op::{op::Kind, ChildRef, Deliver, NamespaceMetadata, Op, Proposal, Sender, TaskRef};
 use crate::tables::{self, List, RunKey, VisibleKey};
 use crate::{Fault, Kv};
@@ -26,6 +27,7 @@ impl About {
             List::Schedules => SubjectKind::Schedule,
             List::Batches => SubjectKind::Batch,
             List::Activities => SubjectKind::Activity,
+            List::Operations => SubjectKind::Operation,
         };
         Self::Row(kind, key.run)
     }
@@ -57,6 +59,7 @@ fn ids(kv: &dyn Kv, kind: SubjectKind, key: RunKey) -> Result<Option<(String, St
             tables::schedule(kv, key)?.map(|row| (row.namespace.unwrap_or_default().id, row.schedule_id))
         }
         SubjectKind::Activity => tables::standalone(kv, key)?.map(|row| (row.namespace_id, row.activity_id)),
+        SubjectKind::Operation => tables::operation_execution(kv, key)?.map(|row| (row.namespace_id, row.operation_id)),
         SubjectKind::Batch => tables::batch(kv, key)?.map(|job| (job.namespace_id, job.job_id)),
     })
 }
@@ -68,6 +71,7 @@ pub(super) fn exists(kv: &dyn Kv, subject: &Subject) -> Result<bool, Fault> {
         SubjectKind::Workflow => tables::current(kv, namespace_id, id).map(|row| row.is_some()),
         SubjectKind::Schedule => tables::schedule_by_id(kv, namespace_id, id).map(|row| row.is_some()),
         SubjectKind::Activity => tables::latest_standalone(kv, namespace_id, id).map(|row| row.is_some()),
+        SubjectKind::Operation => tables::latest_operation(kv, namespace_id, id).map(|row| row.is_some()),
         SubjectKind::Batch => tables::batch_named(kv, namespace_id, id).map(|row| row.is_some()),
     };
     match found {
@@ -82,6 +86,7 @@ pub fn describe(subject: &Subject) -> String {
         SubjectKind::Workflow => "workflow",
         SubjectKind::Schedule => "schedule",
         SubjectKind::Activity => "activity",
+        SubjectKind::Operation => "Nexus operation",
         SubjectKind::Batch => "batch operation",
     };
     format!("{kind} {:?}", subject.id)
@@ -196,6 +201,9 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::CompleteActivity(op) => task(&op.task),
         Kind::FailActivity(op) => task(&op.task),
         Kind::CancelActivity(op) => task(&op.task),
+        Kind::SettleCallback(op) if op.of_activity => {
+            Some(subject(SubjectKind::Activity, &op.namespace_id, &op.workflow_id))
+        }
         Kind::SettleCallback(op) => Some(subject(SubjectKind::Workflow, &op.namespace_id, &op.workflow_id)),
         Kind::StartChild(message) => workflow(&message.namespace, &message.initiated.as_ref()?.workflow_id),
         Kind::SignalExternal(message) => execution(&message.namespace, &message.initiated.as_ref()?.workflow_execution),
@@ -210,9 +218,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::Batch(op) => of_batch(op.kind.as_ref()?),
         Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
         Kind::Deployment(op) => of_deployment(op),
-        Kind::Nexus(op) => {
-            crate::nexus::operation_of(op).map(|of| subject(SubjectKind::Workflow, &of.namespace_id, &of.workflow_id))
-        }
+        Kind::Nexus(op) => of_nexus(op.kind.as_ref()?),
         // These ops determine their subjects while they are applied.
         Kind::Deliver(_)
         | Kind::Tick(_)
@@ -271,6 +277,26 @@ fn of_standalone(kind: &standalone::op::Kind) -> Option<Subject> {
         Kind::UpdateOptions(op) => (&op.namespace, &op.request.as_ref()?.activity_id),
     };
     named(SubjectKind::Activity, namespace, id)
+}
+
+fn of_nexus(kind: &nexus::op::Kind) -> Option<Subject> {
+    use nexus::op::Kind;
+    match kind {
+        Kind::Settle(nexus::Settle { operation, .. }) | Kind::Complete(nexus::Complete { operation, .. }) => {
+            let of = operation.as_ref()?;
+            let kind = if of.scheduled_event_id == NO_EVENT { SubjectKind::Operation } else { SubjectKind::Workflow };
+            Some(subject(kind, &of.namespace_id, &of.workflow_id))
+        }
+        Kind::Start(op) => named(SubjectKind::Operation, &op.namespace, &op.request.as_ref()?.operation_id),
+        Kind::RequestCancel(op) | Kind::Terminate(op) | Kind::Delete(op) => {
+            Some(subject(SubjectKind::Operation, &op.namespace_id, &op.operation_id))
+        }
+        Kind::CreateEndpoint(_)
+        | Kind::UpdateEndpoint(_)
+        | Kind::DeleteEndpoint(_)
+        | Kind::AllowCallers(_)
+        | Kind::DropRequest(_) => None,
+    }
 }
 
 fn of_deployment(op: &deployment::Op) -> Option<Subject> {

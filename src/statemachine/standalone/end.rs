@@ -139,6 +139,7 @@ fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
     transitions::release(ctx, execution, &mut activity);
     tables::delete_activity(ctx.txn, execution.key, &activity)?;
     tables::delete_definition(ctx.txn, execution.key);
+    super::callbacks::remove(ctx, execution)?;
     list_entry::remove(ctx, execution)
 }
 

@@ -271,6 +271,7 @@ impl Execution {
         row.set_status(status);
         row.close_time = ctx.now;
         row.outcome = Some(ActivityExecutionOutcome { value: Some(value), ..Default::default() });
+        crate::callback::schedule_all(ctx, self.key, self.row.callbacks)?;
         end::arm_removal(ctx, self)
     }
 

@@ -14,6 +14,7 @@
 //! their own, as on Temporal.
 
 mod attempts;
+mod callbacks;
 mod control;
 mod end;
 mod execution;

@@ -35,6 +35,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<op::answer::Kind
         if is_existing_wanted(&row, request)? {
             let mut existing = Execution::stored(ctx, key, row)?;
             existing.remember_start(&ctx.op_id, false);
+            super::callbacks::on_conflict(ctx, &mut existing, request)?;
             existing.store(ctx.txn);
             return Ok(started(&existing.row.run_id, false));
         }
@@ -121,6 +122,7 @@ fn start_new(
     };
     let mut execution = Execution::new(key, row, latest);
     execution.remember_start(&ctx.op_id, true);
+    super::callbacks::attach(ctx, &mut execution, &request.completion_callbacks, &request.request_id)?;
     let first_start = ctx.now.saturating_add(start_delay);
     let mut activity = evolve::scheduled(0, &scheduled, first_start, execution.next_stamp());
     if start_delay > 0 {

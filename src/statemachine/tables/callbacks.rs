@@ -18,3 +18,7 @@ pub fn callbacks(kv: &dyn Kv, key: RunKey) -> Result<Vec<state::Callback>, Fault
 pub fn put_callback(txn: &mut Txn<'_>, key: RunKey, row: &state::Callback) {
     txn.put(key.in_table(Table::Callback).u64(row.number).done(), row.encode_to_vec());
 }
+
+pub fn delete_callback(txn: &mut Txn<'_>, key: RunKey, number: u64) {
+    txn.delete(key.in_table(Table::Callback).u64(number).done());
+}

@@ -111,6 +111,9 @@ tables! {
     NexusCompletion = 97, OfRun, None;
     NexusReady = 98, Queue, None;
     RunningTasks = 100, Owned, None;
+    OperationExecution = 110, Owned, Some(Shape::OPERATION_EXECUTION);
+    OperationRequest = 111, Owned, Some(Shape::OPERATION_REQUEST);
+    OperationId = 112, Owned, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

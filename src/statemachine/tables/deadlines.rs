@@ -54,6 +54,8 @@ pub enum DeadlineKind {
     Resync = 19,
     /// A Nexus operation times out, or its backoff ends. Entity: scheduled event id.
     NexusOperation = 20,
+    /// A standalone Nexus operation times out, its backoff ends, or it is removed. Entity: 0.
+    StandaloneOperation = 21,
 }
 
 impl DeadlineKind {
@@ -80,6 +82,7 @@ impl DeadlineKind {
             ResyncSchedule,
             Resync,
             NexusOperation,
+            StandaloneOperation,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == number)
     }

@@ -19,13 +19,15 @@ pub enum List {
     Schedules,
     Batches,
     Activities,
+    /// Standalone Nexus operations.
+    Operations,
 }
 
 pub type ListId = [u8; 16];
 
 impl List {
     /// Returns a list's id. The workflow list uses the namespace's UUID. The other lists replace the UUID's version
-    /// with 9, 10 or 11, which cannot collide because namespace ids have version 4 or 7.
+    /// with 9 to 12, which cannot collide because namespace ids have version 4 or 7.
     pub fn id(self, namespace_id: &str) -> ListId {
         let mut id = id_bytes(namespace_id).unwrap_or_default();
         let version = match self {
@@ -33,6 +35,7 @@ impl List {
             Self::Schedules => 9,
             Self::Batches => 10,
             Self::Activities => 11,
+            Self::Operations => 12,
         };
         id[6] = id[6] & 0x0f | version << 4;
         id
@@ -44,6 +47,7 @@ impl List {
             9 => Self::Schedules,
             10 => Self::Batches,
             11 => Self::Activities,
+            12 => Self::Operations,
             _ => Self::Workflows,
         }
     }
@@ -172,7 +176,7 @@ mod tests {
     #[test]
     fn every_list_of_a_namespace_has_its_own_id() {
         let namespace = "aaaaaaaa-0000-7000-8000-000000000001";
-        let lists = [List::Workflows, List::Schedules, List::Batches, List::Activities];
+        let lists = [List::Workflows, List::Schedules, List::Batches, List::Activities, List::Operations];
         assert_eq!(Some(List::Workflows.id(namespace)), id_bytes(namespace));
         assert_eq!(lists.map(|list| List::of(&list.id(namespace))), lists);
     }

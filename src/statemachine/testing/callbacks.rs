@@ -62,6 +62,7 @@ pub(super) fn settle(script: &mut Script, words: &Words<'_>) {
         number,
         attempt: words.get("attempt", &row.attempt.to_string()).parse().expect("a number"),
         delivered,
+        of_activity: false,
         message: if delivered { String::new() } else { "it said no".into() },
         retryable: words.has("retry"),
     };

@@ -5,11 +5,12 @@ use proto::temporal::api::errordetails::v1::WorkflowNotReadyFailure;
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
+use crate::callback::of_update;
 use crate::op::{answer, AdmitUpdate, UpdateAnswer};
 use crate::reject::{code, Decided};
 use crate::state::update::Stage;
 use crate::state::Update;
-use crate::workflow::{task, Run};
+use crate::workflow::{run, task, Run};
 use crate::{tables, Context, Fault, Reject, Rule};
 
 /// Updates are rejected once the workflow task has reached this attempt, because the workflow is making no progress.
@@ -56,9 +57,15 @@ pub(super) fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request)
     let again = run.seen_before(&ctx.op_id);
     let known = tables::update(ctx.txn, run.key, id)?;
     if let Some(known) = known.filter(|row| again || !is_refused(row)) {
-        return Ok((answer(run, id, known.number), false));
+        let answer = answer(run, id, known.number);
+        if !again && of_update::attach_later(ctx, run, known, request)? {
+            run.clone().finish(ctx)?;
+            *run = run::stored(ctx, run.key)?;
+        }
+        return Ok((answer, false));
     }
     check_admissible(ctx, run)?;
+    of_update::check_room(run, 0, request.completion_callbacks.len())?;
     let number = run.next_stamp();
     run.row.updates_refused.retain(|refused| refused != id);
     run.row.updates_in_flight.push(id.to_owned());
@@ -126,10 +133,11 @@ fn check_admissible(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
 
 /// Returns the retryable error for an update to a run that is closing and may get a successor.
 pub fn closing() -> Reject {
-    Reject::resource_exhausted(
-        ResourceExhaustedCause::BusyWorkflow,
-        "workflow operation can not be applied because workflow is closing",
-    )
+    busy("workflow operation can not be applied because workflow is closing")
+}
+
+pub(crate) fn busy(message: &str) -> Reject {
+    Reject::resource_exhausted(ResourceExhaustedCause::BusyWorkflow, message)
 }
 
 pub(super) fn not_ready(message: &str) -> Reject {

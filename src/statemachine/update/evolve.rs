@@ -1,15 +1,16 @@
 //! Applies the events of updates to a run's state.
 
 use proto::temporal::api::history::v1::{
-    WorkflowExecutionUpdateAcceptedEventAttributes, WorkflowExecutionUpdateAdmittedEventAttributes,
-    WorkflowExecutionUpdateCompletedEventAttributes,
+    WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionUpdateAcceptedEventAttributes,
+    WorkflowExecutionUpdateAdmittedEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
 };
 
 use super::admit::id_of;
+use crate::callback::of_update;
 use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::Run;
-use crate::{tables, Fault, Txn};
+use crate::{tables, Fault, Format, Rule, Txn};
 
 /// Applies the Admitted event of an update that a reset has reapplied. The worker gets such an update from the history,
 /// not in a protocol message.
@@ -26,25 +27,54 @@ pub fn admitted(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, a: &WorkflowExe
 
 pub fn accepted(
     txn: &mut Txn<'_>,
+    format: Format,
     run: &mut Run,
-    event_id: i64,
+    (event_id, time): (i64, i64),
     a: &WorkflowExecutionUpdateAcceptedEventAttributes,
 ) -> Result<(), Fault> {
     let id = &a.protocol_instance_id;
-    let number = tables::update(txn, run.key, id)?.map(|row| row.number).unwrap_or_default();
-    let row = Update {
+    let admitted = tables::update(txn, run.key, id)?.unwrap_or_default();
+    let mut row = Update {
         update_id: id.clone(),
         stage: Stage::Accepted as i32,
-        number,
+        number: admitted.number,
         accepted_event_id: event_id,
+        callbacks: admitted.callbacks,
         ..Default::default()
     };
+    if let Some(request) = a.accepted_request.as_ref().or(admitted.request.as_ref()).filter(|_| format.has(Rule::Nexus))
+    {
+        of_update::attach(txn, run, &mut row, &request.completion_callbacks, &request.request_id, time);
+    }
     tables::put_update(txn, run.key, &row);
     if !run.row.updates_in_flight.contains(id) {
         run.row.updates_in_flight.push(id.clone());
     }
     run.row.updates += 1;
     run.updates_changed = true;
+    Ok(())
+}
+
+/// Attaches callbacks to updates. After a reset, the run may not have the update.
+pub fn options_updated(
+    txn: &mut Txn<'_>,
+    run: &mut Run,
+    a: &WorkflowExecutionOptionsUpdatedEventAttributes,
+    time: i64,
+) -> Result<(), Fault> {
+    for options in &a.workflow_update_options {
+        if let Some(mut row) = tables::update(txn, run.key, &options.update_id)? {
+            of_update::attach(
+                txn,
+                run,
+                &mut row,
+                &options.attached_completion_callbacks,
+                &options.attached_request_id,
+                time,
+            );
+            tables::put_update(txn, run.key, &row);
+        }
+    }
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use crate::reject::Decided;
 use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::commands::{properties::check_blob, Refused};
+use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{tables, Context, Rule};
 use proto::weight::Shape;
@@ -203,6 +204,8 @@ fn recreated(ctx: &Context<'_, '_>, id: &str, body: &Body) -> Option<Update> {
 }
 
 fn accept(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, acceptance: Acceptance) -> Result<(), Refused> {
+    let links =
+        row.request.as_ref().filter(|_| ctx.has(Rule::Nexus)).map(|sent| sent.links.clone()).unwrap_or_default();
     let accepted = WorkflowExecutionUpdateAcceptedEventAttributes {
         protocol_instance_id: row.update_id,
         accepted_request_message_id: acceptance.accepted_request_message_id,
@@ -210,7 +213,11 @@ fn accept(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, acceptance: Acc
         // The Admitted event already contains the request.
         accepted_request: row.request.filter(|_| row.admitted_event_id == 0),
     };
-    run.add(ctx, Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted))?;
+    run.add_with(
+        ctx,
+        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted),
+        Extras { links, ..Default::default() },
+    )?;
     Ok(())
 }
 
@@ -232,7 +239,7 @@ fn complete(ctx: &mut Context<'_, '_>, run: &mut Run, row: &Update, response: Re
         outcome: response.outcome,
     };
     run.add(ctx, Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed))?;
-    Ok(())
+    Ok(crate::callback::of_update::schedule_completed(ctx, run, row)?)
 }
 
 fn reject(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, failure: Failure) {

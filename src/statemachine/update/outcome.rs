@@ -64,7 +64,7 @@ fn progress(kv: &dyn Kv, key: RunKey, run: &state::Run, row: &Update) -> Decided
 }
 
 /// Returns the outcome from the event that completed the update.
-fn stored(kv: &dyn Kv, key: RunKey, row: &Update) -> Result<Outcome, Fault> {
+pub fn stored(kv: &dyn Kv, key: RunKey, row: &Update) -> Result<Outcome, Fault> {
     let missing = || Fault::corrupt("update row", "its event has no outcome");
     match tables::event(kv, key, row.completed_event_id)?.attributes {
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => a.outcome.ok_or_else(missing),
@@ -99,7 +99,7 @@ fn by_server(message: &str, kind: &str) -> Failure {
 }
 
 /// Returns the outcome of an accepted update whose run has closed.
-fn closed() -> Failure {
+pub fn closed() -> Failure {
     by_server(
         "Workflow Update failed because the Workflow completed before the Update completed.",
         "AcceptedUpdateCompletedWorkflow",

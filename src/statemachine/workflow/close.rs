@@ -37,7 +37,7 @@ pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     release_all(ctx, run)?;
     child::end::report_to_parent(ctx, run)?;
     schedule::workflow::report_close(ctx, run)?;
-    callback::schedule_all(ctx, run)
+    callback::schedule_all(ctx, run.key, run.row.callbacks)
 }
 
 /// Like [`finish`], for a run that is terminated because an `earlier` run with the same workflow id is being reset.
@@ -54,7 +54,7 @@ pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earl
     if run.row.schedule_action != earlier.row.schedule_action {
         schedule::workflow::report_close(ctx, &run)?;
     }
-    callback::schedule_all(ctx, &run)?;
+    callback::schedule_all(ctx, run.key, run.row.callbacks)?;
     run.current_changed = false;
     run.finish(ctx)
 }
@@ -76,6 +76,7 @@ pub fn finish_with_successor(
 ) -> Decided<()> {
     cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
+    callback::of_update::schedule_ended(ctx, &run)?;
     run.current_changed = false;
     let schedule_action = run.row.schedule_action.clone();
     run.finish(ctx)?;

@@ -48,7 +48,7 @@ pub fn remove(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
     if run.row.retention_deadline != 0 {
         retention::deadline(&run).delete(ctx.txn);
     }
-    callback::cancel_all(ctx, &run)?;
+    callback::cancel_all(ctx, run.key, run.row.callbacks)?;
     child::again::note_deleted(ctx, &run)?;
     tables::delete_run(ctx.txn, run.key);
     cleanup::delete_rows(ctx, &run)?;

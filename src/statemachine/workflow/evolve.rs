@@ -80,6 +80,7 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             options::evolve(run, format, a);
             callback::attach(txn, run, &a.attached_completion_callbacks, &a.attached_request_id, time);
+            update::evolve::options_updated(txn, run, a, time)?;
         }
         A::WorkflowExecutionPausedEventAttributes(a) => paused(run, a, time),
         A::WorkflowExecutionUnpausedEventAttributes(_) => unpaused(run),
@@ -126,7 +127,9 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
         | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)
         | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => external::evolve::apply(txn, run, event)?,
         A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::evolve::admitted(txn, run, event.event_id, a),
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::evolve::accepted(txn, run, event.event_id, a)?,
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
+            update::evolve::accepted(txn, format, run, (event.event_id, time), a)?
+        }
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
             update::evolve::completed(txn, run, event.event_id, a)?;
         }

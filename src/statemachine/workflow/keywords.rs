@@ -17,7 +17,11 @@ pub fn set_keyword_list(run: &mut Run, name: &str, list: &[String]) {
 
 /// Sets an attribute, or removes it if the value is empty.
 pub fn set_keyword(run: &mut Run, name: &str, value: &str) {
-    set(run, name, (!value.is_empty()).then(|| payload("Keyword", serde_json::Value::from(value).to_string())));
+    set(run, name, (!value.is_empty()).then(|| keyword_payload(value)));
+}
+
+pub fn keyword_payload(value: &str) -> Payload {
+    payload("Keyword", serde_json::Value::from(value).to_string())
 }
 
 fn set(run: &mut Run, name: &str, value: Option<Payload>) {

@@ -6,6 +6,7 @@ pub(super) mod attention;
 pub(super) mod batches;
 pub(super) mod cluster;
 pub(super) mod deployments;
+pub(super) mod endpoints;
 pub(super) mod error;
 pub(super) mod exported;
 mod forms;

@@ -38,6 +38,7 @@ fn row(one: &Quarantined) -> Markup {
     let link = match subject.kind() {
         SubjectKind::Workflow => Link::to(&["namespaces", &one.namespace, "workflows", &subject.id]),
         SubjectKind::Schedule => Link::to(&["namespaces", &one.namespace, "schedules", &subject.id]),
+        SubjectKind::Operation => Link::to(&["namespaces", &one.namespace, "workflows"]),
         SubjectKind::Batch => Link::to(&["namespaces", &one.namespace, "batches", &subject.id]),
         // Link to the activity list, because an activity's page needs a run id, which the quarantine record lacks.
         SubjectKind::Activity => Link::to(&["namespaces", &one.namespace, "activities"]),

@@ -118,6 +118,7 @@ pub fn settle_callback(world: &mut World, choices: &mut Choices<'_>) {
         namespace_id: run.namespace_id,
         workflow_id: run.workflow_id,
         run_id: run.run_id,
+        of_activity: false,
         number: key.number,
         attempt: row.attempt,
         delivered: choices.one_in(3),

@@ -25,16 +25,19 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A client of one node. It connects when first used and again whenever the connection is lost.
 pub fn connect(cluster: &Cluster, node: u64, deadline: Duration) -> Client {
+    Client::new(channel(cluster, node, deadline)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+pub fn channel(cluster: &Cluster, node: u64, deadline: Duration) -> Channel {
     let endpoint = cluster.tls.api(cluster.api(node));
-    let channel = endpoint
+    endpoint
         .connect_timeout(CONNECT)
         .timeout(deadline)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true)
-        .connect_lazy();
-    Client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .connect_lazy()
 }
 
 /// Classifies an error. A refusal that depends on the request or on stored state means that the operation had no
@@ -151,6 +154,10 @@ pub fn payloads(value: &Value) -> Option<Payloads> {
 pub fn value_in(payloads: Option<&Payloads>) -> Value {
     let first = payloads.and_then(|payloads| payloads.payloads.first());
     first.and_then(|payload| serde_json::from_slice(&payload.data).ok()).unwrap_or_default()
+}
+
+pub fn value_of(payload: Option<&Payload>) -> Value {
+    value_in(Some(&Payloads { payloads: payload.cloned().into_iter().collect() }))
 }
 
 pub fn duration(duration: Duration) -> Option<prost_types::Duration> {

@@ -95,14 +95,17 @@ fn of_pending(owned: &mut Owned, run: RunKey, rows: &RunRows<'_>) {
         owned.add(timer.due, DeadlineKind::Timer, run, timer.started_event_id, timer.stamp);
     }
     for row in rows.operations.iter().filter(|_| rows.is_open()) {
-        let timeout = statemachine::nexus::operation::timeout(row).map(|(due, _)| due);
-        let due = timeout.into_iter().chain(row.backing_off.then_some(row.ready_time)).min().unwrap_or_default();
-        owned.add(due, DeadlineKind::NexusOperation, run, row.scheduled_event_id, 0);
+        owned.add(due_of(row), DeadlineKind::NexusOperation, run, row.scheduled_event_id, 0);
     }
     for callback in rows.callbacks.iter().filter(|callback| callback.state() == CallbackState::BackingOff) {
         let (number, attempt) = (callback.number as i64, callback.attempt as u64);
         owned.add(callback.ready_time, DeadlineKind::CallbackRetry, run, number, attempt);
     }
+}
+
+fn due_of(row: &proto::everstep::nexus::v1::Operation) -> i64 {
+    let timeout = statemachine::nexus::operation::timeout(row).map(|(due, _)| due);
+    timeout.into_iter().chain(row.backing_off.then_some(row.ready_time)).min().unwrap_or_default()
 }
 
 /// Adds the deadlines of drafts, schedules, batch operations and standalone activities.
@@ -117,6 +120,11 @@ fn of_others(owned: &mut Owned, view: &ShardView<'_>) {
         if let Some(job) = rows.job.as_ref().filter(|job| !is_running(job)) {
             owned.add(job.close_time.saturating_add(job.retention), DeadlineKind::Batch, *key, 0, 0);
         }
+    }
+    for (key, row) in &view.operations {
+        owned.add(row.removal_due, DeadlineKind::StandaloneOperation, *key, 0, 0);
+        let pending = row.operation.as_ref().filter(|_| row.close_time == 0);
+        owned.add(pending.map_or(0, due_of), DeadlineKind::StandaloneOperation, *key, 0, 0);
     }
     for (key, rows) in &view.standalones {
         owned.add(rows.row.removal_due, DeadlineKind::Standalone, *key, 1, 0);

@@ -11,7 +11,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 26] = [
+const NEWER_TABLES: [(Table, Rule); 29] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -38,6 +38,9 @@ const NEWER_TABLES: [(Table, Rule); 26] = [
     (Table::NexusOperation, Rule::Nexus),
     (Table::NexusCompletion, Rule::Nexus),
     (Table::NexusReady, Rule::Nexus),
+    (Table::OperationExecution, Rule::Nexus),
+    (Table::OperationRequest, Rule::Nexus),
+    (Table::OperationId, Rule::Nexus),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

@@ -63,6 +63,10 @@ fn of_others(view: &ShardView<'_>) -> Checked {
         let times = (rows.row.schedule_time, (!rows.is_open()).then_some(rows.row.close_time));
         expect(List::Activities, &rows.row.namespace_id, *key, times);
     }
+    for (key, row) in view.operations.iter().filter(|(_, row)| !row.deleted) {
+        let start = row.operation.as_ref().map_or(0, |operation| operation.scheduled_time);
+        expect(List::Operations, &row.namespace_id, *key, (start, (row.close_time != 0).then_some(row.close_time)));
+    }
     expected.sort_by_key(VisibleKey::encode);
     let others = || view.visible.iter().filter(|(key, _)| List::of(&key.list) != List::Workflows);
     let found: Vec<_> = others().map(|(key, _)| *key).collect();

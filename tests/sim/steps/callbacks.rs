@@ -28,6 +28,7 @@ pub fn settle_one(world: &mut World, random: &mut Random, shard: usize) -> Check
         number: key.number,
         attempt: callback.attempt,
         delivered,
+        of_activity: false,
         retryable: random.percent(80),
         message: Target::of_run(world, &run).values(world, random).text("refused"),
         namespace_id: run.namespace_id,

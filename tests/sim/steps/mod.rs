@@ -14,6 +14,7 @@ pub mod formats;
 pub mod members;
 pub mod namespaces;
 pub mod nexus;
+pub mod operations;
 pub mod operators;
 pub mod resets;
 pub mod schedules;
@@ -151,6 +152,8 @@ kinds! {
     ChangeEndpoint 2 Namespaces since Nexus => nexus::change_endpoint,
     SettleOperation 8 Vital since Nexus => nexus::settle,
     CompleteOperation 3 Clients since Nexus => nexus::complete,
+    StartOperation 3 Standalone since Nexus => operations::start,
+    EndOperation 3 Standalone since Nexus => operations::end,
 
     RefreshNamespaces 4 Vital => namespaces::refresh,
     RegisterNamespace 1 Namespaces => namespaces::register,

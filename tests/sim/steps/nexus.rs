@@ -64,6 +64,14 @@ pub fn schedule_command(draw: &mut Draw<'_>) -> ScheduleNexusOperationCommandAtt
     }
 }
 
+fn caller(world: &World, of: &OperationRef) -> Target {
+    Target {
+        namespace: world.namespaces.by_id(&of.namespace_id),
+        id: of.workflow_id.clone(),
+        run_id: of.run_id.clone(),
+    }
+}
+
 fn reference(run: &Run, scheduled_event_id: i64, request_id: String) -> Option<OperationRef> {
     let Run { namespace_id, workflow_id, run_id, .. } = run.clone();
     Some(OperationRef { namespace_id, workflow_id, run_id, scheduled_event_id, request_id })
@@ -104,15 +112,14 @@ pub fn settle(world: &mut World, random: &mut Random) -> Checked {
         let Some(key) = random.pick(&page.ready) else { continue };
         let kind = match sound(progress::of_request(kv, key))?.filter(|_| !random.percent(10)) {
             None => Change::DropRequest(DropRequest { key: key.encode().into() }),
-            Some((run, row)) => {
-                let (target, cancel) = (Target::of_run(world, &run.row), operation::is_started(&row));
+            Some(progress::Pending { of, row, .. }) => {
+                let (target, cancel) = (caller(world, &of), operation::is_started(&row));
                 let draw = &mut target.values(world, random);
                 let (reply, links) = (Some(Reply { kind: Some(reply(draw, cancel)), links: Vec::new() }), draw.links());
                 let attempt = operation::attempts(&row);
                 world.coverage.note(Situation::NexusRequestRetried, attempt > 0);
                 world.coverage.note(Situation::NexusCancelSent, cancel);
-                let operation = reference(&run.row, row.scheduled_event_id, row.request_id);
-                Change::Settle(Settle { operation, cancel, attempt, reply, links })
+                Change::Settle(Settle { operation: Some(of), cancel, attempt, reply, links })
             }
         };
         propose(world, random, shard, kind)?;
@@ -134,7 +141,13 @@ pub fn drop_orphans(world: &mut World, random: &mut Random, shard: usize) -> Che
 pub fn complete(world: &mut World, random: &mut Random) -> Checked {
     let shard = world.data_shard(random);
     let mut scheduled = Vec::new();
-    for rows in ShardView::read(&world.shards[shard].kv)?.by_run.values() {
+    let view = ShardView::read(&world.shards[shard].kv)?;
+    for Execution { namespace_id, operation_id, run_id, operation, .. } in view.operations.values().cloned() {
+        let request_id = operation.unwrap_or_default().request_id;
+        let of = OperationRef { namespace_id, workflow_id: operation_id, run_id, scheduled_event_id: 0, request_id };
+        scheduled.push((caller(world, &of), Some(of)));
+    }
+    for rows in view.by_run.values() {
         let Some(run) = rows.row.as_ref().filter(|_| !rows.operations.is_empty() || random.percent(10)) else {
             continue;
         };
@@ -144,6 +157,7 @@ pub fn complete(world: &mut World, random: &mut Random) -> Checked {
             }
         }
     }
+    drop(view);
     let Some((target, operation)) = random.pick(&scheduled) else { return Ok(()) };
     let draw = &mut target.values(world, random);
     let op = Complete {

@@ -13,8 +13,8 @@ use statemachine::time::{DAY, SECOND};
 use statemachine::{Rule, TaskType};
 
 use super::{
-    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus, operators,
-    schedules, standalone, sweeps, tasks,
+    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus, operations,
+    operators, schedules, standalone, sweeps, tasks,
 };
 use crate::settings::with_full_budget;
 use crate::targets::Target;
@@ -224,6 +224,12 @@ fn end_all(world: &mut World, random: &mut Random) -> Checked {
     };
     for row in gather(world, open)? {
         standalone::terminate_run(world, random, &target(world, &row.namespace_id, &row.activity_id, &row.run_id))?;
+    }
+    let running = |view: &ShardView<'_>| {
+        view.operations.values().filter(|row| row.close_time == 0 && !row.deleted).cloned().collect()
+    };
+    for row in gather(world, running)? {
+        operations::send(world, random, row, proto::everstep::nexus::v1::op::Kind::Terminate)?;
     }
     for _ in 0..ROUNDS_MAX {
         let open = gather(world, |view| view.runs.iter().filter(|run| run.close_time == 0).cloned().collect())?;

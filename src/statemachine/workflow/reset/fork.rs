@@ -121,6 +121,7 @@ pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     start::arm_run_timeout(ctx, run);
     timer::arm_all(ctx, run)?;
     crate::nexus::reset::arm_all(ctx, run)?;
+    crate::callback::of_update::schedule_ended(ctx, run)?;
     activity::make_all_ready(ctx, run)
 }
 

@@ -7,7 +7,7 @@ use proto::temporal::api::enums::v1::{
 };
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
-use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingWorkflowTaskInfo};
+use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::steps::{steps, Kind, Outcome};
@@ -86,14 +86,19 @@ async fn waits_for(
             html! { a href=(workflow_link(&run.namespace, &child.workflow_id, &child.run_id)) { (child.workflow_id) } };
         sentences.push((html! { "Its child workflow " (link) " is open." }, false));
     }
+    let operations = &described.rest.pending_nexus_operations;
+    sentences.extend(operations.iter().take(NAMED).map(pending_operation));
     for timer in pending.timers.iter().take(NAMED) {
         let due = time_after("at", Some(&timestamp(timer.due)));
         // Not "sleeps": the timer may be the timeout of a wait that a signal or an update ends earlier.
         sentences.push((html! { "Its timer " (timer.timer_id) " fires " (due) "." }, false));
     }
-    for (count, kinds) in
-        [(activities.len(), "activities"), (children.len(), "child workflows"), (pending.timers.len(), "timers")]
-    {
+    for (count, kinds) in [
+        (activities.len(), "activities"),
+        (children.len(), "child workflows"),
+        (operations.len(), "Nexus operations"),
+        (pending.timers.len(), "timers"),
+    ] {
         if count > NAMED {
             sentences.push((html! { "It has " (count) " open " (kinds) " in all." }, false));
         }
@@ -106,6 +111,18 @@ async fn waits_for(
         sentences.push((html! { "Its cancellation was requested." }, false));
     }
     sentences
+}
+
+fn pending_operation(pending: &PendingNexusOperationInfo) -> Sentence {
+    let name =
+        html! { "Its Nexus operation " b { (pending.service) "/" (pending.operation) } " at " (pending.endpoint) };
+    match &pending.last_attempt_failure {
+        Some(failure) => {
+            (html! { (name) " is retried. Attempt " (pending.attempt) " failed: " (cause(failure)) }, true)
+        }
+        None if pending.operation_token.is_empty() => (html! { (name) " waits for its handler." }, false),
+        None => (html! { (name) " is running." }, false),
+    }
 }
 
 /// Describes waits that only the history reveals: local activities in a retry backoff, and updates that have not

@@ -14,6 +14,7 @@ mod closes;
 mod dates;
 mod digests;
 mod lists;
+mod nexus;
 mod reads;
 mod register;
 pub mod revived;
@@ -52,6 +53,7 @@ pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {
         schedules::check(history, outages),
         batches::check(history),
         rollout::check(history),
+        nexus::check(history),
         closes::check(history),
         lists::check(history),
         digests::check(history),

@@ -75,6 +75,14 @@ fn facts(event: &Of) -> Value {
         }
         Of::ActivityTaskFailedEventAttributes(done) => json!({ "scheduled": done.scheduled_event_id }),
         Of::ActivityTaskTimedOutEventAttributes(done) => json!({ "scheduled": done.scheduled_event_id }),
+        Of::NexusOperationScheduledEventAttributes(call) => {
+            json!({ "operation": call.operation, "input": crate::client::value_of(call.input.as_ref()), "request": call.request_id })
+        }
+        Of::NexusOperationStartedEventAttributes(started) => json!({ "scheduled": started.scheduled_event_id }),
+        Of::NexusOperationCompletedEventAttributes(done) => {
+            json!({ "scheduled": done.scheduled_event_id, "result": crate::client::value_of(done.result.as_ref()) })
+        }
+        Of::NexusOperationFailedEventAttributes(done) => json!({ "scheduled": done.scheduled_event_id }),
         Of::TimerStartedEventAttributes(timer) => {
             json!({ "timer": timer.timer_id, "millis": millis(timer.start_to_fire_timeout.as_ref()) })
         }

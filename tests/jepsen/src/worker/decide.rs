@@ -4,7 +4,8 @@ use prost::Message as _;
 use proto::temporal::api::command::v1::{
     command::Attributes, Command, CompleteWorkflowExecutionCommandAttributes as Complete,
     ContinueAsNewWorkflowExecutionCommandAttributes as Continue, ProtocolMessageCommandAttributes as ProtocolMessage,
-    ScheduleActivityTaskCommandAttributes as Schedule, SignalExternalWorkflowExecutionCommandAttributes as SignalOther,
+    ScheduleActivityTaskCommandAttributes as Schedule, ScheduleNexusOperationCommandAttributes as ScheduleOperation,
+    SignalExternalWorkflowExecutionCommandAttributes as SignalOther,
     StartChildWorkflowExecutionCommandAttributes as StartChild, StartTimerCommandAttributes as StartTimer,
 };
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowType};
@@ -34,6 +35,7 @@ pub fn decide(kind: &str, events: &[HistoryEvent], messages: &[Message]) -> Deci
         "Timers" => timers(&seen),
         "Account" => account(&seen),
         "Parent" => parent(&seen),
+        "Caller" => caller(&seen),
         "Child" => vec![complete(json!("child"))],
         "Chain" => chain(&seen),
         "Updates" => return updates(&seen, messages),
@@ -56,6 +58,8 @@ struct Seen {
     signals_sent: usize,
     children_initiated: usize,
     children_ended: usize,
+    operations_scheduled: usize,
+    operations_ended: usize,
 }
 
 impl Seen {
@@ -84,6 +88,10 @@ impl Seen {
                 | Of::ChildWorkflowExecutionTimedOutEventAttributes(_)
                 | Of::ChildWorkflowExecutionTerminatedEventAttributes(_)
                 | Of::StartChildWorkflowExecutionFailedEventAttributes(_) => seen.children_ended += 1,
+                Of::NexusOperationScheduledEventAttributes(_) => seen.operations_scheduled += 1,
+                Of::NexusOperationCompletedEventAttributes(_) | Of::NexusOperationFailedEventAttributes(_) => {
+                    seen.operations_ended += 1
+                }
                 _ => {}
             }
         }
@@ -136,6 +144,27 @@ fn parent(seen: &Seen) -> Vec<Command> {
     match (seen.children_ended, seen.children_initiated) {
         (ended, _) if ended >= seen.wanted("children") => vec![complete(json!(ended))],
         (ended, initiated) if ended == initiated => vec![child(&seen.workflow_id, initiated)],
+        _ => Vec::new(),
+    }
+}
+
+/// Calls Nexus operations one after the other, synchronous and asynchronous ones in turn.
+fn caller(seen: &Seen) -> Vec<Command> {
+    match (seen.operations_ended, seen.operations_scheduled) {
+        (ended, _) if ended >= seen.wanted("operations") => vec![complete(json!(ended))],
+        (ended, scheduled) if ended == scheduled => {
+            let schedule = ScheduleOperation {
+                endpoint: crate::workload::nexus::NAME.into(),
+                service: "jepsen".into(),
+                operation: ["sync", "async"][scheduled % 2].into(),
+                input: client::payloads(&json!([seen.workflow_id, scheduled])).and_then(|mut all| all.payloads.pop()),
+                ..ScheduleOperation::default()
+            };
+            vec![command(
+                CommandType::ScheduleNexusOperation,
+                Attributes::ScheduleNexusOperationCommandAttributes(schedule),
+            )]
+        }
         _ => Vec::new(),
     }
 }

@@ -27,6 +27,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(100);
 const MEMBER_CHECKS: Duration = Duration::from_secs(1);
 const POLLERS: usize = 6;
+const NEXUS_POLLERS: usize = 2;
 
 pub struct Workers {
     tasks: JoinSet<()>,
@@ -39,6 +40,9 @@ impl Workers {
             for _ in 0..POLLERS {
                 tasks.spawn(run_workflow_tasks(context.clone(), node));
                 tasks.spawn(activity::run(context.clone(), node));
+            }
+            for _ in 0..NEXUS_POLLERS {
+                tasks.spawn(crate::workload::nexus::handle(context.clone(), node));
             }
         }
         Self { tasks }

@@ -7,6 +7,7 @@ mod accounts;
 mod batches;
 mod chains;
 mod children;
+pub mod nexus;
 mod register;
 pub mod rollout;
 mod schedules;
@@ -56,6 +57,8 @@ pub enum Workload {
     Schedules,
     /// Batch operations.
     Batches,
+    /// Synchronous and asynchronous Nexus operations.
+    Nexus,
     /// A roll-out of a worker deployment version, with 1,000 open workflows.
     Rollout,
 }
@@ -73,6 +76,7 @@ impl Workload {
             Self::Chains => "chains",
             Self::Schedules => "schedules",
             Self::Batches => "batches",
+            Self::Nexus => nexus::NAME,
             Self::Rollout => "rollout",
         }
     }
@@ -93,6 +97,7 @@ impl Workload {
             Self::Chains => chains::start(context, clients),
             Self::Schedules => schedules::start(context, clients),
             Self::Batches => batches::start(context, clients),
+            Self::Nexus => nexus::start(context, clients),
             Self::Rollout => rollout::start(context, clients),
         }
     }
