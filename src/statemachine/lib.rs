@@ -27,6 +27,7 @@ pub mod apply;
 pub mod batch;
 pub mod budget;
 pub mod callback;
+pub mod checked;
 pub mod child;
 pub mod context;
 pub mod deadline;

@@ -10,12 +10,12 @@ use proto::temporal::api::workflowservice::v1::{
 use super::owner::Owner;
 use super::transitions::{self, is_started};
 use super::{deadlines, texts, update_options};
-use crate::op::{answer, Done, NamespaceMetadata, PauseActivity, ResetActivity, UnpauseActivity};
+use crate::op::{answer, Done, NamespaceMetadata};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::time::nanos_or_zero;
 use crate::workflow::{pause_info, Run};
-use crate::{tables, Context, Fault, Reject, Rule};
+use crate::{checked, tables, Context, Reject, Rule};
 
 pub use update_options::decide as update_options;
 pub use update_options::{
@@ -33,10 +33,9 @@ pub(super) enum Target<'r> {
 /// Loads the run that a request names, open or closed.
 pub(super) fn run(
     ctx: &Context<'_, '_>,
-    namespace: Option<&NamespaceMetadata>,
+    namespace: &NamespaceMetadata,
     execution: Option<&WorkflowExecution>,
 ) -> Decided<Run> {
-    let namespace = namespace.ok_or_else(|| Fault::corrupt("activity op", "no namespace"))?;
     let execution = execution.cloned().unwrap_or_default();
     Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)
 }
@@ -64,8 +63,8 @@ pub(super) fn find(ctx: &Context<'_, '_>, run: &Run, target: Option<Target<'_>>)
     Ok(found)
 }
 
-pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseActivity) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("activity op", "no request"))?;
+pub fn pause(ctx: &mut Context<'_, '_>, op: checked::PauseActivity<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let target = request.activity.as_ref().map(|activity| match activity {
         pause_activity_request::Activity::Id(id) => Target::Id(id),
         pause_activity_request::Activity::Type(name) => Target::Type(name),
@@ -76,7 +75,7 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseActivity) -> Decided<answer::K
         time: ctx.now,
         request_id: request.request_id.clone(),
     };
-    let run = run(ctx, op.namespace.as_ref(), request.execution.as_ref())?;
+    let run = run(ctx, op.namespace, request.execution.as_ref())?;
     each(ctx, run, target, |ctx, run, activity| pause_one(ctx, run, activity, &info))
 }
 
@@ -95,14 +94,14 @@ pub fn pause_one(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, mut activity
     owner.save(ctx.txn, &activity);
 }
 
-pub fn unpause(ctx: &mut Context<'_, '_>, op: &UnpauseActivity) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("activity op", "no request"))?;
+pub fn unpause(ctx: &mut Context<'_, '_>, op: checked::UnpauseActivity<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let target = request.activity.as_ref().map(|activity| match activity {
         unpause_activity_request::Activity::Id(id) => Target::Id(id),
         unpause_activity_request::Activity::Type(name) => Target::Type(name),
         unpause_activity_request::Activity::UnpauseAll(_) => Target::All,
     });
-    let run = run(ctx, op.namespace.as_ref(), request.execution.as_ref())?;
+    let run = run(ctx, op.namespace, request.execution.as_ref())?;
     each(ctx, run, target, |ctx, run, activity| unpause_one(ctx, run, activity, request))
 }
 
@@ -131,14 +130,14 @@ pub fn unpause_one(
     }
 }
 
-pub fn reset(ctx: &mut Context<'_, '_>, op: &ResetActivity) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("activity op", "no request"))?;
+pub fn reset(ctx: &mut Context<'_, '_>, op: checked::ResetActivity<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let target = request.activity.as_ref().map(|activity| match activity {
         reset_activity_request::Activity::Id(id) => Target::Id(id),
         reset_activity_request::Activity::Type(name) => Target::Type(name),
         reset_activity_request::Activity::MatchAll(_) => Target::All,
     });
-    let run = run(ctx, op.namespace.as_ref(), request.execution.as_ref())?;
+    let run = run(ctx, op.namespace, request.execution.as_ref())?;
     each(ctx, run, target, |ctx, run, activity| reset_one(ctx, run, activity, request))
 }
 

@@ -6,10 +6,10 @@ use proto::temporal::api::failure::v1::Failure;
 use super::owner::{End, Owner};
 use super::transitions::{self, is_started};
 use super::{heartbeat, lookup, texts};
-use crate::op::{answer, CancelActivity, CompleteActivity, Done, FailActivity, FailActivityAnswer};
+use crate::op::{answer, Done, FailActivityAnswer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{failure, Context, Rule};
+use crate::{checked, failure, Context, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 
@@ -17,33 +17,37 @@ fn is_too_large<M: Message>(ctx: &Context<'_, '_>, message: Option<&M>) -> bool 
     message.map(Message::encoded_len).unwrap_or_default() > ctx.limits.blob_bytes
 }
 
-pub fn complete(ctx: &mut Context<'_, '_>, op: &CompleteActivity) -> Decided<answer::Kind> {
-    let run = lookup::run(ctx, op.task.as_ref())?;
+pub fn complete(ctx: &mut Context<'_, '_>, op: checked::CompleteActivity<'_>) -> Decided<answer::Kind> {
+    let run = lookup::run(ctx, op.task)?;
     complete_of(ctx, run, op)
 }
 
-pub fn fail(ctx: &mut Context<'_, '_>, op: &FailActivity) -> Decided<answer::Kind> {
-    let run = lookup::run(ctx, op.task.as_ref())?;
+pub fn fail(ctx: &mut Context<'_, '_>, op: checked::FailActivity<'_>) -> Decided<answer::Kind> {
+    let run = lookup::run(ctx, op.task)?;
     fail_of(ctx, run, op)
 }
 
-pub fn cancel(ctx: &mut Context<'_, '_>, op: &CancelActivity) -> Decided<answer::Kind> {
-    let run = lookup::run(ctx, op.task.as_ref())?;
+pub fn cancel(ctx: &mut Context<'_, '_>, op: checked::CancelActivity<'_>) -> Decided<answer::Kind> {
+    let run = lookup::run(ctx, op.task)?;
     cancel_of(ctx, run, op)
 }
 
 /// Completes the running attempt. A request that names the activity by id can also complete an activity that has not
 /// started.
-pub fn complete_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &CompleteActivity) -> Decided<answer::Kind> {
+pub fn complete_of(
+    ctx: &mut Context<'_, '_>,
+    mut owner: impl Owner,
+    op: checked::CompleteActivity<'_>,
+) -> Decided<answer::Kind> {
     if owner.seen_before(&ctx.op_id) {
         return DONE;
     }
     if is_too_large(ctx, op.result.as_ref()) {
-        let activity = lookup::started(ctx, &owner, op.task.as_ref())?;
+        let activity = lookup::started(ctx, &owner, op.task)?;
         fail_too_large(ctx, owner, activity, texts::RESULT_TOO_LARGE, &op.identity)?;
         return DONE;
     }
-    let mut activity = owner.pending(ctx, lookup::reference(op.task.as_ref())?)?;
+    let mut activity = owner.pending(ctx, op.task)?;
     transitions::release(ctx, &owner, &mut activity);
     if !is_started(&activity) {
         activity.started_time = ctx.now;
@@ -56,7 +60,11 @@ pub fn complete_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &Comple
 }
 
 /// Fails the running attempt: the activity is retried or closes.
-pub fn fail_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &FailActivity) -> Decided<answer::Kind> {
+pub fn fail_of(
+    ctx: &mut Context<'_, '_>,
+    mut owner: impl Owner,
+    op: checked::FailActivity<'_>,
+) -> Decided<answer::Kind> {
     let mut failures = Vec::new();
     let details_too_large = is_too_large(ctx, op.last_heartbeat_details.as_ref());
     if details_too_large {
@@ -69,7 +77,7 @@ pub fn fail_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &FailActivi
     if owner.seen_before(&ctx.op_id) {
         return Ok(answer);
     }
-    let mut activity = lookup::started(ctx, &owner, op.task.as_ref())?;
+    let mut activity = lookup::started(ctx, &owner, op.task)?;
     if op.has_last_heartbeat_details && !details_too_large {
         heartbeat::record(ctx, &owner, &mut activity, op.last_heartbeat_details.clone());
     }
@@ -79,11 +87,15 @@ pub fn fail_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &FailActivi
 }
 
 /// Cancels the running attempt. A worker sends this to confirm a cancellation request.
-pub fn cancel_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &CancelActivity) -> Decided<answer::Kind> {
+pub fn cancel_of(
+    ctx: &mut Context<'_, '_>,
+    mut owner: impl Owner,
+    op: checked::CancelActivity<'_>,
+) -> Decided<answer::Kind> {
     if owner.seen_before(&ctx.op_id) {
         return DONE;
     }
-    let mut activity = lookup::started(ctx, &owner, op.task.as_ref())?;
+    let mut activity = lookup::started(ctx, &owner, op.task)?;
     if is_too_large(ctx, op.details.as_ref()) {
         fail_too_large(ctx, owner, activity, texts::CANCEL_DETAILS_TOO_LARGE, &op.identity)?;
         return DONE;

@@ -6,26 +6,30 @@ use proto::temporal::api::common::v1::Payloads;
 use super::finish::fail_too_large;
 use super::owner::Owner;
 use super::{lookup, texts};
-use crate::op::{answer, HeartbeatActivity, HeartbeatAnswer};
+use crate::op::{answer, HeartbeatAnswer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{Context, Rule};
+use crate::{checked, Context, Rule};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &HeartbeatActivity) -> Decided<answer::Kind> {
-    let run = lookup::run(ctx, op.task.as_ref())?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::HeartbeatActivity<'_>) -> Decided<answer::Kind> {
+    let run = lookup::run(ctx, op.task)?;
     decide_of(ctx, run, op)
 }
 
-pub fn decide_of(ctx: &mut Context<'_, '_>, mut owner: impl Owner, op: &HeartbeatActivity) -> Decided<answer::Kind> {
+pub fn decide_of(
+    ctx: &mut Context<'_, '_>,
+    mut owner: impl Owner,
+    op: checked::HeartbeatActivity<'_>,
+) -> Decided<answer::Kind> {
     let size = op.details.as_ref().map(Message::encoded_len).unwrap_or_default();
     if size > ctx.limits.blob_bytes {
         if !owner.seen_before(&ctx.op_id) {
-            let activity = lookup::started(ctx, &owner, op.task.as_ref())?;
+            let activity = lookup::started(ctx, &owner, op.task)?;
             fail_too_large(ctx, owner, activity, texts::HEARTBEAT_TOO_LARGE, &op.identity)?;
         }
         return Ok(answer::Kind::Heartbeat(HeartbeatAnswer { cancel_requested: true, ..Default::default() }));
     }
-    let mut activity = lookup::started(ctx, &owner, op.task.as_ref())?;
+    let mut activity = lookup::started(ctx, &owner, op.task)?;
     record(ctx, &owner, &mut activity, op.details.clone());
     if ctx.has(Rule::HeartbeatSetsIdentity) && !op.identity.is_empty() {
         activity.last_worker_identity.clone_from(&op.identity);

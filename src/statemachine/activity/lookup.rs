@@ -6,18 +6,17 @@ use crate::op::TaskRef;
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::workflow::Run;
-use crate::{Context, Fault};
+use crate::Context;
 
 /// Loads the run of a task reference, open or closed.
-pub fn run(ctx: &Context<'_, '_>, task: Option<&TaskRef>) -> Decided<Run> {
-    let task = reference(task)?;
+pub fn run(ctx: &Context<'_, '_>, task: &TaskRef) -> Decided<Run> {
     Run::load(ctx, &task.namespace_id, &task.workflow_id, &task.run_id)
 }
 
 /// Returns the started activity that a worker's response is for. A task token must match the running attempt; an
 /// activity id matches any attempt.
-pub fn started(ctx: &Context<'_, '_>, owner: &impl Owner, task: Option<&TaskRef>) -> Decided<Activity> {
-    let activity = owner.pending(ctx, reference(task)?)?;
+pub fn started(ctx: &Context<'_, '_>, owner: &impl Owner, task: &TaskRef) -> Decided<Activity> {
+    let activity = owner.pending(ctx, task)?;
     if !is_started(&activity) {
         return Err(owner.not_running());
     }
@@ -34,8 +33,4 @@ pub fn is_attempt(activity: &Activity, task: &TaskRef) -> bool {
     is_started(activity)
         && activity.attempt == task.attempt
         && (task.started_time == 0 || task.started_time == activity.started_time)
-}
-
-pub fn reference(task: Option<&TaskRef>) -> Decided<&TaskRef> {
-    Ok(task.ok_or_else(|| Fault::corrupt("activity op", "no task"))?)
 }

@@ -8,16 +8,16 @@ use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 use super::owner::Owner;
 use super::{concurrency, options, texts, transitions};
 use crate::deployment::{route, transition, version, Version};
-use crate::op::{self, answer, StartTask, TaskRef};
+use crate::op::{self, answer, TaskRef};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::time::timestamp;
 use crate::workflow::Run;
-use crate::{tables, task_queue, Context, Fault, Kv, Reject, TaskType};
+use crate::{checked, tables, task_queue, Context, Fault, Kv, Reject, TaskType};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind> {
-    let wanted = op.task.as_ref().ok_or_else(|| Fault::corrupt("start-task op", "no task"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
+    let wanted = op.task;
     let mut run = Run::load_open(ctx, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;
     let activity = tables::activity(ctx.txn, run.key, wanted.scheduled_event_id)?;
     let worker = worker_version(ctx, op);
@@ -43,11 +43,9 @@ pub fn hand_out(
     ctx: &mut Context<'_, '_>,
     owner: &mut impl Owner,
     activity: Option<Activity>,
-    op: &StartTask,
+    op: checked::StartTask<'_>,
 ) -> Decided<Activity> {
-    let is_wanted = |activity: &Activity| {
-        op.task.as_ref().is_some_and(|wanted| activity.stamp == wanted.stamp && activity.attempt == wanted.attempt)
-    };
+    let is_wanted = |activity: &Activity| activity.stamp == op.task.stamp && activity.attempt == op.task.attempt;
     let mut activity = activity.filter(is_wanted).ok_or_else(|| owner.not_running())?;
     let poller = op.poller.clone().unwrap_or_default();
     if !is_given(&activity, &poller.request_id) {
@@ -56,7 +54,7 @@ pub fn hand_out(
             return Err(owner.not_running());
         }
         activity.last_deployment_version = worker;
-        if op.task.as_ref().is_some_and(|task| task.counted) {
+        if op.task.counted {
             concurrency::count(ctx, owner, &mut activity);
         }
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
@@ -64,7 +62,7 @@ pub fn hand_out(
     Ok(activity)
 }
 
-fn worker_version(ctx: &Context<'_, '_>, op: &StartTask) -> Option<Version> {
+fn worker_version(ctx: &Context<'_, '_>, op: checked::StartTask<'_>) -> Option<Version> {
     version::of_worker(ctx.format, op.poller.as_ref()?.deployment.as_ref())
 }
 

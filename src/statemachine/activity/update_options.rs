@@ -14,20 +14,20 @@ use super::options::{self, Timeouts};
 use super::owner::Owner;
 use super::transitions::{self, is_started};
 use super::{deadlines, texts};
-use crate::op::{answer, UpdateActivityOptions, UpdateActivityOptionsAnswer};
+use crate::op::{answer, UpdateActivityOptionsAnswer};
 use crate::reject::Decided;
 use crate::state::{self, Activity};
 use crate::time::duration;
-use crate::{retry_policy, Context, Fault, Format, Reject, Rule};
+use crate::{checked, retry_policy, Context, Format, Reject, Rule};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateActivityOptions) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("activity op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateActivityOptions<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let target = request.activity.as_ref().map(|activity| match activity {
         update_activity_options_request::Activity::Id(id) => Target::Id(id),
         update_activity_options_request::Activity::Type(name) => Target::Type(name),
         update_activity_options_request::Activity::MatchAll(_) => Target::All,
     });
-    let mut run = control::run(ctx, op.namespace.as_ref(), request.execution.as_ref())?;
+    let mut run = control::run(ctx, op.namespace, request.execution.as_ref())?;
     let again = run.seen_before(&ctx.op_id);
     let mut activities = control::find(ctx, &run, target)?;
     if !again {

@@ -32,8 +32,8 @@ use proto::everstep::batch::v1::Advance;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
-        Some(Kind::Start(op)) => start::decide(ctx, op),
-        Some(Kind::Stop(op)) => stop::decide(ctx, op),
+        Some(Kind::Start(op)) => start::decide(ctx, op.try_into()?),
+        Some(Kind::Stop(op)) => stop::decide(ctx, op.try_into()?),
         Some(Kind::Advance(op)) => advance::decide(ctx, op),
         None => Err(Reject::new(code::UNIMPLEMENTED, "unknown operation on a batch operation").into()),
     }

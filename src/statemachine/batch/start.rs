@@ -1,6 +1,6 @@
 //! Starts batch jobs. A job id cannot be reused until its job's retention has ended.
 
-use proto::everstep::batch::v1::{answer::Kind, Answer, Job, Start, Started};
+use proto::everstep::batch::v1::{answer::Kind, Answer, Job, Started};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
@@ -9,11 +9,10 @@ use super::{info, is_running, running, type_of, visible_key};
 use crate::op::answer;
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
-use crate::{visibility, Context, Fault, Reject};
+use crate::{checked, visibility, Context, Fault, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("batch op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("batch op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartBatch<'_>) -> Decided<answer::Kind> {
+    let checked::StartBatch { namespace, request, .. } = op;
     let started = answer::Kind::Batch(Answer { kind: Some(Kind::Started(Started {})) });
     if tables::namespace_here(ctx.txn, &namespace.id)?.dropped {
         return Err(Reject::namespace_not_found(&namespace.name).into());
@@ -36,7 +35,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<answer::Kind> {
     };
     tables::put_batch(ctx.txn, key, &job);
     tables::put_batch_id(ctx.txn, key, &job);
-    tables::put_batch_start(ctx.txn, key, op);
+    tables::put_batch_start(ctx.txn, key, &op);
     running(key, &job).put(ctx.txn);
     let kind = WorkflowType { name: type_of(request.operation.as_ref()).as_str_name().into() };
     visibility::set(ctx, None, Some((visible_key(key, &job), info(&job, Some(kind)))))?;

@@ -1,15 +1,15 @@
 //! Stops batch jobs. The leader finishes the targets that it has begun, and reports their results in a last Advance op.
 
-use proto::everstep::batch::v1::{answer::Kind, Answer, Stop, Stopped};
+use proto::everstep::batch::v1::{answer::Kind, Answer, Stopped};
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 
 use super::{close, is_running};
 use crate::op::answer;
 use crate::reject::Decided;
-use crate::{tables, Context, Fault, Reject};
+use crate::{checked, tables, Context, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Stop) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("batch op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StopBatch<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let job_id = &request.job_id;
     let (key, mut job) = tables::batch_named(ctx.txn, &op.namespace_id, job_id)?
         .ok_or_else(|| Reject::not_found(format!("workflow not found for ID: {job_id}")))?;

@@ -17,13 +17,11 @@ use crate::reject::{code, Decided, Stop};
 use crate::time::{duration, nanos_or_zero};
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{run, terminate, Run};
-use crate::{outbox, tables, Context, Fault, Rule};
+use crate::{checked, outbox, tables, Context, Rule};
 
 /// Creates the child and reports that to the parent, or reports why the child can't be created.
-pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
-    let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("child start", "no namespace"))?;
-    let parent = message.parent.as_ref().ok_or_else(|| Fault::corrupt("child start", "no parent"))?;
-    let initiated = message.initiated.as_ref().ok_or_else(|| Fault::corrupt("child start", "no event"))?;
+pub fn create(ctx: &mut Context<'_, '_>, message: checked::StartChild<'_>) -> Decided<()> {
+    let checked::StartChild { namespace, parent, initiated, .. } = message;
     let request_id = match &message.request_id {
         given if given.is_empty() => request_id(&parent.run_id, parent.initiated_event_id),
         given => given.clone(),
@@ -34,7 +32,7 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
         workflow_id: initiated.workflow_id.clone(),
         ..Default::default()
     };
-    if ctx.has(Rule::Resync) && again::handle(ctx, message, parent, (&child, &request_id))? {
+    if ctx.has(Rule::Resync) && again::handle(ctx, &message, parent, (&child, &request_id))? {
         return Ok(());
     }
     let mut failed = 0;
@@ -48,7 +46,7 @@ pub fn create(ctx: &mut Context<'_, '_>, message: &StartChild) -> Decided<()> {
             if let Some(old) = replaces {
                 terminate::replaced(ctx, old, &run_id)?;
             }
-            create_run(ctx, message, parent, request_id, &run_id)?;
+            create_run(ctx, &message, parent, request_id, &run_id)?;
             child.run_id = run_id;
         }
         Ok(Admitted::Existing(_)) => failed = Cause::WorkflowAlreadyExists as i32,

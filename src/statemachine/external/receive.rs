@@ -14,7 +14,7 @@ use crate::op::{CancelExternal, NamespaceMetadata, ReportExternal, Sender, Signa
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{close::SERVER_IDENTITY, request_cancel, retried_calls, signal as signals, task, Run};
-use crate::{outbox, tables, Context, Fault, Rule};
+use crate::{checked, outbox, tables, Context, Rule};
 
 /// Maximum number of earlier runs of the target that are searched for a repeated message.
 const RUNS_SEARCHED_MAX: usize = 1000;
@@ -68,9 +68,8 @@ fn has_arrived(
     retried_calls::find_since(ctx, run, sent, runs_max, ends_search)?.map_or(Ok(false), |last| has_it(&last))
 }
 
-pub fn signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()> {
-    let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("signal", "no namespace"))?;
-    let sender = message.sender.as_ref().ok_or_else(|| Fault::corrupt("signal", "no sender"))?;
+pub fn signal(ctx: &mut Context<'_, '_>, message: checked::SignalExternal<'_>) -> Decided<()> {
+    let checked::SignalExternal { namespace, sender, .. } = message;
     let initiated = message.initiated.clone().unwrap_or_default();
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;
@@ -105,9 +104,8 @@ pub fn signal(ctx: &mut Context<'_, '_>, message: &SignalExternal) -> Decided<()
 }
 
 /// Records a cancel request. It also succeeds if the target is closed or was canceled before.
-pub fn cancel(ctx: &mut Context<'_, '_>, message: &CancelExternal) -> Decided<()> {
-    let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("cancel", "no namespace"))?;
-    let sender = message.sender.as_ref().ok_or_else(|| Fault::corrupt("cancel", "no sender"))?;
+pub fn cancel(ctx: &mut Context<'_, '_>, message: checked::CancelExternal<'_>) -> Decided<()> {
+    let checked::CancelExternal { namespace, sender, .. } = message;
     let initiated = message.initiated.clone().unwrap_or_default();
     let execution = initiated.workflow_execution.unwrap_or_default();
     let found = target(ctx, namespace, &execution, sender, initiated.child_workflow_only)?;

@@ -131,14 +131,14 @@ pub(crate) fn discard(ctx: &mut Context<'_, '_>, encoded: Bytes) -> Decided<()> 
 /// Applies a message to its target.
 pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
     match &message.kind {
-        Some(Kind::StartChild(message)) => child::start::create(ctx, message)?,
+        Some(Kind::StartChild(message)) => child::start::create(ctx, message.try_into()?)?,
         Some(Kind::ScheduleFirstTask(message)) => child::start::schedule_first_task(ctx, message)?,
         Some(Kind::EndChild(message)) => child::end::decide(ctx, message)?,
         Some(Kind::AskChild(message)) => child::ask::decide(ctx, message)?,
         Some(Kind::ReportChildStart(message)) => child::report::start(ctx, message)?,
         Some(Kind::ReportChildClose(message)) => child::report::close(ctx, message)?,
-        Some(Kind::SignalExternal(message)) => external::receive::signal(ctx, message)?,
-        Some(Kind::CancelExternal(message)) => external::receive::cancel(ctx, message)?,
+        Some(Kind::SignalExternal(message)) => external::receive::signal(ctx, message.try_into()?)?,
+        Some(Kind::CancelExternal(message)) => external::receive::cancel(ctx, message.try_into()?)?,
         Some(Kind::ReportExternal(message)) => external::report::decide(ctx, message)?,
         Some(Kind::Schedule(message)) => schedule::deliver(ctx, message)?,
         _ => {

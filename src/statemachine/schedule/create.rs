@@ -1,6 +1,6 @@
 //! Creates schedules.
 
-use proto::everstep::schedule::v1::{answer::Kind, Answer, Create, Created, Schedule as Row};
+use proto::everstep::schedule::v1::{answer::Kind, Answer, Created, Schedule as Row};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy;
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 use proto::temporal::api::schedule::v1::Schedule as Definition;
@@ -10,15 +10,14 @@ use crate::op::{answer, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{duration, nanos_of, DAY, SECOND};
-use crate::{Context, Fault, Reject, Rule};
+use crate::{checked, Context, Fault, Reject, Rule};
 
 const FIRST_CONFLICT_TOKEN: i64 = 1;
 const CATCHUP_WINDOW_DEFAULT: i64 = 365 * DAY;
 const CATCHUP_WINDOW_MIN: i64 = 10 * SECOND;
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Create) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::CreateSchedule<'_>) -> Decided<answer::Kind> {
+    let checked::CreateSchedule { namespace, request, .. } = op;
     if tables::namespace_here(ctx.txn, &namespace.id)?.dropped {
         return Err(Reject::namespace_not_found(&namespace.name).into());
     }

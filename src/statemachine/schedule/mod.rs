@@ -49,10 +49,10 @@ pub const BACKFILLS_MAX: usize = 100;
 /// Applies a client's request to create, update, patch or delete a schedule.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
-        Some(Kind::Create(op)) => create::decide(ctx, op),
-        Some(Kind::Update(op)) => update::decide(ctx, op),
-        Some(Kind::Patch(op)) => patch::decide(ctx, op),
-        Some(Kind::Delete(op)) => delete::decide(ctx, op),
+        Some(Kind::Create(op)) => create::decide(ctx, op.try_into()?),
+        Some(Kind::Update(op)) => update::decide(ctx, op.try_into()?),
+        Some(Kind::Patch(op)) => patch::decide(ctx, op.try_into()?),
+        Some(Kind::Delete(op)) => delete::decide(ctx, op.try_into()?),
         Some(Kind::Start(_) | Kind::Stop(_) | Kind::Ask(_) | Kind::ReportStart(_) | Kind::ReportClose(_)) => {
             Err(Reject::invalid_argument("this operation can only be delivered from an outbox").into())
         }

@@ -1,17 +1,16 @@
 //! Patches a schedule: triggers an action, adds backfills, pauses or unpauses.
 
-use proto::everstep::schedule::v1::{Backfill, Patch, WaitingStart};
+use proto::everstep::schedule::v1::{Backfill, WaitingStart};
 use proto::temporal::api::schedule::v1::SchedulePatch;
 
 use super::{advance, due, Schedule, BACKFILLS_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
-use crate::{Context, Fault, Reject};
+use crate::{checked, Context, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Patch) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::PatchSchedule<'_>) -> Decided<answer::Kind> {
+    let checked::PatchSchedule { namespace, request, .. } = op;
     let mut schedule = Schedule::load(ctx.txn, &namespace.id, &request.schedule_id)?;
     if schedule.seen_before(&ctx.op_id, &request.request_id) {
         return Ok(answer::Kind::Done(Done {}));

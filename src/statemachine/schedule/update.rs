@@ -1,15 +1,12 @@
 //! Replaces the definition of a schedule.
 
-use proto::everstep::schedule::v1::Update;
-
 use super::{advance, create, due, Schedule};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{Context, Fault, Reject};
+use crate::{checked, Context, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Update) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("schedule op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Decided<answer::Kind> {
+    let checked::UpdateSchedule { namespace, request, .. } = op;
     let mut schedule = Schedule::load(ctx.txn, &namespace.id, &request.schedule_id)?;
     if schedule.seen_before(&ctx.op_id, &request.request_id) {
         return Ok(answer::Kind::Done(Done {}));

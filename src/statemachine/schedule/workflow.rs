@@ -12,7 +12,7 @@ use crate::reject::{Decided, Stop as Stopped};
 use crate::workflow::run::{self, Extras};
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{close, request_cancel, Run};
-use crate::{op, outbox, tables, Context, Fault};
+use crate::{checked, op, outbox, tables, Context};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::history::v1::HistoryEvent;
 
@@ -22,7 +22,7 @@ const TERMINATE_REASON: &str = "terminated by schedule overlap policy";
 /// Starts the workflow and reports the run, or that the start was refused.
 pub fn start(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<()> {
     let before = ctx.txn.mark();
-    let run_id = match create(ctx, message) {
+    let run_id = match create(ctx, message.try_into()?) {
         Ok(run_id) => run_id,
         Err(Stopped::Reject(_)) => {
             ctx.txn.roll_back_to(before);
@@ -54,9 +54,8 @@ fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, schedule_id: &str, kind: 
 }
 
 /// Creates the scheduled workflow unless a retry finds it, and returns its first run's id.
-fn create(ctx: &mut Context<'_, '_>, message: &Start) -> Decided<String> {
-    let namespace = message.namespace.as_ref().ok_or_else(|| Fault::corrupt("scheduled start", "no namespace"))?;
-    let request = message.request.as_ref().ok_or_else(|| Fault::corrupt("scheduled start", "no request"))?;
+fn create(ctx: &mut Context<'_, '_>, message: checked::StartScheduledWorkflow<'_>) -> Decided<String> {
+    let checked::StartScheduledWorkflow { namespace, request, .. } = message;
     let policies = Policies::of(request.workflow_id_reuse_policy(), Conflict::Fail);
     match start::admit(ctx, namespace, &request.workflow_id, &request.request_id, &policies)? {
         Admitted::Same(run) | Admitted::Existing(run) => Ok(run.row.first_run_id),

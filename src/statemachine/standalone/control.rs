@@ -3,7 +3,6 @@
 //! No command disturbs a running attempt: its worker learns of a pause or a reset from its next heartbeat, and its
 //! result counts. Format 2 applies the rules for a workflow's activities instead (`activity::control`).
 
-use proto::everstep::standalone::v1::{Pause, Reset, Unpause};
 use proto::temporal::api::workflowservice::v1::{ResetActivityRequest, UnpauseActivityRequest};
 
 use super::{attempts, options, Execution};
@@ -13,7 +12,7 @@ use crate::activity::{control, deadlines};
 use crate::op::{self, Done, NamespaceMetadata};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
-use crate::{Context, Fault, Reject, Rule};
+use crate::{checked, Context, Reject, Rule};
 
 /// The state of an open activity. Refusals quote these names, as Temporal's do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +39,8 @@ impl State {
     }
 }
 
-pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn pause(ctx: &mut Context<'_, '_>, op: checked::PauseStandalone<'_>) -> Decided<op::answer::Kind> {
+    let request = op.request;
     let info = PauseInfo {
         identity: request.identity.clone(),
         reason: request.reason.clone(),
@@ -50,7 +49,7 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind>
     };
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("pause {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+    change(ctx, op.namespace, ids, &call_id, |ctx, execution, mut activity| {
         if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
             control::pause_one(ctx, execution, activity, &info);
             return Ok(());
@@ -66,11 +65,11 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &Pause) -> Decided<op::answer::Kind>
     })
 }
 
-pub fn unpause(ctx: &mut Context<'_, '_>, op: &Unpause) -> Decided<op::answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn unpause(ctx: &mut Context<'_, '_>, op: checked::UnpauseStandalone<'_>) -> Decided<op::answer::Kind> {
+    let request = op.request;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("unpause {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+    change(ctx, op.namespace, ids, &call_id, |ctx, execution, mut activity| {
         if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
             let wanted = UnpauseActivityRequest { jitter: request.jitter, ..Default::default() };
             control::unpause_one(ctx, execution, activity, &wanted);
@@ -92,11 +91,11 @@ pub fn unpause(ctx: &mut Context<'_, '_>, op: &Unpause) -> Decided<op::answer::K
 
 /// Resets an activity to attempt 1. For a running attempt the reset is only noted, and takes place if the attempt fails
 /// or times out.
-pub fn reset(ctx: &mut Context<'_, '_>, op: &Reset) -> Decided<op::answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn reset(ctx: &mut Context<'_, '_>, op: checked::ResetStandalone<'_>) -> Decided<op::answer::Kind> {
+    let request = op.request;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("reset {}", request.request_id);
-    change(ctx, op.namespace.as_ref(), ids, &call_id, |ctx, execution, mut activity| {
+    change(ctx, op.namespace, ids, &call_id, |ctx, execution, mut activity| {
         if !ctx.has(Rule::ActivityCommandsOfTemporal132) {
             let wanted = ResetActivityRequest {
                 reset_heartbeat: request.reset_heartbeat,
@@ -158,7 +157,7 @@ pub(super) fn go_on(ctx: &mut Context<'_, '_>, execution: &mut Execution, mut ac
 /// Applies a change to an open activity, unless this request was applied before.
 pub(super) fn change(
     ctx: &mut Context<'_, '_>,
-    namespace: Option<&NamespaceMetadata>,
+    namespace: &NamespaceMetadata,
     ids: (&str, &str),
     call_id: &str,
     change: impl FnOnce(&mut Context<'_, '_>, &mut Execution, Activity) -> Decided<()>,

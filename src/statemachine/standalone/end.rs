@@ -1,7 +1,7 @@
 //! Cancellation, termination, deletion and retention of standalone activities.
 
 use bytes::Bytes;
-use proto::everstep::standalone::v1::{Delete, Execution as Row, Request, RequestCancel, Terminate};
+use proto::everstep::standalone::v1::{Execution as Row, Request};
 use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
@@ -15,7 +15,7 @@ use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::time::SECOND;
-use crate::{Context, Fault, Reject, Rule};
+use crate::{checked, Context, Reject, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 /// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.
@@ -23,11 +23,11 @@ const CALLS_KEPT: i64 = 120 * SECOND;
 
 /// Requests an activity's cancellation. An activity that no worker has started closes at once; otherwise the worker
 /// learns of the request from its next heartbeat.
-pub fn request_cancel(ctx: &mut Context<'_, '_>, op: &RequestCancel) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn request_cancel(ctx: &mut Context<'_, '_>, op: checked::RequestCancelStandalone<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let op_id = ctx.op_id.clone();
-    let Some(mut execution) = Execution::of_call(ctx, op.namespace.as_ref(), ids, &op_id)? else { return DONE };
+    let Some(mut execution) = Execution::of_call(ctx, op.namespace, ids, &op_id)? else { return DONE };
     if let Some(first) = &execution.row.cancel {
         if first.request_id == request.request_id {
             return DONE;
@@ -69,11 +69,11 @@ fn text_payloads(text: &str) -> Payloads {
 }
 
 /// Closes an activity at once, whatever its worker does.
-pub fn terminate(ctx: &mut Context<'_, '_>, op: &Terminate) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn terminate(ctx: &mut Context<'_, '_>, op: checked::TerminateStandalone<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let op_id = ctx.op_id.clone();
-    let Some(mut execution) = Execution::of_call(ctx, op.namespace.as_ref(), ids, &op_id)? else { return DONE };
+    let Some(mut execution) = Execution::of_call(ctx, op.namespace, ids, &op_id)? else { return DONE };
     if let Some(first) = &execution.row.terminate {
         if first.request_id == request.request_id {
             return DONE;
@@ -102,11 +102,11 @@ pub fn terminate(ctx: &mut Context<'_, '_>, op: &Terminate) -> Decided<answer::K
 
 /// Deletes an execution, open or closed. Its ids stay for a while, so that a retried request does not delete a newer
 /// run.
-pub fn delete(ctx: &mut Context<'_, '_>, op: &Delete) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn delete(ctx: &mut Context<'_, '_>, op: checked::DeleteStandalone<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let op_id = ctx.op_id.clone();
-    let Some(mut execution) = Execution::of_call(ctx, op.namespace.as_ref(), ids, &op_id)? else { return DONE };
+    let Some(mut execution) = Execution::of_call(ctx, op.namespace, ids, &op_id)? else { return DONE };
     clear(ctx, &mut execution)?;
     if ctx.has(Rule::DeletedActivityLeavesNoRow) {
         execution.claim_unused_id();

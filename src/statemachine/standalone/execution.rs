@@ -60,11 +60,10 @@ impl Execution {
     /// applied before, possibly to an earlier run.
     pub(super) fn of_call(
         ctx: &Context<'_, '_>,
-        namespace: Option<&NamespaceMetadata>,
+        namespace: &NamespaceMetadata,
         (activity_id, run_id): (&str, &str),
         call_id: &[u8],
     ) -> Decided<Option<Self>> {
-        let namespace = namespace.ok_or_else(|| Fault::corrupt("standalone op", "no namespace"))?;
         let latest = tables::latest_standalone(ctx.txn, &namespace.id, activity_id)?;
         if latest.is_some_and(|latest| applied(&latest, call_id).is_some()) {
             return Ok(None);

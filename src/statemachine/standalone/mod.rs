@@ -40,14 +40,14 @@ pub(crate) const REMOVAL: i64 = 1;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
-        Some(op::Kind::Start(op)) => start::decide(ctx, op),
-        Some(op::Kind::RequestCancel(op)) => end::request_cancel(ctx, op),
-        Some(op::Kind::Terminate(op)) => end::terminate(ctx, op),
-        Some(op::Kind::Delete(op)) => end::delete(ctx, op),
-        Some(op::Kind::Pause(op)) => control::pause(ctx, op),
-        Some(op::Kind::Unpause(op)) => control::unpause(ctx, op),
-        Some(op::Kind::Reset(op)) => control::reset(ctx, op),
-        Some(op::Kind::UpdateOptions(op)) => options::update(ctx, op),
+        Some(op::Kind::Start(op)) => start::decide(ctx, op.try_into()?),
+        Some(op::Kind::RequestCancel(op)) => end::request_cancel(ctx, op.try_into()?),
+        Some(op::Kind::Terminate(op)) => end::terminate(ctx, op.try_into()?),
+        Some(op::Kind::Delete(op)) => end::delete(ctx, op.try_into()?),
+        Some(op::Kind::Pause(op)) => control::pause(ctx, op.try_into()?),
+        Some(op::Kind::Unpause(op)) => control::unpause(ctx, op.try_into()?),
+        Some(op::Kind::Reset(op)) => control::reset(ctx, op.try_into()?),
+        Some(op::Kind::UpdateOptions(op)) => options::update(ctx, op.try_into()?),
         None => Err(Fault::corrupt("standalone op", "unknown kind").into()),
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use prost_types::FieldMask;
-use proto::everstep::standalone::v1::{answer, Answer, UpdateOptions};
+use proto::everstep::standalone::v1::{answer, Answer};
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::workflowservice::v1::UpdateActivityOptionsRequest;
 
@@ -15,7 +15,7 @@ use crate::activity::{control, transitions};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::time::{duration_if_set, nanos_or_zero, TIMEOUT_MAX};
-use crate::{op, retry_policy, tables, text, Context, Fault, Reject, Rule};
+use crate::{checked, op, retry_policy, tables, text, Context, Reject, Rule};
 
 /// The paths that an update mask may contain.
 const PATHS: [&str; 15] = [
@@ -38,9 +38,8 @@ const PATHS: [&str; 15] = [
 /// Maximum length of an unknown path that a refusal quotes.
 const QUOTED_BYTES_MAX: usize = 200;
 
-pub(super) fn update(ctx: &mut Context<'_, '_>, op: &UpdateOptions) -> Decided<op::answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub(super) fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateStandaloneOptions<'_>) -> Decided<op::answer::Kind> {
+    let checked::UpdateStandaloneOptions { namespace, request, .. } = op;
     let ids = (request.activity_id.as_str(), request.run_id.as_str());
     let call_id = format!("options {}", request.request_id);
     let wanted = UpdateActivityOptionsRequest {
@@ -50,7 +49,7 @@ pub(super) fn update(ctx: &mut Context<'_, '_>, op: &UpdateOptions) -> Decided<o
         ..Default::default()
     };
     let has_rule = ctx.has(Rule::ActivityCommandsOfTemporal132);
-    change(ctx, Some(namespace), ids, &call_id, |ctx, execution, activity| match has_rule {
+    change(ctx, namespace, ids, &call_id, |ctx, execution, activity| match has_rule {
         true => update_open(ctx, execution, activity, &wanted),
         false => update_as_in_a_workflow(ctx, execution, activity, &wanted),
     })?;

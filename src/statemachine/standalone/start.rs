@@ -1,7 +1,7 @@
 //! Starts standalone activities: deduplicates by request id, applies the policies for an id in use, and hands the
 //! first attempt to a caller that asks for it.
 
-use proto::everstep::standalone::v1::{answer, Answer, Definition, Execution as Row, Latest, Start, Started};
+use proto::everstep::standalone::v1::{answer, Answer, Definition, Execution as Row, Latest, Started};
 use proto::temporal::api::command::v1::ScheduleActivityTaskCommandAttributes;
 use proto::temporal::api::enums::v1::{
     ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict, ActivityIdReusePolicy as Reuse,
@@ -18,11 +18,10 @@ use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::{Context, Fault, Reject, Rule};
+use crate::{checked, Context, Fault, Reject, Rule};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<op::answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("standalone op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartStandalone<'_>) -> Decided<op::answer::Kind> {
+    let checked::StartStandalone { namespace, request, .. } = op;
     let latest = tables::latest_standalone(ctx.txn, &namespace.id, &request.activity_id)?.unwrap_or_default();
     if let Some(call) = applied(&latest, &ctx.op_id) {
         let eager = if call.started { eager_task(ctx, namespace, request, &call.run_id)? } else { None };

@@ -1,12 +1,12 @@
 //! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
 use crate::activity::{finish, heartbeat, start, transitions};
-use crate::op::{answer, op::Kind, Done, ReturnTask, StartTask, TaskRef};
+use crate::op::{answer, op::Kind, Done, TaskRef};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables;
 use crate::time::{duration, timestamp};
-use crate::{Context, Fault, Rule};
+use crate::{checked, Context, Fault, Rule};
 
 use super::{attempts, Execution};
 use crate::activity::owner::Owner;
@@ -34,17 +34,17 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Kind) -> Decided<answer::Kind> {
     let task = task_of(op).ok_or_else(|| Fault::corrupt("standalone op", "no task"))?;
     let execution = Execution::load(ctx, &task.namespace_id, &task.workflow_id, &task.run_id)?;
     match op {
-        Kind::StartTask(op) => start(ctx, execution, op),
-        Kind::ReturnTask(op) => take_back(ctx, execution, op),
-        Kind::HeartbeatActivity(op) => heartbeat::decide_of(ctx, execution, op),
-        Kind::CompleteActivity(op) => finish::complete_of(ctx, execution, op),
-        Kind::FailActivity(op) => finish::fail_of(ctx, execution, op),
-        Kind::CancelActivity(op) => finish::cancel_of(ctx, execution, op),
+        Kind::StartTask(op) => start(ctx, execution, op.try_into()?),
+        Kind::ReturnTask(op) => take_back(ctx, execution, op.try_into()?),
+        Kind::HeartbeatActivity(op) => heartbeat::decide_of(ctx, execution, op.try_into()?),
+        Kind::CompleteActivity(op) => finish::complete_of(ctx, execution, op.try_into()?),
+        Kind::FailActivity(op) => finish::fail_of(ctx, execution, op.try_into()?),
+        Kind::CancelActivity(op) => finish::cancel_of(ctx, execution, op.try_into()?),
         _ => Err(Fault::corrupt("standalone op", "it is not on a task").into()),
     }
 }
 
-fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &StartTask) -> Decided<answer::Kind> {
+fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let activity = tables::activity(ctx.txn, execution.key, 0)?;
     let activity = start::hand_out(ctx, &mut execution, activity, op)?;
     started(ctx, &execution, &activity)
@@ -66,8 +66,12 @@ pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &A
     Ok(answer::Kind::ActivityTaskStarted(started))
 }
 
-fn take_back(ctx: &mut Context<'_, '_>, mut execution: Execution, op: &ReturnTask) -> Decided<answer::Kind> {
-    let given = op.task.as_ref().ok_or_else(|| Fault::corrupt("return-task op", "no task"))?;
+fn take_back(
+    ctx: &mut Context<'_, '_>,
+    mut execution: Execution,
+    op: checked::ReturnTask<'_>,
+) -> Decided<answer::Kind> {
+    let given = op.task;
     let is_over = !execution.is_open() && ctx.has(Rule::ReturnedActivityStaysClosed);
     let activity = tables::activity(ctx.txn, execution.key, 0)?.filter(|_| !is_over);
     let is_reset = activity.as_ref().is_some_and(|activity| activity.reset_requested);

@@ -4,21 +4,21 @@ use proto::everstep::key::v1 as key;
 
 use crate::op::{answer, Done};
 use crate::reject::{code, Decided};
-use crate::{tables, Context, Fault, Reject};
+use crate::{checked, tables, Context, Fault, Reject};
 
 /// Maximum number of keys in a cluster.
 const KEYS_MAX: usize = 10_000;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &key::Op) -> Decided<answer::Kind> {
     match &op.kind {
-        Some(key::op::Kind::Create(op)) => create(ctx, op),
+        Some(key::op::Kind::Create(op)) => create(ctx, op.try_into()?),
         Some(key::op::Kind::Revoke(op)) => revoke(ctx, &op.id),
         None => Err(Fault::corrupt("API key op", "no kind").into()),
     }
 }
 
-fn create(ctx: &mut Context<'_, '_>, op: &key::Create) -> Decided<answer::Kind> {
-    let row = op.key.as_ref().ok_or_else(|| Fault::corrupt("API key op", "no key"))?;
+fn create(ctx: &mut Context<'_, '_>, op: checked::CreateKey<'_>) -> Decided<answer::Kind> {
+    let row = op.key;
     if tables::api_key(ctx.txn, &row.id)?.is_some() {
         return Err(Reject::new(code::ALREADY_EXISTS, format!("the API key {} exists already", row.id)).into());
     }

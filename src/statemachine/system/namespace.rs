@@ -8,20 +8,19 @@ use proto::temporal::api::namespace::v1::{BadBinaries, BadBinaryInfo, NamespaceC
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest};
 
 use crate::op::{answer, ChangeSearchAttributes, DeleteNamespace, DeprecateNamespace, Done, NamespaceAnswer};
-use crate::op::{RegisterNamespace, UpdateNamespace};
 use crate::reject::{code, Decided};
 use crate::state::Sweep;
 use crate::system::sweep;
 use crate::time::{duration, nanos_or_zero, timestamp, DAY};
 use crate::visibility::attributes;
-use crate::{state, tables, Context, Effect, Fault, Reject};
+use crate::{checked, state, tables, Context, Effect, Reject};
 
 pub const SYSTEM_NAME: &str = "temporal-system";
 pub const SYSTEM_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 const BAD_BINARIES_MAX: usize = 10;
 
-pub fn register(ctx: &mut Context<'_, '_>, op: &RegisterNamespace) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("namespace op", "no request"))?;
+pub fn register(ctx: &mut Context<'_, '_>, op: checked::RegisterNamespace<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     if tables::namespace_by_name(ctx.txn, &request.namespace)?.is_some() {
         return Err(Reject::with_detail(
             code::ALREADY_EXISTS,
@@ -96,8 +95,8 @@ pub(super) fn find(ctx: &Context<'_, '_>, name: &str) -> Decided<state::Namespac
     Ok(tables::namespace_by_name(ctx.txn, name)?.ok_or_else(|| Reject::namespace_not_found(name))?)
 }
 
-pub fn update(ctx: &mut Context<'_, '_>, op: &UpdateNamespace) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("namespace op", "no request"))?;
+pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     let mut row = find(ctx, &request.namespace)?;
     let retention_before = retention(&row);
     update_info(&mut row, request)?;

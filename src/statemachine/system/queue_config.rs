@@ -5,18 +5,18 @@ use proto::temporal::api::taskqueue::v1::{ConcurrencyLimitConfig, ConfigMetadata
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 
-use crate::op::{answer, QueueConfigAnswer, UpdateQueueConfig};
+use crate::op::{answer, QueueConfigAnswer};
 use crate::reject::Decided;
 use crate::time::timestamp;
-use crate::{state, tables, Context, Effect, Fault, QueueKey, Reject, Rule, TaskType};
+use crate::{checked, state, tables, Context, Effect, QueueKey, Reject, Rule, TaskType};
 
 /// Maximum number of fairness weights per queue (Temporal: matching.maxFairnessKeyWeightOverrides).
 const OVERRIDES_MAX: usize = 1000;
 /// Maximum number of queues with settings in a namespace.
 const QUEUES_MAX: usize = 10_000;
 
-pub fn update(ctx: &mut Context<'_, '_>, op: &UpdateQueueConfig) -> Decided<answer::Kind> {
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("queue config op", "no request"))?;
+pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateQueueConfig<'_>) -> Decided<answer::Kind> {
+    let request = op.request;
     if tables::namespace(ctx.txn, &op.namespace_id)?.is_none() {
         return Err(Reject::namespace_not_found(&request.namespace).into());
     }

@@ -5,12 +5,12 @@ use proto::temporal::api::errordetails::v1::WorkflowNotReadyFailure;
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
-use crate::op::{answer, AdmitUpdate, UpdateAnswer};
+use crate::op::{answer, UpdateAnswer};
 use crate::reject::{code, Decided};
 use crate::state::update::Stage;
 use crate::state::Update;
 use crate::workflow::{task, Run};
-use crate::{tables, Context, Fault, Reject, Rule};
+use crate::{checked, tables, Context, Fault, Reject, Rule};
 
 /// Updates are rejected once the workflow task has reached this attempt, because the workflow is making no progress.
 const FAILING_ATTEMPTS: i32 = 3;
@@ -18,9 +18,8 @@ const FAILING_ATTEMPTS: i32 = 3;
 /// starting and completing a workflow task reads and writes all of them.
 const WAITING_UPDATES_PART: u64 = 16;
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &AdmitUpdate) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("update op", "no namespace"))?;
-    let sent = op.request.as_ref().ok_or_else(|| Fault::corrupt("update op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::AdmitUpdate<'_>) -> Decided<answer::Kind> {
+    let checked::AdmitUpdate { namespace, request: sent, .. } = op;
     let execution = sent.workflow_execution.clone().unwrap_or_default();
     let mut run = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;
     if !sent.first_execution_run_id.is_empty() && sent.first_execution_run_id != run.row.first_run_id {

@@ -8,18 +8,16 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::admit;
 use crate::deployment::overrides;
-use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer};
+use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer, UpdateWithStartAnswer};
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{retried_calls, run, terminate, Run};
-use crate::{op, tables, Context, Fault, Reject};
+use crate::{checked, op, tables, Context, Reject};
 use proto::temporal::api::update::v1::Request;
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWithStart) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("update-with-start op", "no namespace"))?;
-    let request = op.start.as_ref().ok_or_else(|| Fault::corrupt("update-with-start op", "no start"))?;
-    let sent = op.update.as_ref().ok_or_else(|| Fault::corrupt("update-with-start op", "no update"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateWithStart<'_>) -> Decided<answer::Kind> {
+    let checked::UpdateWithStart { namespace, start: request, update: sent, .. } = op;
     let update = admit::request(sent)?;
     if let Some(answer) = known(ctx, namespace, request, update)? {
         return Ok(answer::Kind::UpdateWithStart(answer));

@@ -4,16 +4,16 @@ use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttribute
 
 use super::run::Extras;
 use super::{cleanup, close, retention, task, Run};
-use crate::op::{answer, DeleteWorkflow, Done};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{callback, child, quarantine, tables, visibility};
-use crate::{Context, Effect, Fault};
+use crate::{callback, checked, child, quarantine, tables, visibility};
+use crate::{Context, Effect};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 const REASON: &str = "Delete workflow execution";
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &DeleteWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("delete op", "no namespace"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::DeleteWorkflow<'_>) -> Decided<answer::Kind> {
+    let namespace = op.namespace;
     let run = Run::load(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
     delete(ctx, run)?;
     Ok(answer::Kind::Done(Done {}))

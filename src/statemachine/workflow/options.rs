@@ -9,15 +9,14 @@ use proto::temporal::api::workflow::v1::{versioning_override, VersioningOverride
 use super::run::Extras;
 use super::{close, task, Run};
 use crate::deployment::{self, overrides, version};
-use crate::op::{answer, UpdateWorkflowOptions, UpdateWorkflowOptionsAnswer};
+use crate::op::{answer, UpdateWorkflowOptionsAnswer};
 use crate::reject::Decided;
-use crate::{activity, Context, Fault, Format, Reject, Rule};
+use crate::{activity, checked, Context, Format, Reject, Rule};
 
 const OPTIONS_MESSAGE: &str = "temporal.api.workflow.v1.WorkflowExecutionOptions";
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &UpdateWorkflowOptions) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("options op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("options op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateWorkflowOptions<'_>) -> Decided<answer::Kind> {
+    let checked::UpdateWorkflowOptions { namespace, request, .. } = op;
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let mut run = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;
     let again = run.seen_before(&ctx.op_id);

@@ -13,13 +13,12 @@ use proto::temporal::api::history::v1::{
 
 use super::run::Extras;
 use super::{close, pause_info, task, Run};
-use crate::op::{answer, Done, PauseWorkflow, UnpauseWorkflow};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{activity, Context, Fault, Reject};
+use crate::{activity, checked, Context, Reject};
 
-pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("pause op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("pause op", "no request"))?;
+pub fn pause(ctx: &mut Context<'_, '_>, op: checked::PauseWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::PauseWorkflow { namespace, request, .. } = op;
     let mut run = Run::load(ctx, &namespace.id, &request.workflow_id, &request.run_id)?;
     if run.seen_before(&ctx.op_id) {
         return Ok(answer::Kind::Done(Done {}));
@@ -45,9 +44,8 @@ pub fn pause(ctx: &mut Context<'_, '_>, op: &PauseWorkflow) -> Decided<answer::K
     Ok(answer::Kind::Done(Done {}))
 }
 
-pub fn unpause(ctx: &mut Context<'_, '_>, op: &UnpauseWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("unpause op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("unpause op", "no request"))?;
+pub fn unpause(ctx: &mut Context<'_, '_>, op: checked::UnpauseWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::UnpauseWorkflow { namespace, request, .. } = op;
     let mut run = Run::load(ctx, &namespace.id, &request.workflow_id, &request.run_id)?;
     if run.seen_before(&ctx.op_id) {
         return Ok(answer::Kind::Done(Done {}));

@@ -5,13 +5,12 @@ use proto::temporal::api::history::v1::WorkflowExecutionCancelRequestedEventAttr
 
 use super::run::Extras;
 use super::{close, task, Run};
-use crate::op::{answer, Done, RequestCancelWorkflow};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{Context, Fault, Reject};
+use crate::{checked, Context, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &RequestCancelWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("cancel op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("cancel op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::RequestCancelWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::RequestCancelWorkflow { namespace, request, .. } = op;
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let first_run_id = &request.first_execution_run_id;
     let run_id = if first_run_id.is_empty() { execution.run_id.as_str() } else { "" };

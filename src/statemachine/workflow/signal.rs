@@ -6,14 +6,13 @@ use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledE
 
 use super::run::Extras;
 use super::{close, retried_calls, task, Run};
-use crate::op::{answer, Done, SignalWorkflow};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::state::RequestIdInfo;
-use crate::{tables, Context, Fault, Reject, Rule};
+use crate::{checked, tables, Context, Reject, Rule};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("signal op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("signal op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::SignalWorkflow { namespace, request, .. } = op;
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let request_id = request_id(ctx, &request.request_id);
     let mut run = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;

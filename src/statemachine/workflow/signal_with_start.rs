@@ -10,13 +10,12 @@ use super::run::Extras;
 use super::start::{self, Admitted, Policies};
 use super::{retried_calls, signal, task, terminate, Run};
 use crate::deployment::overrides;
-use crate::op::{answer, NamespaceMetadata, SignalWithStart, StartWorkflowAnswer};
+use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer};
 use crate::reject::Decided;
-use crate::{Context, Fault};
+use crate::{checked, Context};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &SignalWithStart) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("signal-with-start op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("signal-with-start op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> Decided<answer::Kind> {
+    let checked::SignalWithStart { namespace, request, .. } = op;
     let conflict = match request.workflow_id_conflict_policy() {
         Conflict::Unspecified => Conflict::UseExisting,
         conflict => conflict,

@@ -17,12 +17,12 @@ use super::run::Extras;
 use super::{cron, evolve, retried_calls, task, terminate, Run};
 use crate::deployment::route::Routes;
 use crate::deployment::{overrides, version, Version};
-use crate::op::{answer, NamespaceMetadata, StartWorkflow, StartWorkflowAnswer};
+use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer};
 use crate::reject::{code, Decided};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
-use crate::{callback, tables, update, Context, Fault, Reject, Rule, TaskType};
+use crate::{callback, checked, tables, update, Context, Fault, Reject, Rule, TaskType};
 
 const TASK_TIMEOUT_DEFAULT: i64 = 10 * SECOND;
 const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
@@ -36,8 +36,8 @@ pub struct NewRun {
     pub extras: Extras,
 }
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &StartWorkflow) -> Decided<answer::Kind> {
-    let (namespace, request) = parts(op)?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::StartWorkflow { namespace, request, .. } = op;
     let policies = Policies::of(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy());
     if let Some(run) = retried_calls::find_run(ctx, &namespace.id, &request.workflow_id)? {
         let known = run.was_created_by(&ctx.op_id) || run.row.request_ids.contains_key(&request.request_id);
@@ -54,12 +54,6 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartWorkflow) -> Decided<answer::
             start_new(ctx, namespace, request, new_run_id)
         }
     }
-}
-
-fn parts(op: &StartWorkflow) -> Decided<(&NamespaceMetadata, &StartWorkflowExecutionRequest)> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("start op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("start op", "no request"))?;
-    Ok((namespace, request))
 }
 
 fn start_new(

@@ -5,12 +5,12 @@ use proto::temporal::api::enums::v1::TimeoutType;
 
 use super::{history_limits, task, Run};
 use crate::deployment::{route, version};
-use crate::op::{answer, Done, ReturnTask, StartTask};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{activity, Context, Fault, Reject, TaskType};
+use crate::{activity, checked, Context, Reject, TaskType};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind> {
-    let wanted = op.task.as_ref().ok_or_else(|| Fault::corrupt("start-task op", "no task"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
+    let wanted = op.task;
     if wanted.task_type == TaskType::Activity as i32 {
         return activity::start::decide(ctx, op);
     }
@@ -41,8 +41,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &StartTask) -> Decided<answer::Kind
 
 /// Takes back a task whose poller went away before receiving it. An activity attempt simply becomes ready again,
 /// because its start has no event. A workflow task is timed out at once, without waiting for its deadline.
-pub fn return_task(ctx: &mut Context<'_, '_>, op: &ReturnTask) -> Decided<answer::Kind> {
-    let given = op.task.as_ref().ok_or_else(|| Fault::corrupt("return-task op", "no task"))?;
+pub fn return_task(ctx: &mut Context<'_, '_>, op: checked::ReturnTask<'_>) -> Decided<answer::Kind> {
+    let given = op.task;
     if given.task_type == TaskType::Activity as i32 {
         return activity::start::return_task(ctx, given);
     }

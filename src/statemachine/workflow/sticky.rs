@@ -3,11 +3,11 @@
 use super::{task, Run};
 use crate::op::{answer, Done, UnqueueTask};
 use crate::reject::Decided;
-use crate::{op, Context, Fault, Reject, Rule};
+use crate::{checked, Context, Reject, Rule};
 
 /// Handles a worker that evicted the run from its cache: the next task goes to the normal queue.
-pub fn reset(ctx: &mut Context<'_, '_>, op: &op::ResetSticky) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("sticky op", "no namespace"))?;
+pub fn reset(ctx: &mut Context<'_, '_>, op: checked::ResetSticky<'_>) -> Decided<answer::Kind> {
+    let namespace = op.namespace;
     let mut run = Run::load_open(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
     if run.row.sticky.take().is_some() {
         run.finish(ctx)?;

@@ -25,7 +25,7 @@ use crate::state::Sticky;
 use crate::text::pascal_case;
 use crate::time::nanos_or_zero;
 use crate::update::messages::{self, Messages};
-use crate::{external, update, Context, Fault, Reject, Rule};
+use crate::{checked, external, update, Context, Fault, Reject, Rule};
 
 /// A speculative task is discarded only if it delivered at most this many new events, which the worker must rewind
 /// (Temporal: history.discardSpeculativeWorkflowTaskMaximumEventsCount).
@@ -33,10 +33,8 @@ const DISCARDED_EVENTS_MAX: i64 = 10;
 
 type Request = RespondWorkflowTaskCompletedRequest;
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &CompleteWorkflowTask) -> Decided<answer::Kind> {
-    let wanted = op.task.as_ref().ok_or_else(|| Fault::corrupt("task op", "no task"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("task op", "no request"))?;
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("task op", "no namespace"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::CompleteWorkflowTask<'_>) -> Decided<answer::Kind> {
+    let checked::CompleteWorkflowTask { task: wanted, request, namespace, .. } = op;
     let mut run = Run::load(ctx, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;
     if run.seen_before(&ctx.op_id) {
         return again(ctx, &mut run);
@@ -50,7 +48,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &CompleteWorkflowTask) -> Decided<a
     }
     commands::check_sequence(&request.commands)?;
     let (key, mark) = (run.key, ctx.mark());
-    let completed = complete(ctx, run, (namespace, op), request);
+    let completed = complete(ctx, run, (namespace, &op), request);
     let (cause, message, terminates) = match completed {
         Ok(_) | Err(Refused::Task { .. } | Refused::Stop(Stop::Fault(Fault::OverBudget)))
             if ctx.txn.budget.check().is_err() =>

@@ -3,14 +3,13 @@
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 
 use super::{close, task, Run};
-use crate::op::{answer, Done, FailWorkflowTask};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::Rule;
-use crate::{Context, Fault, Reject};
+use crate::{checked, Context, Reject};
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &FailWorkflowTask) -> Decided<answer::Kind> {
-    let wanted = op.task.as_ref().ok_or_else(|| Fault::corrupt("task op", "no task"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("task op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::FailWorkflowTask<'_>) -> Decided<answer::Kind> {
+    let checked::FailWorkflowTask { task: wanted, request, .. } = op;
     let mut run = Run::load(ctx, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;
     if run.seen_before(&ctx.op_id) {
         return Ok(answer::Kind::Done(Done {}));

@@ -5,17 +5,16 @@ use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttribute
 
 use super::run::Extras;
 use super::{close, Run};
-use crate::op::{answer, Done, TerminateWorkflow};
+use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{Context, Fault, Reject};
+use crate::{checked, Context, Reject};
 
 const REASON_DEFAULT: &str = "terminated by user via frontend";
 const IDENTITY_DEFAULT: &str = "frontend-service";
 const REASON_REPLACED: &str = "TerminateIfRunning WorkflowIdReusePolicy";
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &TerminateWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("terminate op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("terminate op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::TerminateWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::TerminateWorkflow { namespace, request, .. } = op;
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let first_run_id = &request.first_execution_run_id;
     let run_id = if first_run_id.is_empty() { execution.run_id.as_str() } else { "" };

@@ -24,10 +24,10 @@ use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
 use super::run::{self, Extras};
 use super::{close, retried_calls, task, Run};
-use crate::op::{answer, ResetWorkflow, ResetWorkflowAnswer};
+use crate::op::{answer, ResetWorkflowAnswer};
 use crate::reject::Decided;
 use crate::reject::{code, Stop};
-use crate::{state, Context, Fault, Reject};
+use crate::{checked, state, Context, Reject};
 use crate::{tables, Rule};
 pub use draft::expire as expire_draft;
 use draft::Draft;
@@ -37,9 +37,8 @@ const IDENTITY: &str = "history-resetter";
 /// Number of reset requests that a base run remembers, to recognise their retries.
 const RESETS_MAX: usize = 16;
 
-pub fn decide(ctx: &mut Context<'_, '_>, op: &ResetWorkflow) -> Decided<answer::Kind> {
-    let namespace = op.namespace.as_ref().ok_or_else(|| Fault::corrupt("reset op", "no namespace"))?;
-    let request = op.request.as_ref().ok_or_else(|| Fault::corrupt("reset op", "no request"))?;
+pub fn decide(ctx: &mut Context<'_, '_>, op: checked::ResetWorkflow<'_>) -> Decided<answer::Kind> {
+    let checked::ResetWorkflow { namespace, request, .. } = op;
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let base = Run::load(ctx, &namespace.id, &execution.workflow_id, &execution.run_id)?;
     let current = run::find(ctx.txn, &namespace.id, &execution.workflow_id, "")?;
