@@ -435,7 +435,7 @@ mod tests {
     use proto::temporal::api::taskqueue::v1::TaskQueue;
 
     use super::*;
-    use crate::op::op::Kind;
+    use crate::op::{op::Kind, StartWorkflow};
     use crate::testing::Harness;
     use crate::Format;
 
