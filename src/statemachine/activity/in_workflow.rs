@@ -38,6 +38,10 @@ impl Owner for Run {
         crate::deployment::route::pinned(&self.row)
     }
 
+    fn is_settled_for(&self, worker: Option<&crate::deployment::Version>) -> bool {
+        crate::deployment::transition::is_settled_for(self, worker)
+    }
+
     fn next_stamp(&mut self) -> u64 {
         Run::next_stamp(self)
     }

@@ -59,6 +59,12 @@ pub trait Owner: Sized {
         None
     }
 
+    /// Returns whether an activity can start on this version at once. Otherwise only a `StartTask` op may start it,
+    /// because its workflow may have to move to that version first.
+    fn is_settled_for(&self, _worker: Option<&crate::deployment::Version>) -> bool {
+        true
+    }
+
     fn next_stamp(&mut self) -> u64;
 
     /// Returns whether the request with this op id was already applied, and remembers the id if not.

@@ -41,6 +41,7 @@ pub fn decide(
     if takes_along {
         task_queue::route_activity(ctx, run, &mut activity);
     }
+    let takes_along = takes_along && run.is_settled_for(activity.queued_for.as_ref());
     match eager.filter(|worker| takes_along && worker.version == activity.queued_for) {
         Some(worker) => {
             activity.last_deployment_version.clone_from(&worker.version);
@@ -66,7 +67,8 @@ pub fn offer(
 ) {
     task_queue::route_activity(ctx, owner, activity);
     let queue = task_queue::ready_key_of_activity(owner, activity).queue;
-    let held = if owner.metadata().is_paused { None } else { ctx.take_reservation(&queue) };
+    let must_wait = owner.metadata().is_paused || !owner.is_settled_for(activity.queued_for.as_ref());
+    let held = if must_wait { None } else { ctx.take_reservation(&queue) };
     let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
     let poller = held.poller.unwrap_or_default();
     activity.last_deployment_version.clone_from(&activity.queued_for);

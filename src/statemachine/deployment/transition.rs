@@ -57,16 +57,21 @@ fn notify_of_target(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<bool> {
     Ok(true)
 }
 
+/// Returns whether an activity can start on this worker without a transition, whatever the run's queue routes to.
+pub fn is_settled_for(run: &Run, worker: Option<&Version>) -> bool {
+    let (behavior, version) = route::effective(&run.row);
+    // A deployment's worker that declares no behavior leaves the run unversioned, so its transitions would never end.
+    let stays = behavior == Behavior::Unspecified && !run.row.worker_deployment_name.is_empty();
+    !is_under_way(run) && (behavior == Behavior::Pinned || version == worker || stays)
+}
+
 /// Returns whether an activity must wait for a transition before it starts on this worker. Begins the transition if the
 /// run's next workflow task would go to the worker's version too.
 pub fn holds_activity(ctx: &mut Context<'_, '_>, run: &mut Run, worker: Option<&Version>) -> Decided<bool> {
     if is_under_way(run) {
         return Ok(true);
     }
-    let (behavior, version) = route::effective(&run.row);
-    // A deployment's worker that declares no behavior leaves the run unversioned, so its transitions would never end.
-    let stays = behavior == Behavior::Unspecified && !run.row.worker_deployment_name.is_empty();
-    if behavior == Behavior::Pinned || version == worker || stays {
+    if is_settled_for(run, worker) {
         return Ok(false);
     }
     let target = route::target(&*ctx, &run.row)?;

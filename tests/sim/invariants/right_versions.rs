@@ -90,6 +90,9 @@ pub fn check_starts(world: &mut World, shard: usize, starts: Vec<Start>) -> Chec
         let stays = is_forced && run.versioning.as_ref().and_then(|info| info.deployment_version.clone()) == worker;
         let is_right = if pin.is_some() { worker == pin } else { stays || offer.targets.contains(&worker) };
         require(is_right, NAME, || format!("{task:?} started on {worker:?}; pinned to {pin:?}, {offer:?}"))?;
+        require(!is_activity || !is_ahead(kv, &run, &task, &worker), NAME, || {
+            format!("{task:?} started on {worker:?} before its workflow had moved there")
+        })?;
         let is_moving = run.versioning.as_ref().is_some_and(|info| info.version_transition.is_some());
         let has_moved = is_moving && run.versioning.as_ref().is_some_and(|info| info.deployment_version.is_some());
         let is_overridden = run.versioning.as_ref().is_some_and(|info| info.versioning_override.is_some());
@@ -100,6 +103,16 @@ pub fn check_starts(world: &mut World, shard: usize, starts: Vec<Start>) -> Chec
         world.coverage.note(Situation::MovedToAnotherVersion, has_moved);
     }
     Ok(())
+}
+
+/// Returns true if an auto-upgrade run has yet to complete a workflow task on this worker's version, which gets its
+/// next one.
+fn is_ahead(kv: &MemoryKv, run: &Run, activity: &TaskRef, worker: &Option<Version>) -> bool {
+    let Some(info) = run.versioning.as_ref().filter(|info| info.versioning_override.is_none()) else { return false };
+    let next_task = TaskRef { task_type: TaskType::Workflow as i32, ..activity.clone() };
+    info.behavior() == Behavior::AutoUpgrade
+        && info.deployment_version != *worker
+        && Offer::of_queue(kv, &next_task, &run.task_queue).targets == [worker.clone()]
 }
 
 /// Returns the version that a run must stay on.
