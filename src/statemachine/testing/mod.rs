@@ -9,6 +9,7 @@
 mod batches;
 mod callbacks;
 mod changes;
+mod commands;
 mod deployments;
 mod failures;
 pub mod fold;
