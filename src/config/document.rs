@@ -32,6 +32,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
         Callbacks::TEXTS,
         super::Nexus::TEXTS,
         Batches::TEXTS,
+        super::Deployments::TEXTS,
         Bootstrap::TEXTS,
         Backup::TEXTS,
         Log::TEXTS,

@@ -122,7 +122,6 @@ pub const KEYS: &[Key] = &[
     key("limit.memoSize.warn", Nothing("Everstep has no warning limits")),
     key("limit.historySize.warn", Nothing("Everstep has no warning limits")),
     key("limit.historyCount.warn", Nothing("Everstep has no warning limits")),
-    key("history.enableCHASMSignalBacklinks", Always(true)),
     key("history.enableSignalWithStartFromWorkflow", Later("signal-with-start from workflows")),
     key("history.enableUpdateCallbacks", Always(true)),
     key("component.nexusoperations.recordCancelRequestCompletionEvents", Always(true)),
