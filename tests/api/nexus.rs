@@ -172,12 +172,13 @@ async fn a_standalone_operation_is_listed_canceled_terminated_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_allowed_namespaces_call_an_endpoint_and_its_target_cannot_be_deleted() {
-    let mut server = Server::new(|config| config.nexus.allow_any_caller = false).await;
+    let peer = crate::ports::free_addresses().next().expect("a free port");
+    let mut server = Server::new(|config| (config.nexus.allow_any_caller, config.listen.peer) = (false, peer)).await;
     server.call("ep", "early").await.expect("it starts");
     let refused = server.outcome("early").await.expect_err("not allowed");
     assert_eq!(refused.message, "namespace \"default\" may not call the endpoint \"ep\"");
 
-    let mut admin = AdminClient::connect(format!("http://{}", server.node.peer_address())).await.expect("it listens");
+    let mut admin = AdminClient::connect(format!("http://{peer}")).await.expect("it listens");
     let callers = AllowCallers { endpoint: "ep".into(), any_caller: false, namespaces: vec!["default".into()] };
     admin.allow_callers(AllowCallersRequest { callers: Some(callers) }).await.expect("both exist");
     server.call("ep", "late").await.expect("it starts");
