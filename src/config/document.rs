@@ -158,6 +158,7 @@ mod tests {
             "login.client_secret_file",
             "audit.file",
             "backup.storage",
+            "nexus.callback_url",
             "traces.endpoint",
             "web.codec",
             "web.public_path",

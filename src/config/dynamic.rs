@@ -277,6 +277,7 @@ mod tests {
                 assert!(documented.contains(ours), "{ours}");
                 let value = match ours {
                     "callbacks.allowed_addresses" | "frontend.http_allowed_hosts" => Value::Array(Vec::new()),
+                    "nexus.callback_url" => Value::from("https://example.com/nexus/callback"),
                     flag if flag.starts_with("features.") => Value::Bool(true),
                     _ => Value::from(7),
                 };

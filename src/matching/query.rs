@@ -110,7 +110,8 @@ impl Matching {
         let mut task = peer::QueryTask { asking_node, id: pending.id, nexus: Some(request), ..Default::default() };
         match self.query_at(queue, &mut task, deadline, &mut pending).await {
             QueryOutcome::Answered(answer) => Ok(answer.nexus.unwrap_or_default()),
-            QueryOutcome::Unpolled | QueryOutcome::TimedOut => Err(QueryError::Deadline),
+            _ if self.has_recent_poller(queue, STICKY_WINDOW).await => Err(QueryError::Deadline),
+            _ => Err(QueryError::NoPoller),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
@@ -31,6 +31,7 @@ pub fn request(base: &str, request: &Request) -> Result<HttpRequest, String> {
     let mut header = request.header.clone();
     header.retain(|name, _| !name.starts_with(headers::CALLBACK_PREFIX) && !name.starts_with("content-"));
     header.insert(headers::FAILURE_SUPPORT.into(), "true".into());
+    header.insert(ACCEPT_ENCODING.to_string(), "identity".into());
     let (path, body) = match request.variant.as_ref().ok_or("the request is empty")? {
         Variant::StartOperation(start) => {
             query.append_pair("callback", &start.callback);
@@ -96,6 +97,9 @@ fn unescaped(user: &str) -> Vec<u8> {
 pub fn reply(is_cancel: bool, status: StatusCode, headers: &HeaderMap, body: Bytes) -> Reply {
     let unexpected = |why: &str| reply::Kind::Error(call_error(why, true));
     let kind = match (is_cancel, status) {
+        (false, StatusCode::OK) if !["", "identity"].contains(&headers::text(headers, CONTENT_ENCODING.as_str())) => {
+            unexpected("the response's body is compressed")
+        }
         (true, StatusCode::ACCEPTED) => reply::Kind::CancelAccepted(CancelAccepted {}),
         (false, StatusCode::OK) => match content::from_body(headers::text(headers, CONTENT_TYPE.as_str()), body) {
             Ok(result) => {
@@ -111,7 +115,11 @@ pub fn reply(is_cancel: bool, status: StatusCode, headers: &HeaderMap, body: Byt
             },
         },
         (false, StatusCode::FAILED_DEPENDENCY) => {
-            match failure::unsuccessful(headers::text(headers, headers::STATE), &json(headers, &body)) {
+            // The specification has deprecated the header, and names the state in the failure.
+            let sent = json(headers, &body);
+            let state =
+                sent["details"]["state"].as_str().filter(|_| sent["metadata"]["type"] == "nexus.OperationError");
+            match failure::unsuccessful(state.unwrap_or(headers::text(headers, headers::STATE)), &sent) {
                 Ok(outcome) => reply::Kind::Outcome(outcome),
                 Err(why) => unexpected(&why),
             }
@@ -125,7 +133,19 @@ pub fn reply(is_cancel: bool, status: StatusCode, headers: &HeaderMap, body: Byt
 pub(super) fn json(headers: &HeaderMap, body: &[u8]) -> Value {
     let content_type = headers::text(headers, CONTENT_TYPE.as_str()).split(';').next().unwrap_or_default();
     let is_json = content_type.trim().eq_ignore_ascii_case("application/json");
-    is_json.then(|| serde_json::from_slice(body).ok()).flatten().unwrap_or_default()
+    let read = || serde_json::from_slice(body).or_else(|_| serde_json::from_str(&repaired(body))).ok();
+    is_json.then(read).flatten().unwrap_or_default()
+}
+
+/// Replaces bytes that are not UTF-8, and escaped surrogates, which JavaScript leaves unpaired when it cuts a text. A
+/// flaw in a failure's message must not lose the outcome.
+fn repaired(json: &[u8]) -> String {
+    let is_surrogate = |code: &&str| matches!(u16::from_str_radix(code, 16), Ok(0xD800..=0xDFFF));
+    let repair = |part: &str| match part.get(..4).filter(is_surrogate) {
+        Some(code) => part.replacen(code, "fffd", 1),
+        None => part.to_owned(),
+    };
+    String::from_utf8_lossy(json).split("\\u").map(repair).collect::<Vec<_>>().join("\\u")
 }
 
 /// Converts an error response to a handler error, by its body or else by its status code.
@@ -162,6 +182,19 @@ mod tests {
         assert_eq!(without_user("http://h/x@y"), ("http://h/x@y".to_owned(), None));
         assert_eq!(unescaped("me:p%40ss"), b"me:p@ss");
         assert_eq!(unescaped("me"), b"me:");
+    }
+
+    #[test]
+    fn an_operation_fails_without_the_state_header_and_with_flawed_text() {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+        let rest = br#"\ud83d","metadata":{"type":"nexus.OperationError"},"details":{"state":"failed"}}"#;
+        let body = [b"{\"message\":\"cut \xE4".as_slice(), rest].concat();
+        let Some(reply::Kind::Outcome(outcome)) =
+            reply(false, StatusCode::FAILED_DEPENDENCY, &headers, body.into()).kind
+        else {
+            panic!("no outcome")
+        };
+        assert!(matches!(outcome.kind, Some(outcome::Kind::Failed(cause)) if cause.message == "cut \u{FFFD}\u{FFFD}"));
     }
 
     #[test]

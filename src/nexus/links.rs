@@ -39,8 +39,16 @@ pub fn to_signal(namespace: &str, workflow_id: &str, run_id: &str, request_id: S
     to_event(namespace, workflow_id, run_id, Reference::RequestIdRef(request))
 }
 
-/// Returns a link to the event that accepted an update, or to the run's start if there is none.
+/// Returns a link to the event that accepted an update, or to the run's start if there is none. The link names
+/// the request that brought the update, if the run knows its id.
 pub fn to_update(run: &state::Run, update: &state::Update) -> Link {
+    let event_type = EventType::WorkflowExecutionUpdateAccepted as i32;
+    let is_its =
+        |info: &state::RequestIdInfo| (info.event_type, info.event_id) == (event_type, update.accepted_event_id);
+    if let Some((request_id, _)) = run.request_ids.iter().find(|(_, info)| is_its(info)) {
+        let request = RequestIdReference { request_id: request_id.clone(), event_type };
+        return to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::RequestIdRef(request));
+    }
     let (event_id, event_type) = match update.accepted_event_id {
         0 => (1, EventType::WorkflowExecutionStarted),
         id => (id, EventType::WorkflowExecutionUpdateAccepted),

@@ -70,7 +70,6 @@ pub fn describe(
         callbacks: callbacks(kv, key, &run)?,
         pending_nexus_operations: super::nexus::pending(kv, key, &run)?,
         workflow_extended_info: Some(extended_info(&run)),
-        ..Default::default()
     })
 }
 

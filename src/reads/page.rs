@@ -193,7 +193,9 @@ impl Merge<'_> {
         let attributes = info.search_attributes.get_or_insert_with(Default::default);
         attributes.indexed_fields.retain(|name, payload| {
             let custom = || custom_kind(&self.namespace.search_attributes, name);
-            let Some(kind) = predefined_kind(name).or_else(custom) else { return false };
+            let Some(kind) = predefined_kind(name).or_else(custom) else {
+                return self.list == List::Operations && name == statemachine::nexus::standalone::SERVICE;
+            };
             payload.metadata.insert("type".to_owned(), type_name(kind).as_bytes().to_vec().into());
             matches!(decode(payload, kind), Ok(Some(_)))
         });

@@ -101,6 +101,12 @@ impl Reject {
 }
 
 /// Turns a Reject into an ordinary answer, for an op that refuses the request but keeps its writes.
+impl From<op::Reject> for Reject {
+    fn from(reject: op::Reject) -> Self {
+        Self(Box::new(reject))
+    }
+}
+
 impl From<Reject> for op::answer::Kind {
     fn from(reject: Reject) -> Self {
         Self::Reject(*reject.0)

@@ -85,7 +85,13 @@ fn of_run(kv: &dyn Kv, key: RunKey, run: Box<state::Run>, row: &state::Callback)
         id => {
             let update = tables::update(kv, key, id)?.unwrap_or_default();
             let (outcome, close_time) = match update.completed_event_id {
-                0 => (Some(UpdateValue::Failure(update::outcome::closed())), run.close_time),
+                0 => {
+                    let failure = update.rejection.clone().unwrap_or_else(update::outcome::closed);
+                    (
+                        Some(UpdateValue::Failure(failure)),
+                        if run.close_time == 0 { row.ready_time } else { run.close_time },
+                    )
+                }
                 id => {
                     let time = tables::event(kv, key, id)?.event_time.as_ref().map_or(0, nanos_of_timestamp);
                     (update::outcome::stored(kv, key, &update)?.value, time)

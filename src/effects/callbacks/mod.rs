@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use proto::everstep::nexus::v1::Complete;
+use proto::everstep::nexus::v1::{outcome, Complete};
 use proto::temporal::api::failure::v1::Failure;
+use statemachine::callback::OWN_SCHEME;
 use statemachine::nexus::operation::is_retryable;
 use statemachine::op::{op, SettleCallback};
 use statemachine::tables::{CallbackKey, Table};
@@ -22,15 +23,13 @@ use super::outbound::{self, Permit, Permits, Sender};
 use crate::cluster::Router;
 use crate::config::Config;
 use crate::http_client::HttpClient;
-use crate::nexus::failure::{call_error, handler_error_type};
+use crate::nexus::failure::{call_error, handler_error, handler_error_type};
 use crate::nexus::{client, headers};
 
 /// Maximum number of bytes read from a response body.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of an error message that is stored.
 const MESSAGE_BYTES_MAX: usize = 2000;
-/// URL scheme of callbacks to this cluster.
-const OWN_SCHEME: &str = "temporal://";
 
 /// The callback client of a node, shared by all shards.
 pub struct CallbackSender {
@@ -48,7 +47,7 @@ impl CallbackSender {
 
     async fn post(&self, completion: &Completion) -> Result<(), Failure> {
         let request = completion.request().map_err(|why| call_error(&why, false))?;
-        // A worker can write an update's request into the history, so the API may never have checked this address.
+        // An earlier release stored the requests of updates without checking their addresses.
         if completion.of_update {
             outbound::http::check_allowed(&request, &self.config.callbacks)?;
         }
@@ -66,6 +65,10 @@ impl CallbackSender {
     async fn complete(&self, shard: u32, key: &CallbackKey, completion: &Completion) -> Result<(), Failure> {
         let header = |name: &str| completion.header.get(name).map_or("", String::as_str);
         let token = complete::open_token(&self.router, header(headers::CALLBACK_TOKEN))?;
+        // The token stands in the handler's history, so readers of that namespace know it.
+        if self.config.auth.required && !token.external && token.handler_namespace_id != completion.namespace_id {
+            return Err(handler_error("UNAUTHORIZED", "only the handler's namespace may complete the operation"));
+        }
         let op = Complete {
             operation: token.operation,
             outcome: Some(completion.outcome.clone()),
@@ -74,7 +77,16 @@ impl CallbackSender {
             sender: format!("{}/{}", completion.run_id, key.number),
         };
         let deadline = Instant::now() + self.config.callbacks.request_timeout;
-        let time = complete::propose(&self.router, op, completion.close_time, deadline).await?;
+        let propose = |op| complete::propose(&self.router, op, completion.close_time, deadline);
+        let plain = Complete { operation: op.operation.clone(), sender: op.sender.clone(), ..Default::default() };
+        let time = match propose(op).await {
+            // No other outcome will come, so the caller learns why it does not get this one.
+            Err(error) if handler_error_type(&error) == Some("BAD_REQUEST") => {
+                let outcome = crate::nexus::outcome(outcome::Kind::Failed(error));
+                propose(Complete { outcome: Some(outcome), ..plain }).await?
+            }
+            proposed => proposed?,
+        };
         self.router.directory.catch_up_with(shard, time).await;
         Ok(())
     }
@@ -113,7 +125,7 @@ impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
             message: error.as_ref().map(message_of).unwrap_or_default(),
             retryable,
         };
-        Ok(outbound::commit(shard, &self.router, op::Kind::SettleCallback(settle)).await)
+        Ok(outbound::commit(shard, &self.router, op::Kind::SettleCallback(settle)).await.unwrap_or(false))
     }
 }
 

@@ -7,7 +7,7 @@ use proto::temporal::api::failure::v1::Failure;
 use statemachine::nexus::operation::TOKEN_BYTES_MAX;
 use statemachine::op::{answer, op, Op};
 use statemachine::reject::code;
-use statemachine::Rule;
+use statemachine::{budget, Rule};
 use tokio::time::Instant;
 
 use crate::cluster::{Router, Target};
@@ -45,6 +45,9 @@ pub async fn propose(router: &Router, complete: Complete, not_before: i64, deadl
     match committed.answer.kind {
         Some(answer::Kind::Reject(reject)) if reject.code == code::NOT_FOUND => {
             Err(handler_error("NOT_FOUND", &reject.message))
+        }
+        Some(answer::Kind::Reject(reject)) if budget::is_too_heavy(&reject.clone().into()) => {
+            Err(handler_error("BAD_REQUEST", &format!("the outcome cannot be stored: {}", reject.message)))
         }
         // A quarantined caller takes the outcome after its release.
         Some(answer::Kind::Reject(reject)) => Err(unavailable(&reject.message)),

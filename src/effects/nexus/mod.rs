@@ -6,6 +6,8 @@
 //!   the handler's callback ─► complete: propose Complete
 //! ```
 
+#![expect(clippy::result_large_err, reason = "a Failure is the error of Nexus, and is made at most once per request")]
+
 pub mod complete;
 pub mod handlers;
 mod request;
@@ -45,7 +47,7 @@ pub struct NexusSender {
 
 impl NexusSender {
     pub fn new(router: Arc<Router>, matching: Matching, config: Arc<Config>) -> Arc<Self> {
-        let permits = Permits::new(config.nexus.concurrent, config.nexus.concurrent_per_destination);
+        let permits = Permits::for_namespaces(config.nexus.concurrent, config.nexus.concurrent_per_destination);
         Arc::new(Self { router, matching, config, client: HttpClient::for_users(), permits })
     }
 
@@ -65,9 +67,16 @@ impl NexusSender {
         }
         let (target, mut request) = (endpoint::target(&found).ok_or_else(missing)?, std::mem::take(&mut due.request));
         if let Some(Variant::StartOperation(start)) = &mut request.variant {
-            let token =
-                CallbackToken { operation: Some(due.of.clone()), external: matches!(target, Target::External(_)) };
+            let token = CallbackToken {
+                operation: Some(due.of.clone()),
+                external: matches!(target, Target::External(_)),
+                handler_namespace_id: found.target_namespace_id.clone(),
+            };
             start.callback_header.insert(headers::CALLBACK_TOKEN.into(), complete::seal_token(&self.router, &token)?);
+            if let Target::External(_) = target {
+                // The Nexus specification requires this header, and Temporal's servers read the other one.
+                start.callback_header.insert("token".into(), start.callback_header[headers::CALLBACK_TOKEN].clone());
+            }
             start.callback = match target {
                 Target::Worker(_) => nexus::SYSTEM_CALLBACK.into(),
                 Target::External(external) => self.callback_url(&external.url, &due.namespace)?,
@@ -150,7 +159,8 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
         let commit = |kind| outbound::commit(shard, &self.router, op::op::Kind::Nexus(Op { kind: Some(kind) }));
         let Some(mut due) = due else {
             drop(permit);
-            return Ok(!is_stored || commit(Kind::DropRequest(DropRequest { key: key.encode().into() })).await);
+            let op = Kind::DropRequest(DropRequest { key: key.encode().into() });
+            return Ok(!is_stored || commit(op).await.unwrap_or(false));
         };
         let (cancel, timeout) = (operation::is_started(&due.row), self.config.nexus.request_timeout);
         let time_limit = due.time_left(now).map_or(timeout, |left| left.min(timeout));
@@ -170,8 +180,16 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
         let reply = self.checked(kind, cancel);
         metrics::counter!("everstep_nexus_requests_total", "outcome" => label(&reply)).increment(1);
         let (attempt, links) = (operation::attempts(&due.row), links::for_event(&links, &self.config.limits));
-        let settle = Settle { operation: Some(due.of), cancel, attempt, reply: Some(nexus::reply(reply)), links };
-        Ok(commit(Kind::Settle(settle)).await)
+        let settle = Settle { operation: Some(due.of), cancel, attempt, ..Default::default() };
+        let too_heavy = match commit(Kind::Settle(Settle { reply: Some(nexus::reply(reply)), links, ..settle.clone() }))
+            .await
+        {
+            Ok(is_settled) => return Ok(is_settled),
+            Err(reject) => {
+                nexus::error(call_error(&format!("the handler's reply cannot be stored: {}", reject.message()), false))
+            }
+        };
+        Ok(commit(Kind::Settle(Settle { reply: Some(too_heavy), ..settle })).await.unwrap_or(false))
     }
 }
 
@@ -180,7 +198,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
 fn is_overloaded(reply: &Reply) -> bool {
     let Some(reply::Kind::Error(error)) = &reply.kind else { return false };
     let kind = handler_error_type(error);
-    is_retryable(error) && matches!(kind, None | Some("UNAVAILABLE" | "RESOURCE_EXHAUSTED" | "UPSTREAM_TIMEOUT"))
+    is_retryable(error) && matches!(kind, None | Some("UNAVAILABLE" | "RESOURCE_EXHAUSTED"))
 }
 
 fn label(reply: &reply::Kind) -> &'static str {

@@ -1,5 +1,7 @@
 //! Sends an HTTP request to an address that a user has given, within limits of time and size.
 
+#![expect(clippy::result_large_err, reason = "a Failure is the error of Nexus, and is made at most once per request")]
+
 use std::error::Error;
 use std::time::Duration;
 
@@ -20,7 +22,11 @@ pub fn check_allowed(request: &HttpRequest, settings: &Callbacks) -> Result<(), 
     let host = request.uri().authority().map_or("", |host| host.as_str());
     match settings.allowed_addresses.iter().find(|rule| rule.matches(host)) {
         Some(rule) if rule.allow_insecure || scheme == "https" => Ok(()),
-        _ => Err(call_error(&format!("callbacks.allowed_addresses does not allow {scheme}://{host}"), true)),
+        Some(_) => Err(call_error(
+            &format!("callbacks.allowed_addresses does not allow {scheme}://{host} without allow_insecure"),
+            true,
+        )),
+        None => Err(call_error(&format!("callbacks.allowed_addresses does not allow {scheme}://{host}"), true)),
     }
 }
 

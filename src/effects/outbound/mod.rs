@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use statemachine::op::{answer, op, Op};
 use statemachine::tables::OutboundKey;
-use statemachine::Fault;
+use statemachine::{budget, Fault, Reject};
 use tokio::sync::Notify;
 use tokio::time::{sleep, Instant};
 
@@ -177,17 +177,22 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
 }
 
 /// Proposes a request's result until it is committed or this node loses the shard's leadership. Retrying only the
-/// proposal keeps a temporary loss of quorum from repeating the request. Returns whether the shard has accepted it.
-pub(super) async fn commit(shard: u32, router: &Router, result: op::Kind) -> bool {
+/// proposal keeps a temporary loss of quorum from repeating the request. Returns whether the shard has accepted it,
+/// or an error if the result has too many parts for the log.
+pub(super) async fn commit(shard: u32, router: &Router, result: op::Kind) -> Result<bool, Reject> {
     loop {
         let op = Op { kind: Some(result.clone()) };
         match router.propose(Target::Shard(shard), op, Instant::now() + PROPOSE_TIMEOUT).await {
-            Ok(committed) => return !matches!(committed.answer.kind, Some(answer::Kind::Reject(_))),
+            Ok(committed) => {
+                let Some(answer::Kind::Reject(reject)) = committed.answer.kind else { return Ok(true) };
+                let reject = Reject::from(reject);
+                return if budget::is_too_heavy(&reject) { Err(reject) } else { Ok(false) };
+            }
             Err(error) => tracing::debug!(shard, %error, "the result of a request was not committed; retrying"),
         }
         sleep(RETRY_DELAY).await;
         if !router.directory.leads(shard) {
-            return false;
+            return Ok(false);
         }
     }
 }

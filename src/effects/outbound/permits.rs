@@ -20,6 +20,8 @@ const MEMORY_TIME: Duration = Duration::from_secs(60);
 pub struct Permits {
     total_max: usize,
     per_destination: usize,
+    /// Set if destinations begin with a namespace's id and a slash.
+    per_namespace: Option<usize>,
     state: Mutex<State>,
     released: Notify,
 }
@@ -28,6 +30,13 @@ pub struct Permits {
 struct State {
     total: usize,
     destinations: HashMap<String, Destination>,
+}
+
+impl State {
+    fn used_by_namespace_of(&self, destination: &str) -> usize {
+        let is_same = |other: &str| other.split('/').next() == destination.split('/').next();
+        self.destinations.iter().filter(|(name, _)| is_same(name)).map(|(_, known)| known.in_use).sum()
+    }
 }
 
 #[derive(Default)]
@@ -59,7 +68,16 @@ pub struct Permit {
 
 impl Permits {
     pub fn new(total_max: usize, per_destination: usize) -> Arc<Self> {
-        Arc::new(Self { total_max, per_destination, state: Mutex::default(), released: Notify::new() })
+        Self::with(total_max, per_destination, None)
+    }
+
+    /// Like [`Self::new`], but a namespace gets at most half of the permits, however many endpoints it calls.
+    pub fn for_namespaces(total_max: usize, per_destination: usize) -> Arc<Self> {
+        Self::with(total_max, per_destination, Some(total_max.div_ceil(2)))
+    }
+
+    fn with(total_max: usize, per_destination: usize, per_namespace: Option<usize>) -> Arc<Self> {
+        Arc::new(Self { total_max, per_destination, per_namespace, state: Mutex::default(), released: Notify::new() })
     }
 
     pub fn per_destination(&self) -> usize {
@@ -75,6 +93,9 @@ impl Permits {
         let mut state = self.state.lock();
         if state.total >= self.total_max {
             return PermitResult::NodeBusy;
+        }
+        if self.per_namespace.is_some_and(|max| state.total >= max && state.used_by_namespace_of(&destination) >= max) {
+            return PermitResult::DestinationBusy;
         }
         let known = state.destinations.entry(destination.clone()).or_default();
         if known.failures > FAILURES_MAX && (known.in_use > 0 || known.has_failed_within(OPEN_TIME)) {
@@ -129,6 +150,14 @@ mod tests {
         assert!(matches!(permits.acquire("c".into()), PermitResult::NodeBusy));
         drop(first);
         permit(&permits, "a");
+    }
+
+    #[test]
+    fn a_namespace_leaves_half_of_the_permits_to_others() {
+        let permits = Permits::for_namespaces(4, 2);
+        let _both = (permit(&permits, "a/x"), permit(&permits, "a/y"));
+        assert!(matches!(permits.acquire("a/z".into()), PermitResult::DestinationBusy));
+        permit(&permits, "b/z");
     }
 
     #[tokio::test(start_paused = true)]

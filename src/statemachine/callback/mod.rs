@@ -13,6 +13,9 @@
 
 pub mod of_update;
 
+use std::collections::BTreeSet;
+
+use prost::Message;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
@@ -24,10 +27,12 @@ use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{HOUR, SECOND};
 use crate::workflow::Run;
 use crate::{state, text, Context, Reject, Txn};
-use crate::{Fault, Kv};
+use crate::{Fault, Kv, Rule};
 
 /// Maximum number of callbacks of a run (Temporal: `system.maxCallbacksPerWorkflow`).
 pub const PER_RUN_MAX: usize = 32;
+/// URL scheme of callbacks to this cluster.
+pub const OWN_SCHEME: &str = "temporal://";
 /// Backoff after the first failed attempt. It doubles with each further failure.
 const BACKOFF_FIRST: i64 = SECOND;
 const BACKOFF_MAX: i64 = HOUR;
@@ -87,6 +92,29 @@ pub fn schedule_all(ctx: &mut Context<'_, '_>, run: RunKey, attached: i32) -> De
         }
     }
     Ok(())
+}
+
+/// Schedules the callbacks of a run that a reset has terminated, except for those that the reset's new run has as well.
+pub fn schedule_left_behind(ctx: &mut Context<'_, '_>, terminated: RunKey, new: &Run) -> Decided<()> {
+    let encoded = |row: &state::Callback| row.callback.as_ref().map(Message::encode_to_vec);
+    let taken_over: BTreeSet<_> = tables::callbacks(ctx.txn, new.key)?.iter().map(encoded).collect();
+    for row in tables::callbacks(ctx.txn, terminated)? {
+        if row.state() == CallbackState::Standby && !taken_over.contains(&encoded(&row)) {
+            schedule(ctx, terminated, row);
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a closed run has yet to complete a Nexus operation of this cluster.
+pub fn owes_completion(ctx: &Context<'_, '_>, run: &Run) -> Decided<bool> {
+    if run.row.callbacks == 0 || !ctx.has(Rule::Nexus) {
+        return Ok(false);
+    }
+    Ok(tables::callbacks(ctx.txn, run.key)?.iter().any(|row| {
+        let is_due = matches!(row.state(), CallbackState::Scheduled | CallbackState::BackingOff);
+        is_due && ready_key(run.key, row).destination.starts_with(OWN_SCHEME)
+    }))
 }
 
 fn schedule(ctx: &mut Context<'_, '_>, run: RunKey, mut row: state::Callback) {

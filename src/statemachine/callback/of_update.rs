@@ -1,6 +1,9 @@
 //! Completion callbacks of updates. They are attached once the update is accepted, and are due when it completes or its
-//! run closes. A rejected update has none, because its caller gets the rejection as the response.
+//! run closes. A rejected update has none, because its caller gets the rejection as the response. An update that a reset
+//! has reapplied has its callbacks from the start, because its caller has had a response.
 
+use prost::Message;
+use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 use proto::temporal::api::history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate;
@@ -13,10 +16,13 @@ use crate::state::update::Stage;
 use crate::state::{self, Update};
 use crate::workflow::run::Extras;
 use crate::workflow::{close, start, Run};
-use crate::{tables, update, Context, Reject, Rule, Txn};
+use crate::{tables, Context, Reject, Rule, Txn};
 
 /// Maximum number of callbacks of all updates of a run, which the entry that closes the run must read.
 const OF_UPDATES_MAX: usize = 1000;
+/// Maximum size and number of headers of an update's callback, for the same reason.
+const BYTES_MAX: usize = 4096;
+const HEADERS_MAX: usize = 8;
 
 /// Adds callbacks to an update's row, while an event is applied.
 pub fn attach(txn: &mut Txn<'_>, run: &mut Run, update: &mut Update, sent: &[Callback], request_id: &str, time: i64) {
@@ -30,7 +36,17 @@ pub fn attach(txn: &mut Txn<'_>, run: &mut Run, update: &mut Update, sent: &[Cal
 }
 
 /// Refuses `more` callbacks for an update that has `attached` already.
-pub fn check_room(run: &Run, attached: usize, more: usize) -> Result<(), Reject> {
+pub fn check_room(ctx: &Context<'_, '_>, run: &Run, attached: usize, more: &[Callback]) -> Result<(), Reject> {
+    if !ctx.has(Rule::Nexus) {
+        return Ok(());
+    }
+    let has_many_headers =
+        |sent: &Callback| matches!(&sent.variant, Some(Variant::Nexus(nexus)) if nexus.header.len() > HEADERS_MAX);
+    if more.iter().any(|sent| sent.encoded_len() > BYTES_MAX || has_many_headers(sent)) {
+        let text = format!("the callback of an update may have at most {BYTES_MAX} bytes and {HEADERS_MAX} headers");
+        return Err(Reject::invalid_argument(text));
+    }
+    let more = more.len();
     let (max, owner) = match (attached + more > PER_RUN_MAX, run.row.update_callbacks as usize + more > OF_UPDATES_MAX)
     {
         (true, _) => (PER_RUN_MAX, "an update"),
@@ -45,7 +61,9 @@ pub fn attach_later(ctx: &mut Context<'_, '_>, run: &mut Run, mut known: Update,
     if request.completion_callbacks.is_empty() || !ctx.has(Rule::Nexus) || !run.is_open() {
         return Ok(false);
     }
-    let mut attached = known.request.as_ref().map(|first| first.completion_callbacks.clone()).unwrap_or_default();
+    let is_unrecorded = known.stage() == Stage::Admitted && known.admitted_event_id == 0;
+    let first = known.request.as_ref().filter(|_| is_unrecorded);
+    let mut attached = first.map(|first| first.completion_callbacks.clone()).unwrap_or_default();
     for number in &known.callbacks {
         attached.extend(tables::callback(ctx.txn, run.key, *number)?.and_then(|row| row.callback));
     }
@@ -53,12 +71,8 @@ pub fn attach_later(ctx: &mut Context<'_, '_>, run: &mut Run, mut known: Update,
     if new.is_empty() || known.stage() == Stage::Completed {
         return Ok(false);
     }
-    check_room(run, attached.len(), new.len())?;
-    if known.stage() == Stage::Admitted {
-        // The request of an update that a reset has admitted is already in the history.
-        if known.admitted_event_id != 0 {
-            return Err(update::admit::busy("workflow update is not yet accepted, please retry").into());
-        }
+    check_room(ctx, run, attached.len(), &new)?;
+    if is_unrecorded {
         known.request.get_or_insert_default().completion_callbacks.extend(new);
         tables::put_update(ctx.txn, run.key, &known);
         return Ok(false);
@@ -75,7 +89,7 @@ pub fn attach_later(ctx: &mut Context<'_, '_>, run: &mut Run, mut known: Update,
     Ok(true)
 }
 
-/// Makes the callbacks of a completed update due.
+/// Makes the callbacks of a completed or rejected update due.
 pub fn schedule_completed(ctx: &mut Context<'_, '_>, run: &Run, update: &Update) -> Decided<()> {
     for number in &update.callbacks {
         let row = tables::callback(ctx.txn, run.key, *number)?;

@@ -38,7 +38,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
         Kind::DeleteEndpoint(op) => once(ctx, |ctx| endpoint::delete(ctx, op)),
         Kind::AllowCallers(op) => once(ctx, |ctx| endpoint::allow_callers(ctx, op)),
         Kind::Settle(op) => progress::settle(ctx, op).map(done),
-        Kind::Complete(op) => progress::complete(ctx, op).map(done),
+        Kind::Complete(op) => Ok(progress::complete(ctx, op)?.map_or(done(()), Into::into)),
         Kind::DropRequest(op) => progress::drop_request(ctx, &op.key).map(done),
         Kind::Start(op) => standalone::calls::start(ctx, op),
         Kind::RequestCancel(op) => standalone::calls::request_cancel(ctx, op).map(done),

@@ -1,7 +1,7 @@
 //! Moves a workflow's operation on: by a handler's reply, by its callback, or by a deadline. Ops for standalone
 //! operations are passed on from here.
 
-use proto::everstep::nexus::v1::{outcome, Complete, Operation, OperationRef, Settle};
+use proto::everstep::nexus::v1::{outcome, Complete, Completion, Operation, OperationRef, Settle};
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, NexusOperationFailureInfo};
@@ -96,42 +96,51 @@ pub fn settle(ctx: &mut Context<'_, '_>, op: &Settle) -> Decided<()> {
     wake(ctx, run)
 }
 
-/// Records the outcome of an asynchronous operation. After a reset, the workflow's latest run takes it.
-pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<()> {
+/// Records the outcome of an asynchronous operation. After a reset, the workflow's latest run takes it. If the caller has
+/// closed, the outcome is kept for a later reset, and the returned Reject must not undo that.
+pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<Option<Reject>> {
     let (Some(wanted), Some(outcome)) = (&op.operation, op.outcome.as_ref().and_then(|outcome| outcome.kind.as_ref()))
     else {
         return Err(Reject::invalid_argument("a completion needs an operation and an outcome").into());
     };
     let sender = if op.sender.is_empty() { ctx.op_id.clone() } else { op.sender.clone().into_bytes() };
     if wanted.scheduled_event_id == NO_EVENT {
-        return standalone::progress::complete(ctx, wanted, op, outcome, sender);
+        return standalone::progress::complete(ctx, wanted, op, outcome, sender).map(|()| None);
     }
-    let (id, mut refusal) = (wanted.scheduled_event_id, Reject::workflow_completed());
+    let (id, mut refusal, mut closed) = (wanted.scheduled_event_id, Reject::workflow_completed(), None);
     for run_id in [wanted.run_id.as_str(), ""] {
         let Some(mut run) = run::find(ctx.txn, &wanted.namespace_id, &wanted.workflow_id, run_id)? else { continue };
-        if tables::is_completed_by(ctx.txn, run.key, id, &sender)? {
-            return Ok(());
+        let received = tables::nexus_completion(ctx.txn, run.key, id)?;
+        if received.as_ref().is_some_and(|received| !received.sender.is_empty() && received.sender == sender) {
+            return Ok(None);
         }
-        if !run.is_open() {
-            continue;
+        match tables::nexus_operation(ctx.txn, run.key, id)?.filter(|row| row.request_id == wanted.request_id) {
+            Some(row) if run.is_open() => {
+                operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
+                take(ctx, &mut run, row, op)?;
+                let complete = (!run.row.reset_request_id.is_empty()).then(|| op.clone());
+                tables::put_nexus_completion(ctx.txn, run.key, id, &Completion { sender: sender.into(), complete });
+                return wake(ctx, run).map(|()| None);
+            }
+            Some(_) => closed = received.is_none().then_some(run.key),
+            None if run.is_open() => refusal = Reject::not_found("operation not found"),
+            None => {}
         }
-        let Some(mut row) =
-            tables::nexus_operation(ctx.txn, run.key, id)?.filter(|row| row.request_id == wanted.request_id)
-        else {
-            refusal = Reject::not_found("operation not found");
-            continue;
-        };
-        operation::disarm(ctx.txn, run.key, &run.row.namespace_id, &row);
-        if !is_started(&row) {
-            record(ctx, &mut run, started(&row, &op.operation_token), &op.links)?;
-            row.operation_token.clone_from(&op.operation_token);
-        }
-        let event = ended(ctx, &row, outcome);
-        record(ctx, &mut run, event, &[])?;
-        tables::put_completed_by(ctx.txn, run.key, id, &sender);
-        return wake(ctx, run);
     }
-    Err(refusal.into())
+    let Some(key) = closed else { return Err(refusal.into()) };
+    tables::put_nexus_completion(ctx.txn, key, id, &Completion { complete: Some(op.clone()), ..Default::default() });
+    Ok(Some(refusal))
+}
+
+/// Records the events of a completion. The operation must not be armed.
+pub(super) fn take(ctx: &mut Context<'_, '_>, run: &mut Run, mut row: Operation, op: &Complete) -> Decided<()> {
+    let Some(outcome) = op.outcome.as_ref().and_then(|outcome| outcome.kind.as_ref()) else { return Ok(()) };
+    if !is_started(&row) {
+        record(ctx, run, started(&row, &op.operation_token), &op.links)?;
+        row.operation_token.clone_from(&op.operation_token);
+    }
+    let event = ended(ctx, &row, outcome);
+    record(ctx, run, event, &[])
 }
 
 /// Times an operation out, or ends its backoff.

@@ -1,13 +1,18 @@
 //! Nexus operations in the run that a reset creates.
 
+use proto::everstep::nexus::v1::Complete;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 
-use super::{evolve, operation};
+use super::{evolve, operation, progress};
 use crate::reject::Decided;
-use crate::workflow::run::Extras;
+use crate::tables::{self, RunKey};
+use crate::workflow::run::{self, Extras};
 use crate::workflow::Run;
-use crate::{tables, Context};
+use crate::Context;
+
+/// Maximum number of a workflow's latest runs in which a reset looks for completions.
+const RUNS_SEARCHED_MAX: usize = 16;
 
 /// Reapplies an event from after the reset point, if it tells what became of an operation or a cancel request that is
 /// pending in the new run. The new run has scheduled nothing of its own yet, so event ids identify operations.
@@ -23,6 +28,34 @@ pub fn reapply(ctx: &mut Context<'_, '_>, run: &mut Run, event: &HistoryEvent) -
     let row = tables::nexus_operation(ctx.txn, run.key, id)?;
     if row.is_some_and(|row| !is_about_cancel || row.cancellation.is_some()) {
         run.add_with(ctx, attributes.clone(), Extras { links: event.links.clone(), ..Default::default() })?;
+    }
+    Ok(())
+}
+
+/// Completes pending operations whose outcome is not in the base run's history: it arrived after that run had closed,
+/// or went to the run of an earlier reset. `latest` is the id of the workflow's latest run before this reset.
+pub fn complete_from_other_runs(ctx: &mut Context<'_, '_>, run: &mut Run, base: RunKey, latest: &str) -> Decided<()> {
+    if run.row.pending_nexus_operations == 0 {
+        return Ok(());
+    }
+    let (mut runs, mut run_id) = (vec![base], latest.to_owned());
+    while !run_id.is_empty() && runs.len() <= RUNS_SEARCHED_MAX {
+        let Some(found) = run::find(ctx.txn, &run.row.namespace_id, &run.row.workflow_id, &run_id)? else { break };
+        runs.push(found.key);
+        run_id = found.row.replaced_run_id;
+    }
+    for row in tables::nexus_operations(ctx.txn, run.key)? {
+        let id = row.scheduled_event_id;
+        for key in &runs {
+            let Some(received) = tables::nexus_completion(ctx.txn, *key, id)? else { continue };
+            let is_its = |op: &&Complete| op.operation.as_ref().is_some_and(|of| of.request_id == row.request_id);
+            if let Some(op) = received.complete.as_ref().filter(is_its) {
+                progress::take(ctx, run, row, op)?;
+                tables::put_nexus_completion(ctx.txn, run.key, id, &received);
+                break;
+            }
+        }
+        ctx.txn.budget.check()?;
     }
     Ok(())
 }

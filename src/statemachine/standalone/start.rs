@@ -14,11 +14,12 @@ use super::execution::{applied, find, is_open};
 use super::{list_entry, task, Execution};
 use crate::activity::owner::Owner;
 use crate::activity::{deadlines, evolve, schedule, transitions};
+use crate::deployment::route::Routes;
 use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::{checked, Context, Fault, Reject, Rule};
+use crate::{checked, Context, Fault, Reject, Rule, TaskType};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartStandalone<'_>) -> Decided<op::answer::Kind> {
     let checked::StartStandalone { namespace, request, .. } = op;
@@ -48,9 +49,14 @@ fn started(run_id: &str, started: bool) -> op::answer::Kind {
 }
 
 /// Returns whether the first attempt goes to the caller, in the answer to its start (eager execution).
-fn is_eager(ctx: &Context<'_, '_>, request: &StartActivityExecutionRequest) -> bool {
+/// The caller's version is unknown, so an activity that is routed to a version is not eager.
+fn is_eager(ctx: &Context<'_, '_>, namespace_id: &str, request: &StartActivityExecutionRequest) -> Decided<bool> {
     let is_allowed = ctx.has(Rule::DetailsOfTemporal132) && ctx.limits.eager_activities;
-    is_allowed && request.request_eager_execution && nanos_or_zero(request.start_delay.as_ref()) <= 0
+    if !is_allowed || !request.request_eager_execution || nanos_or_zero(request.start_delay.as_ref()) > 0 {
+        return Ok(false);
+    }
+    let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
+    Ok(ctx.routing(namespace_id, TaskType::Activity, queue)?.for_activity(&request.activity_id, None).is_none())
 }
 
 /// Returns the task that this request has started eagerly, if that attempt is still running.
@@ -116,7 +122,7 @@ fn start_new(
         schedule_time: ctx.now,
         start_delay,
         retention: namespace.retention,
-        started_eagerly: is_eager(ctx, request),
+        started_eagerly: is_eager(ctx, &namespace.id, request)?,
         ..Default::default()
     };
     let mut execution = Execution::new(key, row, latest);

@@ -6,10 +6,10 @@
 //! | Endpoint        | system | [0xFFFF][table] part u8 = 1, name                     | id          |
 //! | Endpoint        | system | [0xFFFF][table] part u8 = 2, target namespace 16, id 16 | name      |
 //! | NexusOperation  | data   | [slot][table] run 16, scheduled event id u64          | `Operation` |
-//! | NexusCompletion | data   | [slot][table] run 16, scheduled event id u64          | the sender of the completion |
+//! | NexusCompletion | data   | [slot][table] run 16, scheduled event id u64          | `Completion` |
 
 use prost::Message;
-use proto::everstep::nexus::v1::{Endpoint, Operation};
+use proto::everstep::nexus::v1::{Completion, Endpoint, Operation};
 
 use super::rows::{first_row, read, read_all};
 use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
@@ -106,12 +106,10 @@ pub fn delete_nexus_operation(txn: &mut Txn<'_>, key: RunKey, scheduled_event_id
     txn.delete(key.in_table(Table::NexusOperation).i64(scheduled_event_id).done());
 }
 
-/// Returns whether an operation was completed by this sender.
-pub fn is_completed_by(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64, sender: &[u8]) -> Result<bool, Fault> {
-    let stored = kv.get(&key.in_table(Table::NexusCompletion).i64(scheduled_event_id).done())?;
-    Ok(stored.is_some_and(|stored| *stored == *sender))
+pub fn nexus_completion(kv: &dyn Kv, key: RunKey, scheduled_event_id: i64) -> Result<Option<Completion>, Fault> {
+    read(kv, "Nexus completion row", &key.in_table(Table::NexusCompletion).i64(scheduled_event_id).done())
 }
 
-pub fn put_completed_by(txn: &mut Txn<'_>, key: RunKey, scheduled_event_id: i64, sender: &[u8]) {
-    txn.put(key.in_table(Table::NexusCompletion).i64(scheduled_event_id).done(), sender.to_vec());
+pub fn put_nexus_completion(txn: &mut Txn<'_>, key: RunKey, scheduled_event_id: i64, row: &Completion) {
+    txn.put(key.in_table(Table::NexusCompletion).i64(scheduled_event_id).done(), row.encode_to_vec());
 }

@@ -20,7 +20,12 @@ fn request(words: &Words<'_>) -> UpdateWorkflowExecutionRequest {
     let input = Input { name: "change".into(), ..Default::default() };
     UpdateWorkflowExecutionRequest {
         workflow_execution: Script::execution(words),
-        request: Some(Request { meta: Some(meta), input: Some(input), ..Default::default() }),
+        request: Some(Request {
+            meta: Some(meta),
+            input: Some(input),
+            completion_callbacks: super::callbacks::sent(words),
+            ..Default::default()
+        }),
         ..Default::default()
     }
 }

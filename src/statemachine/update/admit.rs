@@ -64,7 +64,7 @@ pub(super) fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request)
         return Ok((answer, false));
     }
     check_admissible(ctx, run)?;
-    of_update::check_room(run, 0, request.completion_callbacks.len())?;
+    of_update::check_room(ctx, run, 0, &request.completion_callbacks)?;
     let number = run.next_stamp();
     run.row.updates_refused.retain(|refused| refused != id);
     run.row.updates_in_flight.push(id.to_owned());
@@ -135,7 +135,7 @@ pub fn closing() -> Reject {
     busy("workflow operation can not be applied because workflow is closing")
 }
 
-pub(crate) fn busy(message: &str) -> Reject {
+fn busy(message: &str) -> Reject {
     Reject::resource_exhausted(ResourceExhaustedCause::BusyWorkflow, message)
 }
 

@@ -1,5 +1,6 @@
 //! Applies the events of updates to a run's state.
 
+use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionUpdateAcceptedEventAttributes,
     WorkflowExecutionUpdateAdmittedEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
@@ -8,20 +9,31 @@ use proto::temporal::api::history::v1::{
 use super::admit::id_of;
 use crate::callback::of_update;
 use crate::state::update::Stage;
-use crate::state::Update;
+use crate::state::{RequestIdInfo, Update};
 use crate::workflow::Run;
 use crate::{tables, Fault, Format, Rule, Txn};
 
+/// Maximum length of an update's request id that the run's row keeps. SDKs send UUIDs.
+const REQUEST_ID_BYTES_MAX: usize = 64;
+
 /// Applies the Admitted event of an update that a reset has reapplied. The worker gets such an update from the history,
 /// not in a protocol message.
-pub fn admitted(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, a: &WorkflowExecutionUpdateAdmittedEventAttributes) {
+pub fn admitted(
+    txn: &mut Txn<'_>,
+    format: Format,
+    run: &mut Run,
+    (event_id, time): (i64, i64),
+    a: &WorkflowExecutionUpdateAdmittedEventAttributes,
+) {
     let request = a.request.clone().unwrap_or_default();
     let id = id_of(&request).to_owned();
     let number = run.next_stamp();
     run.row.updates_in_flight.push(id.clone());
-    let row =
-        Update { update_id: id, number, request: Some(request), admitted_event_id: event_id, ..Default::default() };
-    tables::put_update(txn, run.key, &row);
+    let mut row = Update { update_id: id, number, admitted_event_id: event_id, ..Default::default() };
+    if format.has(Rule::Nexus) {
+        of_update::attach(txn, run, &mut row, &request.completion_callbacks, &request.request_id, time);
+    }
+    tables::put_update(txn, run.key, &Update { request: Some(request), ..row });
     run.updates_changed = true;
 }
 
@@ -42,9 +54,14 @@ pub fn accepted(
         callbacks: admitted.callbacks,
         ..Default::default()
     };
-    if let Some(request) = a.accepted_request.as_ref().or(admitted.request.as_ref()).filter(|_| format.has(Rule::Nexus))
-    {
+    if let Some(request) = a.accepted_request.as_ref().filter(|_| format.has(Rule::Nexus)) {
         of_update::attach(txn, run, &mut row, &request.completion_callbacks, &request.request_id, time);
+        // The caller of a Nexus operation links to the update by its request id.
+        if !request.completion_callbacks.is_empty() && (1..=REQUEST_ID_BYTES_MAX).contains(&request.request_id.len()) {
+            let event_type = EventType::WorkflowExecutionUpdateAccepted as i32;
+            let info = RequestIdInfo { event_type, event_id, buffered: false };
+            run.row.request_ids.entry(request.request_id.clone()).or_insert(info);
+        }
     }
     tables::put_update(txn, run.key, &row);
     if !run.row.updates_in_flight.contains(id) {

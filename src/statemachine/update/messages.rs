@@ -132,10 +132,7 @@ fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<
     check(ctx, id, &body)?;
     match body {
         Body::Acceptance(acceptance) => accept(ctx, run, row, acceptance),
-        Body::Rejection(rejection) => {
-            reject(ctx, run, row, rejection.failure.unwrap_or_default());
-            Ok(())
-        }
+        Body::Rejection(rejection) => Ok(reject(ctx, run, row, rejection.failure.unwrap_or_default())?),
         Body::Response(response) => complete(ctx, run, &row, response),
     }
 }
@@ -199,7 +196,11 @@ fn state_of(row: &Update) -> State {
 
 /// Rebuilds an update that the server does not know from the request in the worker's message.
 fn recreated(ctx: &Context<'_, '_>, id: &str, body: &Body) -> Option<Update> {
-    let request = admit::stored(ctx, body.request()?);
+    let mut request = admit::stored(ctx, body.request()?);
+    if ctx.has(Rule::Nexus) {
+        // Nobody has checked callbacks that come from a worker.
+        request.completion_callbacks.clear();
+    }
     Some(Update { update_id: id.to_owned(), request: Some(request), sent_with: u64::MAX, ..Default::default() })
 }
 
@@ -242,8 +243,8 @@ fn complete(ctx: &mut Context<'_, '_>, run: &mut Run, row: &Update, response: Re
     Ok(crate::callback::of_update::schedule_completed(ctx, run, row)?)
 }
 
-fn reject(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, failure: Failure) {
-    refuse(ctx, run, Update { stage: Stage::Rejected as i32, rejection: Some(failure), ..row });
+fn reject(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, failure: Failure) -> Decided<()> {
+    refuse(ctx, run, Update { stage: Stage::Rejected as i32, rejection: Some(failure), ..row })
 }
 
 /// Rejects the updates that the worker received but neither accepted nor rejected. Such a worker doesn't support
@@ -251,7 +252,7 @@ fn reject(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update, failure: Failur
 pub fn reject_unprocessed(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     for row in in_flight(ctx.txn, run)? {
         if row.stage() == Stage::Admitted && row.sent_with != 0 {
-            reject(ctx, run, row, outcome::unprocessed());
+            reject(ctx, run, row, outcome::unprocessed())?;
         }
     }
     Ok(())

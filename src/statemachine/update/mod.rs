@@ -17,6 +17,7 @@ pub mod messages;
 pub mod outcome;
 pub mod with_start;
 
+use crate::callback::of_update;
 use crate::reject::Decided;
 use crate::state::update::Stage;
 use crate::state::Update;
@@ -87,7 +88,8 @@ pub fn close_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
 
 /// Ends an update as rejected or aborted, which writes no event. The run keeps the rows of the latest `REFUSED_MAX`
 /// such updates.
-fn refuse(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update) {
+fn refuse(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update) -> Decided<()> {
+    of_update::schedule_completed(ctx, run, &row)?;
     run.row.updates_in_flight.retain(|id| *id != row.update_id);
     run.row.updates_refused.push(row.update_id.clone());
     tables::put_update(ctx.txn, run.key, &Update { request: None, sent_with: 0, ..row });
@@ -96,13 +98,14 @@ fn refuse(ctx: &mut Context<'_, '_>, run: &mut Run, row: Update) {
         tables::delete_update(ctx.txn, run.key, &oldest);
     }
     run.updates_changed = true;
+    Ok(())
 }
 
 /// Aborts the updates that were sent with a task that failed because of an invalid message. Their callers get an error.
 pub fn abort_sent(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     for row in in_flight(ctx.txn, run)? {
         if row.stage() == Stage::Admitted && row.sent_with != 0 {
-            refuse(ctx, run, Update { stage: Stage::Aborted as i32, ..row });
+            refuse(ctx, run, Update { stage: Stage::Aborted as i32, ..row })?;
         }
     }
     Ok(())

@@ -54,7 +54,10 @@ pub fn finish_for_reset_of_another(ctx: &mut Context<'_, '_>, mut run: Run, earl
     if run.row.schedule_action != earlier.row.schedule_action {
         schedule::workflow::report_close(ctx, &run)?;
     }
-    callback::schedule_all(ctx, run.key, run.row.callbacks)?;
+    // Otherwise the reset decides which callbacks its new run takes over.
+    if !ctx.has(Rule::Nexus) {
+        callback::schedule_all(ctx, run.key, run.row.callbacks)?;
+    }
     run.current_changed = false;
     run.finish(ctx)
 }

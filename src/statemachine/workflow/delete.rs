@@ -6,21 +6,34 @@ use super::run::Extras;
 use super::{cleanup, close, retention, task, Run};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
+use crate::time::SECOND;
 use crate::{callback, checked, child, quarantine, tables, visibility};
-use crate::{Context, Effect};
+use crate::{Context, Effect, Rule};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 const REASON: &str = "Delete workflow execution";
+/// Time for which a deleted run is kept, if the caller of a Nexus operation is waiting for its outcome.
+const COMPLETION_TIME: i64 = 30 * SECOND;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::DeleteWorkflow<'_>) -> Decided<answer::Kind> {
     let namespace = op.namespace;
     let run = Run::load(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
-    delete(ctx, run)?;
+    let waits = ctx.has(Rule::Nexus) && run.row.callbacks > 0 && !quarantine::is_quarantined(ctx)?;
+    match terminate(ctx, run)? {
+        Some(run) if waits && callback::owes_completion(ctx, &run)? => retention::shorten(ctx, run, COMPLETION_TIME),
+        Some(run) => remove(ctx, run)?,
+        None => {}
+    }
     Ok(answer::Kind::Done(Done {}))
 }
 
 /// Deletes a run, which is terminated first if it is open.
-pub fn delete(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
+pub fn delete(ctx: &mut Context<'_, '_>, run: Run) -> Decided<()> {
+    terminate(ctx, run)?.map_or(Ok(()), |run| remove(ctx, run))
+}
+
+/// Terminates a run that is about to be deleted, unless it has closed.
+fn terminate(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<Option<Run>> {
     if run.is_open() && quarantine::is_quarantined(ctx)? {
         // The run is quarantined, and writing its closing events may be exactly what fails. Nobody would read them, so
         // they are skipped.
@@ -36,10 +49,9 @@ pub fn delete(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
         close::terminate(ctx, &mut run, terminated, Extras::default())?;
         let key = run.key;
         close::finish(ctx, run)?;
-        let Some(row) = tables::run(ctx.txn, key)? else { return Ok(()) };
-        run = Run::new(key, row);
+        return Ok(tables::run(ctx.txn, key)?.map(|row| Run::new(key, row)));
     }
-    remove(ctx, run)
+    Ok(Some(run))
 }
 
 /// Deletes all rows of a closed run.

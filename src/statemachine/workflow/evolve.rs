@@ -126,7 +126,9 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
         | A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_)
         | A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)
         | A::ExternalWorkflowExecutionCancelRequestedEventAttributes(_) => external::evolve::apply(txn, run, event)?,
-        A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::evolve::admitted(txn, run, event.event_id, a),
+        A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
+            update::evolve::admitted(txn, format, run, (event.event_id, time), a)
+        }
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
             update::evolve::accepted(txn, format, run, (event.event_id, time), a)?
         }

@@ -69,6 +69,15 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer
     Ok(answer::Kind::Sweep(SweepAnswer { next: paging::next_page(&keys, handled, is_cut).into(), changed }))
 }
 
+/// Has a closed run deleted after `time` at the latest.
+pub fn shorten(ctx: &mut Context<'_, '_>, run: Run, time: i64) {
+    let due = ctx.now.saturating_add(time);
+    if !(1..=due).contains(&run.row.retention_deadline) {
+        let retention = due.saturating_sub(run.row.close_time).max(1);
+        change_one(ctx, run, retention);
+    }
+}
+
 fn change_one(ctx: &mut Context<'_, '_>, mut run: Run, retention: i64) {
     if run.row.retention_deadline != 0 {
         deadline(&run).delete(ctx.txn);

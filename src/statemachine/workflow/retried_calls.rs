@@ -6,10 +6,12 @@
 //! would then take effect a second time, on the new run. So before such a request changes the latest run, this module
 //! looks for it in the recently replaced runs, following each run's `replaced_run_id`.
 
+use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
+
 use super::{run, Run};
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::Context;
+use crate::{Context, Rule};
 
 /// Runs that were replaced longer ago than this are not searched for a retried request. No client waits this long for a
 /// response, so no request is retried for this long.
@@ -26,6 +28,22 @@ pub fn find_run(ctx: &Context<'_, '_>, namespace_id: &str, workflow_id: &str) ->
     };
     taken.iter().try_for_each(|run| run.repeat_refusal(ctx))?;
     Ok(taken)
+}
+
+/// Returns the first run of the latest chain, if this start has created it and a later run has followed. Only starts
+/// with callbacks are looked for: a Nexus handler repeats its start until the caller has recorded the reply.
+pub fn find_first_run(
+    ctx: &Context<'_, '_>,
+    namespace_id: &str,
+    request: &StartWorkflowExecutionRequest,
+) -> Decided<Option<Run>> {
+    if request.completion_callbacks.is_empty() || !ctx.has(Rule::Nexus) {
+        return Ok(None);
+    }
+    let latest = run::find(ctx.txn, namespace_id, &request.workflow_id, "")?;
+    let Some(latest) = latest.filter(|latest| latest.row.first_run_id != latest.row.run_id) else { return Ok(None) };
+    let first = run::find(ctx.txn, namespace_id, &request.workflow_id, &latest.row.first_run_id)?;
+    Ok(first.filter(|first| first.row.create_request_id == request.request_id))
 }
 
 /// Returns the newest run before `latest` that satisfies `is_the_one`, among those replaced within `SEARCH_PERIOD`.

@@ -43,6 +43,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartWorkflow<'_>) -> Deci
         let known = run.was_created_by(&ctx.op_id) || run.row.request_ids.contains_key(&request.request_id);
         return if known { Ok(same_request(run, request)) } else { use_existing(ctx, run, request) };
     }
+    if let Some(first) = retried_calls::find_first_run(ctx, &namespace.id, request)? {
+        return Ok(same_request(first, request));
+    }
     match admit(ctx, namespace, &request.workflow_id, &request.request_id, &policies)? {
         Admitted::Same(run) => Ok(same_request(run, request)),
         Admitted::Existing(run) => use_existing(ctx, run, request),

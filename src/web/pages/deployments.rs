@@ -182,8 +182,7 @@ impl Actions {
             @if self.may_route {
                 @if !ramp(routing).is_empty() {
                     (drastic("end-ramp", "End ramp", "End the ramp", &self.to, self.fields("end-ramp", "", effect)))
-                }
-                @if let Some((_, previous)) = previous { (self.make_current("Roll back", &previous.build_id)) }
+                } @else if let Some((_, previous)) = previous { (self.make_current("Roll back", &previous.build_id)) }
             }
         }
     }

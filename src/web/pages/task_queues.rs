@@ -153,6 +153,10 @@ fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
         @if let Some(limit) = described.effective_rate_limit { @if limit.rate_limit_source() != RateLimitSource::System {
             p { "At most " (format!("{:.1}", limit.requests_per_second)) " tasks per second." }
         } }
+        @if let Some(limit) = described.config.as_ref().and_then(|config| config.queue_concurrency_limit.as_ref()?.concurrency_limit.as_ref()) {
+            @if limit.concurrent_tasks == 0 { p.note { "Paused: its concurrency limit is 0." } }
+            @else { p { "At most " (format::counted(limit.concurrent_tasks, "task")) " at once." } }
+        }
         @if described.pollers.is_empty() { p.soft { "No worker has polled in the last minutes." } } @else {
             div.scroll tabindex="0" { table {
                 thead { tr { th { "Worker" } th { "Last poll" } th { "Version" } } }

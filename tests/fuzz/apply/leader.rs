@@ -112,13 +112,19 @@ pub fn settle_callback(world: &mut World, choices: &mut Choices<'_>) {
     let kv = &world.data.kv;
     let ready = tables::CallbackKey::page(kv, None, 8, 8).expect("no fault").ready;
     let Some(key) = choices.any(&ready) else { return };
-    let run = tables::run(kv, key.run).expect("no fault").expect("a ready callback has a run");
     let row = tables::callback(kv, key.run, key.number).expect("no fault").expect("a ready callback has a row");
+    let owner = match row.of_activity {
+        true => {
+            tables::standalone(kv, key.run).expect("no fault").map(|it| (it.namespace_id, it.activity_id, it.run_id))
+        }
+        false => tables::run(kv, key.run).expect("no fault").map(|it| (it.namespace_id, it.workflow_id, it.run_id)),
+    };
+    let (namespace_id, workflow_id, run_id) = owner.expect("a ready callback has an execution");
     world.propose(Kind::SettleCallback(SettleCallback {
-        namespace_id: run.namespace_id,
-        workflow_id: run.workflow_id,
-        run_id: run.run_id,
-        of_activity: false,
+        namespace_id,
+        workflow_id,
+        run_id,
+        of_activity: row.of_activity,
         number: key.number,
         attempt: row.attempt,
         delivered: choices.one_in(3),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use proto::temporal::api::common::v1::{Payload, WorkflowExecution};
+use proto::temporal::api::common::v1::{link::Variant, Payload, WorkflowExecution};
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -23,6 +23,7 @@ pub(super) enum Kind {
     LocalActivity,
     Timer,
     Child,
+    Nexus,
     Signal,
     Update,
     SignalTo,
@@ -39,6 +40,7 @@ impl Kind {
             Self::LocalActivity => "Local activity",
             Self::Timer => "Timer",
             Self::Child => "Child workflow",
+            Self::Nexus => "Nexus operation",
             Self::Signal => "Signal",
             Self::Update => "Update",
             Self::SignalTo => "Signal to",
@@ -74,8 +76,8 @@ pub(super) struct Step<'e> {
     pub(super) attempt: i32,
     /// The step's failure, or else the failure of its previous attempt.
     pub(super) failure: Option<&'e Failure>,
-    /// For a child workflow, its namespace and execution.
-    pub(super) child: Option<(&'e str, &'e WorkflowExecution)>,
+    /// The namespace, the workflow id and the run id of a child workflow, or of the workflow behind a Nexus operation.
+    pub(super) workflow: Option<[&'e str; 3]>,
 }
 
 impl Step<'_> {
@@ -100,7 +102,7 @@ pub(super) fn steps<'e>(events: impl IntoIterator<Item = &'e HistoryEvent>) -> V
                 outcome: Outcome::Open,
                 attempt,
                 failure: None,
-                child: None,
+                workflow: None,
             };
             steps.insert(event.event_id, step);
         }
@@ -114,7 +116,17 @@ pub(super) fn steps<'e>(events: impl IntoIterator<Item = &'e HistoryEvent>) -> V
             Attributes::ChildWorkflowExecutionStartedEventAttributes(started) => {
                 if let Some(step) = steps.get_mut(&started.initiated_event_id) {
                     step.started = event.event_time;
-                    step.child = started.workflow_execution.as_ref().map(|child| (started.namespace.as_str(), child));
+                    let child = started.workflow_execution.as_ref();
+                    step.workflow = child.map(|child| [&*started.namespace, &*child.workflow_id, &*child.run_id]);
+                }
+            }
+            Attributes::NexusOperationStartedEventAttributes(started) => {
+                if let Some(step) = steps.get_mut(&started.scheduled_event_id) {
+                    step.started = event.event_time;
+                    step.workflow = event.links.iter().find_map(|link| match &link.variant {
+                        Some(Variant::WorkflowEvent(to)) => Some([&*to.namespace, &*to.workflow_id, &*to.run_id]),
+                        _ => None,
+                    });
                 }
             }
             _ => {}
@@ -138,6 +150,9 @@ fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
         }
         A::TimerStartedEventAttributes(event) => (Kind::Timer, event.timer_id.clone()),
         A::StartChildWorkflowExecutionInitiatedEventAttributes(event) => (Kind::Child, event.workflow_id.clone()),
+        A::NexusOperationScheduledEventAttributes(event) => {
+            (Kind::Nexus, format!("{}/{}", event.service, event.operation))
+        }
         A::WorkflowExecutionSignaledEventAttributes(event) => (Kind::Signal, event.signal_name.clone()),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(event) => {
             let input = event.accepted_request.as_ref().and_then(|request| request.input.as_ref());
@@ -195,6 +210,10 @@ fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failu
         A::ActivityTaskFailedEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
         A::ActivityTaskTimedOutEventAttributes(event) => (event.scheduled_event_id, TimedOut, event.failure.as_ref()),
         A::ActivityTaskCanceledEventAttributes(event) => (event.scheduled_event_id, Stopped, None),
+        A::NexusOperationCompletedEventAttributes(event) => (event.scheduled_event_id, Done, None),
+        A::NexusOperationFailedEventAttributes(event) => (event.scheduled_event_id, Failed, event.failure.as_ref()),
+        A::NexusOperationTimedOutEventAttributes(event) => (event.scheduled_event_id, TimedOut, event.failure.as_ref()),
+        A::NexusOperationCanceledEventAttributes(event) => (event.scheduled_event_id, Stopped, None),
         A::TimerFiredEventAttributes(event) => (event.started_event_id, Done, None),
         A::TimerCanceledEventAttributes(event) => (event.started_event_id, Stopped, None),
         A::StartChildWorkflowExecutionFailedEventAttributes(event) => (event.initiated_event_id, Failed, None),

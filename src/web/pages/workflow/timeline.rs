@@ -175,8 +175,8 @@ impl<'r> Timeline<'r> {
         let is_moment =
             matches!(step.kind, Kind::Signal | Kind::LocalActivity | Kind::Marker | Kind::FailedTask | Kind::Reset);
         let started = if is_moment { begun } else { step.started };
-        let link = match step.child {
-            Some((namespace, child)) => workflow_link(namespace, &child.workflow_id, &child.run_id),
+        let link = match step.workflow {
+            Some([namespace, id, run]) => workflow_link(namespace, id, run),
             None => history::link_to(self.run, id),
         };
         html! {

@@ -116,6 +116,9 @@ async fn waits_for(
 fn pending_operation(pending: &PendingNexusOperationInfo) -> Sentence {
     let name =
         html! { "Its Nexus operation " b { (pending.service) "/" (pending.operation) } " at " (pending.endpoint) };
+    if let Some(failure) = pending.cancellation_info.as_ref().and_then(|cancel| cancel.last_attempt_failure.as_ref()) {
+        return (html! { (name) " is running. The request to cancel it failed: " (cause(failure)) }, true);
+    }
     match &pending.last_attempt_failure {
         Some(failure) => {
             (html! { (name) " is retried. Attempt " (pending.attempt) " failed: " (cause(failure)) }, true)
