@@ -26,11 +26,13 @@ pub async fn signal(
     validate::blob(request.input.as_ref(), limits)?;
     validate::blob(request.header.as_ref(), limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let (request_id, has_links) = (call.message.request_id.clone(), !call.message.links.is_empty());
+    let request_id = call.message.request_id.clone();
+    let has_links = frontend.config.features.signal_request_ids && !call.message.links.is_empty();
     let run_id = call.message.workflow_execution.as_ref().map(|named| named.run_id.clone()).unwrap_or_default();
     let op = SignalWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWorkflow(op), deadline).await?;
     // Finding the run takes a read, so only a caller that has sent links, such as a Nexus handler, gets one back.
+    // The link names the request id, so it leads nowhere unless descriptions list those.
     let rows = if has_links { frontend.read_after(done.shard, done.index, deadline).await.ok() } else { None };
     let run = rows.and_then(|rows| reads::describe::resolve(&rows, &namespace.id, &workflow_id, &run_id).ok());
     let link = run.map(|(_, run)| links::to_signal(&run.namespace, &workflow_id, &run.run_id, request_id));

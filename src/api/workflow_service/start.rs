@@ -70,8 +70,8 @@ pub async fn signal_with_start(
     search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = call.message.workflow_id.clone();
-    let linked =
-        (!call.message.links.is_empty()).then(|| (call.message.namespace.clone(), call.message.request_id.clone()));
+    let linked = (frontend.config.features.signal_request_ids && !call.message.links.is_empty())
+        .then(|| (call.message.namespace.clone(), call.message.request_id.clone()));
     let op = SignalWithStart { namespace: Some(metadata), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWithStart(op), deadline).await?;
     let answer::Kind::StartWorkflow(answer) = done.answer else {
