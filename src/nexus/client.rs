@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
@@ -97,9 +97,7 @@ fn unescaped(user: &str) -> Vec<u8> {
 pub fn reply(is_cancel: bool, status: StatusCode, headers: &HeaderMap, body: Bytes) -> Reply {
     let unexpected = |why: &str| reply::Kind::Error(call_error(why, true));
     let kind = match (is_cancel, status) {
-        (false, StatusCode::OK) if !["", "identity"].contains(&headers::text(headers, CONTENT_ENCODING.as_str())) => {
-            unexpected("the response's body is compressed")
-        }
+        (false, StatusCode::OK) if headers::is_compressed(headers) => unexpected("the response's body is compressed"),
         (true, StatusCode::ACCEPTED) => reply::Kind::CancelAccepted(CancelAccepted {}),
         (false, StatusCode::OK) => match content::from_body(headers::text(headers, CONTENT_TYPE.as_str()), body) {
             Ok(result) => {

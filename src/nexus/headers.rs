@@ -15,6 +15,8 @@ pub const OPERATION_TIMEOUT: &str = "operation-timeout";
 /// Begins the name of a header that the handler must send, without this prefix, with the completion.
 pub const CALLBACK_PREFIX: &str = "nexus-callback-";
 pub const CALLBACK_TOKEN: &str = "temporal-callback-token";
+/// The name that the Nexus specification gives to [`CALLBACK_TOKEN`].
+pub const STANDARD_CALLBACK_TOKEN: &str = "token";
 /// Tells the handler that the caller understands failures that wrap their causes.
 pub const FAILURE_SUPPORT: &str = "temporal-nexus-failure-support";
 
@@ -59,6 +61,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
     let (_, seconds) = [("ms", 0.001), ("s", 1.0), ("m", 60.0)].into_iter().find(|(name, _)| *name == unit)?;
     Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()
+}
+
+/// Returns whether a body has a `Content-Encoding`, which a payload cannot express.
+pub fn is_compressed(headers: &HeaderMap) -> bool {
+    !["", "identity"].contains(&text(headers, "content-encoding"))
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 """Creates a Nexus endpoint, limits its callers, and deletes it."""
 
 from playwright.sync_api import expect
-from steps import dialog, new_id
+from steps import WORKFLOWS, dialog, new_id
 
 
 def test_an_endpoint_is_created_limited_and_deleted(page):
     name = new_id("payments")
-    page.goto("")
+    page.goto(WORKFLOWS)
     page.get_by_role("link", name="Nexus", exact=True).click()
     page.get_by_role("button", name="Create endpoint").click()
     dialog(page).get_by_label("Name", exact=True).fill(name)

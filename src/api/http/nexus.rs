@@ -148,7 +148,14 @@ async fn completion(State(gateway): State<Gateway>, request: Request) -> Respons
 /// history of the handler's workflow, where readers see it, so it needs a role as well.
 async fn try_completion(gateway: &Gateway, head: &Parts, body: Body) -> Result<(), Failure> {
     let frontend = &gateway.frontend;
-    let token = complete::open_token(&frontend.router, headers::text(&head.headers, headers::CALLBACK_TOKEN))?;
+    let token = match headers::text(&head.headers, headers::CALLBACK_TOKEN) {
+        "" => headers::text(&head.headers, headers::STANDARD_CALLBACK_TOKEN),
+        token => token,
+    };
+    let token = complete::open_token(&frontend.router, token)?;
+    if headers::is_compressed(&head.headers) {
+        return Err(bad_request("the body is compressed"));
+    }
     if !token.external {
         let call = gateway.authenticate(COMPLETE, head).await.map_err(refused)?;
         let namespace_id = token.operation.as_ref().map_or("", |of| &of.namespace_id);

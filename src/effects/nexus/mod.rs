@@ -75,7 +75,10 @@ impl NexusSender {
             start.callback_header.insert(headers::CALLBACK_TOKEN.into(), complete::seal_token(&self.router, &token)?);
             if let Target::External(_) = target {
                 // The Nexus specification requires this header, and Temporal's servers read the other one.
-                start.callback_header.insert("token".into(), start.callback_header[headers::CALLBACK_TOKEN].clone());
+                start.callback_header.insert(
+                    headers::STANDARD_CALLBACK_TOKEN.into(),
+                    start.callback_header[headers::CALLBACK_TOKEN].clone(),
+                );
             }
             start.callback = match target {
                 Target::Worker(_) => nexus::SYSTEM_CALLBACK.into(),

@@ -107,7 +107,7 @@ pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<Option<Reje
     if wanted.scheduled_event_id == NO_EVENT {
         return standalone::progress::complete(ctx, wanted, op, outcome, sender).map(|()| None);
     }
-    let (id, mut refusal, mut closed) = (wanted.scheduled_event_id, Reject::workflow_completed(), None);
+    let (id, mut refusal, mut closed) = (wanted.scheduled_event_id, Reject::workflow_completed(), Vec::new());
     for run_id in [wanted.run_id.as_str(), ""] {
         let Some(mut run) = run::find(ctx.txn, &wanted.namespace_id, &wanted.workflow_id, run_id)? else { continue };
         let received = tables::nexus_completion(ctx.txn, run.key, id)?;
@@ -122,13 +122,18 @@ pub fn complete(ctx: &mut Context<'_, '_>, op: &Complete) -> Decided<Option<Reje
                 tables::put_nexus_completion(ctx.txn, run.key, id, &Completion { sender: sender.into(), complete });
                 return wake(ctx, run).map(|()| None);
             }
-            Some(_) => closed = received.is_none().then_some(run.key),
+            Some(_) if received.is_none() && !closed.contains(&run.key) => closed.push(run.key),
             None if run.is_open() => refusal = Reject::not_found("operation not found"),
-            None => {}
+            Some(_) | None => {}
         }
     }
-    let Some(key) = closed else { return Err(refusal.into()) };
-    tables::put_nexus_completion(ctx.txn, key, id, &Completion { complete: Some(op.clone()), ..Default::default() });
+    if closed.is_empty() {
+        return Err(refusal.into());
+    }
+    let kept = Completion { complete: Some(op.clone()), ..Default::default() };
+    for key in closed {
+        tables::put_nexus_completion(ctx.txn, key, id, &kept);
+    }
     Ok(Some(refusal))
 }
 

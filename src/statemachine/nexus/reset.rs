@@ -1,6 +1,6 @@
 //! Nexus operations in the run that a reset creates.
 
-use proto::everstep::nexus::v1::Complete;
+use proto::everstep::nexus::v1::{Complete, Operation};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 
@@ -32,32 +32,32 @@ pub fn reapply(ctx: &mut Context<'_, '_>, run: &mut Run, event: &HistoryEvent) -
     Ok(())
 }
 
-/// Completes pending operations whose outcome is not in the base run's history: it arrived after that run had closed,
-/// or went to the run of an earlier reset. `latest` is the id of the workflow's latest run before this reset.
-pub fn complete_from_other_runs(ctx: &mut Context<'_, '_>, run: &mut Run, base: RunKey, latest: &str) -> Decided<()> {
-    if run.row.pending_nexus_operations == 0 {
-        return Ok(());
-    }
-    let (mut runs, mut run_id) = (vec![base], latest.to_owned());
-    while !run_id.is_empty() && runs.len() <= RUNS_SEARCHED_MAX {
+/// Returns the runs that may have received an outcome which is not in the base run's history, because it arrived after
+/// that run had closed or went to the run of an earlier reset.
+pub fn runs_with_outcomes(ctx: &Context<'_, '_>, run: &Run, base: RunKey) -> Decided<Vec<RunKey>> {
+    let (mut runs, mut next) = (vec![base], Some(String::new()));
+    while let Some(run_id) = next.filter(|_| runs.len() <= RUNS_SEARCHED_MAX) {
         let Some(found) = run::find(ctx.txn, &run.row.namespace_id, &run.row.workflow_id, &run_id)? else { break };
         runs.push(found.key);
-        run_id = found.row.replaced_run_id;
+        next = Some(found.row.replaced_run_id).filter(|id| !id.is_empty());
     }
-    for row in tables::nexus_operations(ctx.txn, run.key)? {
-        let id = row.scheduled_event_id;
-        for key in &runs {
-            let Some(received) = tables::nexus_completion(ctx.txn, *key, id)? else { continue };
-            let is_its = |op: &&Complete| op.operation.as_ref().is_some_and(|of| of.request_id == row.request_id);
-            if let Some(op) = received.complete.as_ref().filter(is_its) {
-                progress::take(ctx, run, row, op)?;
-                tables::put_nexus_completion(ctx.txn, run.key, id, &received);
-                break;
-            }
-        }
+    Ok(runs)
+}
+
+/// Completes a pending operation with the outcome that one of `runs` has received. Returns whether there was one.
+pub fn complete_from(ctx: &mut Context<'_, '_>, run: &mut Run, row: Operation, runs: &[RunKey]) -> Decided<bool> {
+    let id = row.scheduled_event_id;
+    for key in runs {
         ctx.txn.budget.check()?;
+        let Some(received) = tables::nexus_completion(ctx.txn, *key, id)? else { continue };
+        let is_its = |op: &&Complete| op.operation.as_ref().is_some_and(|of| of.request_id == row.request_id);
+        if let Some(op) = received.complete.as_ref().filter(is_its) {
+            progress::take(ctx, run, row, op)?;
+            tables::put_nexus_completion(ctx.txn, run.key, id, &received);
+            return Ok(true);
+        }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Arms the pending operations. One that had not started is sent again, with its old request id.

@@ -123,6 +123,23 @@ impl Draft {
             self.row.runs_followed += 1;
             (self.row.source_run_id, self.row.next_event_id) = (successor, 1);
         }
+        self.read_outcomes(ctx, stops)
+    }
+
+    /// Completes the Nexus operations whose outcomes other runs have received. Returns `false` if it has stopped early.
+    fn read_outcomes(&mut self, ctx: &mut Context<'_, '_>, stops: fn(&Context<'_, '_>) -> bool) -> Decided<bool> {
+        if self.excluded.nexus || self.run.row.pending_nexus_operations == 0 {
+            return Ok(true);
+        }
+        let runs = crate::nexus::reset::runs_with_outcomes(ctx, &self.run, self.base)?;
+        for row in tables::nexus_operations(ctx.txn, self.run.key)? {
+            if crate::nexus::reset::complete_from(ctx, &mut self.run, row, &runs)? {
+                self.check_size(ctx)?;
+                if stops(ctx) {
+                    return Ok(false);
+                }
+            }
+        }
         Ok(true)
     }
 

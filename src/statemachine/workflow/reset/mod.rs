@@ -27,7 +27,7 @@ use super::{close, retried_calls, task, Run};
 use crate::op::{answer, ResetWorkflowAnswer};
 use crate::reject::Decided;
 use crate::reject::{code, Stop};
-use crate::{callback, checked, nexus, state, Context, Reject};
+use crate::{callback, checked, state, Context, Reject};
 use crate::{tables, Rule};
 pub use draft::expire as expire_draft;
 use draft::Draft;
@@ -84,7 +84,6 @@ fn reset(
         return Ok(Reject::new(code::UNAVAILABLE, "the reset is under way; repeat the request to continue it").into());
     }
     let run_id = draft.run.row.run_id.clone();
-    let latest = current.as_ref().map(|current| current.row.run_id.clone()).unwrap_or_default();
     let terminated = current.as_ref().filter(|current| current.is_open()).map(|open| open.key);
     if let Some(open) = current.filter(|current| current.is_open() && current.key != base.key) {
         let open = terminate(ctx, open, &request.reason)?;
@@ -98,12 +97,9 @@ fn reset(
     } else {
         base.finish(ctx)?;
     }
-    let mut run = draft.complete(ctx, request)?;
-    if ctx.has(Rule::Nexus) {
-        terminated.map_or(Ok(()), |old| callback::schedule_left_behind(ctx, old, &run))?;
-        if !reapply::Excluded::of(request).nexus {
-            nexus::reset::complete_from_other_runs(ctx, &mut run, key, &latest)?;
-        }
+    let run = draft.complete(ctx, request)?;
+    if let Some(old) = terminated.filter(|_| ctx.has(Rule::Nexus)) {
+        callback::schedule_left_behind(ctx, old, &run)?;
     }
     let base = run::stored(ctx, key)?;
     start_run(ctx, run, &base, request)?;

@@ -9,6 +9,7 @@ use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
 use crate::reject::Decided;
+use crate::state::update::Stage;
 use crate::tables;
 use crate::update::admit::id_of;
 use crate::workflow::run::Extras;
@@ -65,7 +66,17 @@ pub fn repeat(
                 admit(ctx, run, request)?;
             }
         }
-        Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => start::attach(ctx, run, a, extras)?,
+        Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(mut a)) => {
+            // Callbacks for an update that has completed before the reset point are those of a later run's update with
+            // the same id.
+            for options in std::mem::take(&mut a.workflow_update_options) {
+                let known = tables::update(ctx.txn, run.key, &options.update_id)?;
+                if known.is_none_or(|known| known.stage() != Stage::Completed) {
+                    a.workflow_update_options.push(options);
+                }
+            }
+            start::attach(ctx, run, a, extras)?;
+        }
         Some(A::WorkflowExecutionContinuedAsNewEventAttributes(a)) => return Ok(Some(a.new_execution_run_id)),
         _ => {}
     }
