@@ -188,7 +188,8 @@ fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
     let mut whole = serde_json::to_value(&*config).map_err(|error| error.to_string())?;
     let place =
         whole.pointer_mut(&format!("/{}", key.replace('.', "/"))).ok_or_else(|| format!("there is no {key}"))?;
-    *place = convert(place, value)?;
+    // `convert` takes every text for a duration.
+    *place = if key == "nexus.callback_url" { value.clone() } else { convert(place, value)? };
     *config = serde_json::from_value(whole).map_err(|_| format!("{value} is not a valid value"))?;
     Ok(())
 }
