@@ -265,7 +265,7 @@ async fn a_termination_by_query_takes_paused_workflows() {
     assert_eq!(run(&mut client, by_query("end", query, Operation::TerminationOperation(end))).await, (2, 0));
     assert_eq!(count(&mut client, "ExecutionStatus = 'Terminated'").await, 2);
     let job = describe(&mut client, "end").await;
-    assert_eq!((job.operation_type(), job.query.as_str()), (BatchOperationType::TerminateWorkflow, query));
+    assert_eq!((job.operation_type().as_str_name(), job.query.as_str()), ("BATCH_OPERATION_TYPE_TERMINATE", query));
     node.shutdown().await;
 }
 

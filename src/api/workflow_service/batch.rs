@@ -127,7 +127,7 @@ fn described(job: &Job, request: service::StartBatchOperationRequest) -> service
     let execution =
         |one: WorkflowExecution| Execution { r#type: kind, business_id: one.workflow_id, run_id: one.run_id };
     service::DescribeBatchOperationResponse {
-        operation_type: present_name(type_of(request.operation.as_ref())) as i32,
+        operation_type: type_of(request.operation.as_ref()) as i32,
         executions: batches::named(&request).into_iter().map(execution).collect(),
         job_id: job.job_id.clone(),
         state: job.state,
@@ -139,21 +139,6 @@ fn described(job: &Job, request: service::StartBatchOperationRequest) -> service
         identity: request.operation.as_ref().map(identity).unwrap_or_default().to_owned(),
         reason: request.reason,
         query: request.visibility_query,
-    }
-}
-
-/// Returns the name that Temporal 1.32 reports for a type of operation. Stored records have the older names.
-#[expect(deprecated, reason = "the older names are translated here")]
-fn present_name(stored: BatchOperationType) -> BatchOperationType {
-    use BatchOperationType as Type;
-    match stored {
-        Type::Terminate => Type::TerminateWorkflow,
-        Type::Cancel => Type::CancelWorkflow,
-        Type::Signal => Type::SignalWorkflow,
-        Type::Delete => Type::DeleteWorkflow,
-        Type::Reset => Type::ResetWorkflow,
-        Type::UpdateExecutionOptions => Type::UpdateWorkflowExecutionOptions,
-        other => other,
     }
 }
 
@@ -193,7 +178,7 @@ fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
     };
     let stored = info.r#type.and_then(|kind| BatchOperationType::from_str_name(&kind.name));
     BatchOperationInfo {
-        operation_type: present_name(stored.unwrap_or_default()) as i32,
+        operation_type: stored.unwrap_or_default() as i32,
         job_id: info.execution.unwrap_or_default().workflow_id,
         state: state as i32,
         start_time: info.start_time,
