@@ -27,9 +27,6 @@ use crate::matching::{PollRequest, Started, UnstartedTask};
 use crate::nexus::{self, failure, headers};
 use crate::token::{bad_task_token, QueryRef, TokenKind};
 
-/// The part of a request's time that is kept for the reply of a handler that has used all of its own.
-const REPLY_TIME: std::time::Duration = std::time::Duration::from_secs(1);
-
 pub async fn poll(
     frontend: &Frontend,
     mut call: Call<service::PollNexusTaskQueueRequest>,
@@ -82,8 +79,7 @@ impl Answer for service::PollNexusTaskQueueResponse {
         let Some(mut waiting) = task.query else { return Ok(None) };
         let left = frontend.matching.time_until(waiting.deadline);
         let Some(mut request) = waiting.nexus.take().filter(|_| !left.is_zero()) else { return Ok(None) };
-        let for_handler = left - REPLY_TIME.min(left / 2);
-        request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(for_handler));
+        request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(left));
         let asked = QueryRef { asking_node: waiting.asking_node, id: waiting.id };
         let task_token = tokens.seal(TokenKind::NexusTask, &task.queue.namespace_id, &asked);
         Ok(Some(Self { task_token, request: Some(request), ..Default::default() }))
