@@ -178,6 +178,8 @@ async fn load(options: &Run, cluster: &Arc<Cluster>, folder: &Path) -> anyhow::R
     }
     history.finals.insert("read".into(), (epoch + i64::try_from(recorder.now()).unwrap_or_default()).into());
     workers.stop();
+    // Nexus handlers go on answering after the clients have ended.
+    history.ops.extend(recorder.take()?.into_iter().filter(|op| op.workload == crate::workload::nexus::NAME));
     Ok(Outcome { history, faults, leaders, shards, broken, revived: None, epoch, seconds })
 }
 

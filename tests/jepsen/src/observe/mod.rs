@@ -35,7 +35,11 @@ pub async fn everything(context: &Arc<Context>, history: &mut History) -> anyhow
     let mut known = context.known();
     // Schedules start runs that no client knows about, so find those runs in the list.
     known.extend(lists::unknown(&lists::from_every_node(&clients[..1]).await?, &[]));
-    let runs = all_at_rest(&clients, known, end).await?;
+    let mut runs = all_at_rest(&clients, known, end).await?;
+    // Nexus handlers have started more runs until their callers were idle.
+    let seen: BTreeSet<_> = runs.iter().map(|known| known.run_id.clone()).collect();
+    let late = context.known().into_iter().filter(|known| !seen.contains(&known.run_id));
+    runs.extend(all_at_rest(&clients, late.collect(), end).await?);
     let mut reads = stream::iter(runs).map(|known| one(clients.clone(), known, end)).buffered(READS_AT_ONCE);
     while let Some(run) = reads.next().await {
         history.runs.push(run?);
