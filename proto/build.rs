@@ -30,6 +30,8 @@ const BOXED: &[&str] = &[
     ".everstep.state.v1.Run.versioning",
     ".everstep.state.v1.Run.declined_target",
     ".everstep.state.v1.Run.notified_target",
+    ".everstep.state.v1.Run.imported",
+    ".everstep.migration.v1.PutSchedule.described",
     ".everstep.op.v1.StartChild.versioning",
     ".everstep.op.v1.Proposal.refusal",
     ".everstep.op.v1.Proposal.promise",
@@ -56,6 +58,9 @@ const INTERNAL: &[&str] = &[
     "admin.proto",
     "backup.proto",
     "lifecycle.proto",
+    "migration.proto",
+    "migration_service.proto",
+    "temporal_admin.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

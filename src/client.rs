@@ -4,13 +4,17 @@ use std::path::PathBuf;
 
 use anyhow::{anyhow, ensure};
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::RootCertStore;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::tls::{trusted_cas, ClientTls, Connector, Files};
+use crate::tls::{system_cas, trusted_cas, ClientTls, Connector, Files};
+
+/// The `client-name` header of `everstep import` and `everstep export`.
+pub const MIGRATION_CLIENT: &str = "everstep-migration";
 
 /// Flags for connections with TLS.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -37,12 +41,16 @@ impl TlsFlags {
             ensure!(self.tls_cert.is_none(), "--tls-cert needs --tls-ca");
             return Ok(Connector::default());
         };
+        self.trusting(trusted_cas(ca)?, name)
+    }
+
+    fn trusting(&self, cas: RootCertStore, name: Option<&str>) -> anyhow::Result<Connector> {
         let name = self.tls_name.as_deref().or(name);
         let name =
             name.map(|name| ServerName::try_from(name.to_owned()).map_err(|_| anyhow!("--tls-name: not a name")));
         let own = self.tls_cert.clone().zip(self.tls_key.clone());
         let own = own.map(|(certificate, key)| Files { section: "--tls", certificate, key, trusted_cas: None }.read());
-        let tls = ClientTls::of_operator(trusted_cas(ca)?, own.transpose()?.as_ref(), name.transpose()?)?;
+        let tls = ClientTls::of_operator(cas, own.transpose()?.as_ref(), name.transpose()?)?;
         Ok(Connector::new(Some(tls)))
     }
 }
@@ -85,6 +93,12 @@ impl ApiConnector {
             value.map_err(|_| anyhow!("--api-key: contains characters that no key has"))
         });
         Ok(Self { connector: tls.connector(None)?, authorization: Authorization(authorization.transpose()?) })
+    }
+
+    /// Like [`Self::new`], but uses TLS even without `--tls-ca`, and then trusts the operating system's CAs.
+    pub fn with_tls(tls: &TlsFlags, key: &KeyFlag) -> anyhow::Result<Self> {
+        let cas = tls.tls_ca.as_deref().map_or_else(system_cas, trusted_cas)?;
+        Ok(Self { connector: tls.trusting(cas, None)?, ..Self::new(&TlsFlags::default(), key)? })
     }
 
     /// Returns a channel that connects at its first use.

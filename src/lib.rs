@@ -16,6 +16,7 @@ pub mod effects;
 mod http_client;
 pub mod listener;
 pub mod matching;
+pub mod migration;
 pub mod nexus;
 pub mod node;
 mod output;

@@ -3,22 +3,27 @@
 use std::sync::LazyLock;
 
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::Value;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::PUBLIC_DESCRIPTORS).expect("made by our own build"));
 
+/// Returns the description of a message of Temporal's API.
+pub fn descriptor(full_name: &str) -> Option<MessageDescriptor> {
+    POOL.get_message_by_name(full_name)
+}
+
 /// Returns the message as JSON; `null` for a message that is not part of Temporal's API.
 pub fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
-    let Some(descriptor) = POOL.get_message_by_name(&M::full_name()) else { return Value::Null };
+    let Some(descriptor) = descriptor(&M::full_name()) else { return Value::Null };
     let decoded = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice());
     decoded.ok().and_then(|message| serde_json::to_value(message).ok()).unwrap_or(Value::Null)
 }
 
 /// Reads a message from protobuf JSON. The error says what is wrong with the text.
 pub fn from_json<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
-    let descriptor = POOL.get_message_by_name(&M::full_name()).ok_or("not a message of Temporal's API")?;
+    let descriptor = descriptor(&M::full_name()).ok_or("not a message of Temporal's API")?;
     let mut source = serde_json::Deserializer::from_str(text);
     let message = DynamicMessage::deserialize(descriptor, &mut source).map_err(|error| error.to_string())?;
     source.end().map_err(|error| error.to_string())?;
@@ -28,6 +33,6 @@ pub fn from_json<M: prost::Message + prost::Name + Default>(text: &str) -> Resul
 /// Reads a message that another server has written, and skips the fields that only newer versions know.
 pub fn from_value<M: prost::Message + prost::Name + Default>(value: &Value) -> Option<M> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let message = DynamicMessage::deserialize_with_options(POOL.get_message_by_name(&M::full_name())?, value, &options);
+    let message = DynamicMessage::deserialize_with_options(descriptor(&M::full_name())?, value, &options);
     M::decode(message.ok()?.encode_to_vec().as_slice()).ok()
 }

@@ -114,6 +114,11 @@ impl Tokens {
     }
 }
 
+/// Returns the body of a token without verifying it, for a token that another cluster has sealed.
+pub fn unverified_body(kind: TokenKind, token: &[u8]) -> Option<&[u8]> {
+    token.get(HEADER_BYTES..).filter(|_| token.starts_with(&[VERSION, kind as u8]))
+}
+
 /// Temporal's error for a bad token of a task or query.
 pub fn bad_task_token(why: BadToken) -> Reject {
     Reject::invalid_argument(match why {

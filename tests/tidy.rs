@@ -53,7 +53,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("backup", &["storage", "raft", "cluster"]),
     ("bench", &["cluster", "node"]),
     ("chaos", &[]),
-    ("cli", &["storage", "raft", "cluster", "auth", "backup", "node", "bench", "chaos"]),
+    ("migration", &["api"]),
+    ("cli", &["storage", "raft", "cluster", "auth", "backup", "node", "bench", "chaos", "migration"]),
 ];
 
 /// Modules that all modules of the root package may use.

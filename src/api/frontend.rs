@@ -20,6 +20,7 @@ use super::authorization::{unauthorized, unchecked};
 use super::call::Call;
 use super::errors::ApiError;
 use super::memory::Memory;
+use super::migration::{foreign_token, gate};
 use super::quotas::Quotas;
 use super::searches::Searches;
 use super::stored_usage::StoredUsage;
@@ -149,13 +150,21 @@ impl Frontend {
     }
 
     /// Authorizes the caller for the named namespace, looks it up, and counts the request against its quota.
-    pub async fn namespace<T: Message>(&self, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
+    pub async fn namespace<T: Message + Name>(&self, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
         validate::namespace_name(name)?;
         self.authorize(call, name)?;
         let namespace = self.namespaces.by_name(name).await.map_err(|error| namespace_error(error, name))?;
         name_namespace(&call.extensions, name);
+        self.enter(call, namespace).await
+    }
+
+    /// Admits a request, unless the namespace is closed to it because of a migration.
+    async fn enter<T: Message + Name>(&self, call: &Call<T>, namespace: Namespace) -> Result<Namespace, ApiError> {
         self.admit(call, &namespace)?;
-        Ok(namespace)
+        match namespace.migration {
+            Some(_) => Box::pin(gate::pass(self, call, audit::method_of::<T>(), namespace)).await,
+            None => Ok(namespace),
+        }
     }
 
     /// Counts the request against the quota of its namespace, or refuses it.
@@ -187,7 +196,7 @@ impl Frontend {
 
     /// Looks up the namespace of a request that carries a task token. If the request names no namespace, the token's
     /// namespace is used.
-    pub async fn namespace_of_task<T: Message>(
+    pub async fn namespace_of_task<T: Message + Name>(
         &self,
         call: &Call<T>,
         name: &str,
@@ -200,16 +209,18 @@ impl Frontend {
             return Ok(namespace);
         }
         require_token(token)?;
-        let id = self.tokens()?.namespace_of(kind, token).map_err(bad_task_token)?;
+        let foreign = |why| foreign_task(kind, token).map(|task| task.namespace_id).ok_or(why);
+        let id = self.tokens()?.namespace_of(kind, token).or_else(foreign).map_err(bad_task_token)?;
         let namespace = self.namespace_by_id(call, &id).await?;
         name_namespace(&call.extensions, name_of(&namespace));
-        self.admit(call, &namespace)?;
-        Ok(namespace)
+        self.enter(call, namespace).await
     }
 
     /// Verifies that a task token is authentic and belongs to the namespace, and returns the task that it names.
     pub fn task(&self, namespace: &state::Namespace, kind: TokenKind, token: &[u8]) -> Result<op::TaskRef, ApiError> {
-        Ok(self.tokens()?.open_task(kind, &namespace.id, token)?)
+        let is_imported = |task: &op::TaskRef| namespace.import_epoch != 0 && task.namespace_id == namespace.id;
+        let foreign = |reject| foreign_task(kind, token).filter(is_imported).ok_or(reject);
+        Ok(self.tokens()?.open_task(kind, &namespace.id, token).or_else(foreign)?)
     }
 
     // ---- ops ----
@@ -317,6 +328,10 @@ pub fn accepted(committed: Committed) -> Result<Done, ApiError> {
         Some(answer) => Ok(Done { shard, index, answer, queries }),
         None => Err(ApiError::Internal("a committed op has no answer")),
     }
+}
+
+fn foreign_task(kind: TokenKind, token: &[u8]) -> Option<op::TaskRef> {
+    (kind == TokenKind::ActivityTask).then(|| foreign_token::activity_task(token)).flatten()
 }
 
 fn require_token(token: &[u8]) -> Result<(), ApiError> {

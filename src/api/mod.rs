@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! connection ─► metrics ─► interceptor ─► memory ─► WorkflowService ─► handler ─► validate ─┬─► Router::propose
-//!                                           ├─► OperatorService                             ├─► Router::read ─► reads
+//!                                           ├─► OperatorService, MigrationService           ├─► Router::read ─► reads
 //!                                           └─► health, reflection                          └─► Matching::poll, query
 //! authorization: the interceptor authenticates the caller, the handler checks the caller's role in the namespace
 //! Reject, RouteError, Fault ─► errors ─► gRPC status with Temporal's detail
@@ -30,6 +30,7 @@ mod health;
 pub mod http;
 mod interceptor;
 mod memory;
+mod migration;
 mod nexus_endpoints;
 mod operator_service;
 mod quotas;

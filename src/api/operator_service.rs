@@ -128,7 +128,7 @@ fn check_removed(op: &ChangeSearchAttributes) -> Result<(), Reject> {
     }
 }
 
-async fn change_search_attributes<T: Message>(
+async fn change_search_attributes<T: Message + prost::Name>(
     frontend: &Frontend,
     call: &Call<T>,
     op: ChangeSearchAttributes,

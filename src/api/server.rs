@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::{join, OptionFuture};
+use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorServiceServer;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
@@ -22,6 +23,7 @@ use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
 use super::http::{self, Gateway};
 use super::interceptor::InterceptorLayer;
+use super::migration::MigrationService;
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
 use super::{connections, memory};
@@ -40,6 +42,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. It is generous because a history page holds up to 256 event batches, each limited only
 /// by the size of its events.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
+/// How much larger than a request an imported event may be, because the source has added to what a client had sent.
+const MIGRATION_OVERHEAD_BYTES: usize = 1 << 20;
 /// How often a starting node checks whether the cluster and its bootstrap namespaces exist.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -113,6 +117,8 @@ fn workflow_service(parts: &ApiParts, frontend: Arc<Frontend>) -> WorkflowServic
 fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bool>) -> anyhow::Result<Routes> {
     let message_bytes_max = parts.config.frontend.message_bytes_max;
     let workflow = workflow_service(parts, frontend.clone());
+    let migration = MigrationServiceServer::new(MigrationService(frontend.clone()))
+        .max_decoding_message_size(message_bytes_max.saturating_add(MIGRATION_OVERHEAD_BYTES));
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(message_bytes_max)
@@ -123,6 +129,7 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
     routes
         .add_service(workflow)
         .add_service(operator)
+        .add_service(migration)
         .add_service(health)
         .add_service(reflection().build_v1().context("the API's descriptors")?)
         .add_service(reflection().build_v1alpha().context("the API's descriptors")?);

@@ -38,6 +38,7 @@ const FIELDS: &[&str] = &[
     "search_attributes",
     "shard",
     "signal_name",
+    "step",
     "stored_bytes",
     "task_queue",
     "undo",

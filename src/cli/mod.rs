@@ -22,6 +22,7 @@ mod ignored;
 mod init;
 mod inspect;
 mod key;
+mod migration;
 mod namespace;
 mod nexus;
 mod options;
@@ -66,6 +67,15 @@ enum Command {
     Cluster(cluster::Args),
     /// Back up a running cluster to a directory or an S3 bucket, and restore it to a point in time.
     Backup(backup::Args),
+    /// Move a namespace from Temporal into this cluster, with its open workflows.
+    ///
+    /// Run `check`, then `copy` while the source serves, then `finish`. Every step can be interrupted and run again. Exit
+    /// code 1: the step failed, something was refused, or `verify` found a difference.
+    Import(Box<migration::ImportArgs>),
+    /// Move a namespace from this cluster to Temporal or to another Everstep cluster, with its open workflows.
+    ///
+    /// The steps and the exit codes are those of `import`.
+    Export(Box<migration::ExportArgs>),
     /// Benchmark any server that implements Temporal's API.
     Bench(Box<crate::bench::Args>),
     /// Inject faults into a cluster under load, and report what its clients saw.
@@ -147,6 +157,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Cluster(args) => return cluster::run(args).await,
             Command::Bench(args) => crate::bench::run(*args).await,
             Command::Backup(args) => backup::run(args).await,
+            Command::Import(args) => return Box::pin(migration::import(*args)).await,
+            Command::Export(args) => return Box::pin(migration::export(*args)).await,
             Command::Inspect(args) => inspect::run(&args),
             Command::Config(args) => config::run(&args),
             Command::Tls(args) => tls::run(args),

@@ -1,4 +1,4 @@
-//! Applies a namespace change to all its runs: a new retention, or its deletion (statemachine::system::sweep). Runs
+//! Applies a namespace change to all its runs: a new retention, its deletion, or the end of its import (statemachine::system::sweep). Runs
 //! on the leader of the system shard. It proposes the change to each data shard page by page, then marks the shard as
 //! done in the namespace's row. A new leader repeats the pages of an unfinished shard, which is harmless.
 
@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, Op};
+use proto::everstep::migration::v1::{self as migration, Wake};
+use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::tables;
 use tokio::sync::Notify;
@@ -17,6 +18,7 @@ use crate::cluster::{now, Router, Target, SYSTEM_SHARD};
 /// Number of runs changed by one op. Deletions have smaller pages, as a run may have a long history.
 const RETENTION_PAGE: u32 = 256;
 const DROP_PAGE: u32 = 16;
+const WAKE_PAGE: u32 = 256;
 /// Number of namespaces read at a time.
 const NAMESPACES_PAGE: usize = 100;
 /// Timeout of one proposal.
@@ -72,6 +74,14 @@ async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
     let Some(sweep) = &row.sweep else { return true };
     let left: Vec<u32> =
         router.directory.data_shards().into_iter().filter(|shard| !sweep.shards_done.contains(shard)).collect();
+    if sweep.wake.is_some() {
+        // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
+        for &shard in &left {
+            if propose(router, Target::Shard(shard), wake(row, Wake::default())).await.is_none() {
+                return false;
+            }
+        }
+    }
     for (at, &shard) in left.iter().enumerate() {
         if !sweep_shard(router, row, sweep, shard).await {
             return false;
@@ -95,7 +105,9 @@ async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard
     loop {
         let namespace_id = row.id.clone();
         let kind = if sweep.drop {
-            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE })
+            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE, import_epoch: row.import_epoch })
+        } else if let Some(closed_since) = sweep.wake {
+            wake(row, Wake { from, max: WAKE_PAGE, closed_since })
         } else {
             let (retention, max) = (sweep.retention, RETENTION_PAGE);
             op::Kind::ChangeRetention(ChangeRetention { namespace_id, retention, from, max })
@@ -115,6 +127,15 @@ async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard
         from = page.next;
         sleep(PAGE_DELAY).await;
     }
+}
+
+fn wake(row: &Namespace, page: Wake) -> op::Kind {
+    let namespace = Some(NamespaceMetadata { id: row.id.clone(), ..Default::default() });
+    op::Kind::Migration(migration::Op {
+        namespace,
+        epoch: row.import_epoch,
+        kind: Some(migration::op::Kind::Wake(page)),
+    })
 }
 
 async fn propose(router: &Arc<Router>, target: Target<'_>, kind: op::Kind) -> Option<answer::Kind> {

@@ -22,6 +22,10 @@ async fn prepare(directory: &Path) -> LogId {
     }
     let last = group.log.bounds().1.expect("it has entries");
     groups.shutdown().await;
+    // The stores stay open, and locked, until the groups' background tasks have let go of them.
+    let databases = groups.resources().databases.clone();
+    drop((group, groups));
+    databases.closed().await;
     last
 }
 

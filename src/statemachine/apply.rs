@@ -13,7 +13,7 @@ use crate::workflow::history_limits::within_limits;
 use crate::{
     activity, batch, callback, deadline, deployment, namespace, outbox, schedule, standalone, system, tables, update,
 };
-use crate::{nexus, quarantine, resync, time_zones, visibility, workflow};
+use crate::{migration, nexus, quarantine, resync, time_zones, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
@@ -175,6 +175,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::TimeZones(_) => Some(Rule::TimeZonesAreData),
         Kind::Deployment(_) => Some(Rule::WorkerDeployments),
         Kind::Nexus(_) => Some(Rule::Nexus),
+        Kind::Migration(_) => Some(Rule::Migration),
         _ => None,
     }
 }
@@ -240,6 +241,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::TimeZones(op) => time_zones::decide(ctx, op),
         Kind::Deployment(op) => deployment::decide(ctx, op),
         Kind::Nexus(op) => nexus::decide(ctx, op),
+        Kind::Migration(op) => migration::decide(ctx, op.try_into()?),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

@@ -177,9 +177,12 @@ impl Budget {
 /// check runs before the op is proposed, because replicas decode an entry before its budget starts counting.
 pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Result<(), Reject> {
     use crate::op::op::Kind;
-    // Task completions, schedules and batch operations contain long lists by nature, so their limit is higher. Other
+    // Task completions, schedules, batches and imports contain long lists by nature, so their limit is higher. Other
     // ops get less because their parts may be stored in rows that many later entries read.
-    let has_lists = matches!(op.kind, Some(Kind::CompleteWorkflowTask(_) | Kind::Schedule(_) | Kind::Batch(_)));
+    let has_lists = matches!(
+        op.kind,
+        Some(Kind::CompleteWorkflowTask(_) | Kind::Schedule(_) | Kind::Batch(_) | Kind::Migration(_))
+    );
     let most = limits.entry_steps / if has_lists { 6 } else { 30 };
     // An encoded byte adds at most 3 to the weight, so a short op need not be weighed.
     if encoded.len() as u64 * 3 <= most {

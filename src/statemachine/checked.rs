@@ -121,6 +121,8 @@ checked! {
     StartBatch = batch::Start { namespace: NamespaceMetadata, request: api::StartBatchOperationRequest }
     StopBatch = batch::Stop { request: api::StopBatchOperationRequest }
 
+    Migration = proto::everstep::migration::v1::Op { namespace: NamespaceMetadata }
+
     CreateKey = key::Create { key: key::Key }
 }
 

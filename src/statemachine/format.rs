@@ -176,6 +176,10 @@ rules! {
     /// Nexus endpoints and operations exist.
     Nexus since V3;
 
+    // Migration
+    /// Namespaces can be imported from another server, and sealed for an export.
+    Migration since V3;
+
     // Lost entries
     /// An outbox message's id is at least its send time, so a shard that has lost log entries never reuses an id.
     MessageIdsFromTime since V3;

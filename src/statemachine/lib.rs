@@ -41,6 +41,7 @@ pub mod format;
 pub mod kv;
 mod legacy;
 pub mod limits;
+pub mod migration;
 pub mod namespace;
 pub mod nexus;
 pub mod op_metadata;

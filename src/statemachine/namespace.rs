@@ -6,7 +6,7 @@ use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{DeadlineKey, List, RunKey, VisibleKey};
 use crate::workflow::{delete, Run};
-use crate::{batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context};
+use crate::{batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context, Rule};
 
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;
@@ -15,8 +15,12 @@ const PAGE_MAX: u32 = 64;
 /// prevents new executions. If cron or a retry starts a run between two pages, a later page deletes that run.
 pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, &op.namespace_id)?;
-    if !here.dropped {
-        tables::put_namespace_here(ctx.txn, &op.namespace_id, &NamespaceHere { dropped: true, ..here });
+    if op.import_epoch < here.import_epoch {
+        return Ok(answer::Kind::Sweep(SweepAnswer::default()));
+    }
+    let import_epoch = if ctx.has(Rule::Migration) { op.import_epoch } else { 0 };
+    if !here.dropped || import_epoch > here.import_epoch {
+        tables::put_namespace_here(ctx.txn, &op.namespace_id, &NamespaceHere { dropped: true, import_epoch, ..here });
     }
     let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
     let (mut keys, mut is_cut) = (Vec::new(), false);

@@ -79,6 +79,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         K::Schedule(op) => schedule::purpose(op),
         K::Standalone(op) => standalone_purpose(op),
         K::Nexus(op) => crate::nexus::purpose(op),
+        K::Migration(op) => crate::migration::purpose(op),
         K::Deployment(_) => Purpose::Running,
         K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
         | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,

@@ -77,6 +77,9 @@ pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> 
     let Some(run) = tables::run(ctx.txn, key.run)?.map(|row| Run::new(key.run, row)).filter(Run::is_open) else {
         return Ok(());
     };
+    if run.is_dormant() {
+        return Ok(());
+    }
     if key.entity == 0 && run.row.first_task_withheld {
         report_start(ctx, &run)?;
     }

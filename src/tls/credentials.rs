@@ -95,6 +95,14 @@ pub fn trusted_cas(path: &Path) -> anyhow::Result<RootCertStore> {
     roots(&fs_err::read(path)?).with_context(|| path.display().to_string())
 }
 
+/// Reads the CAs that the operating system trusts.
+pub fn system_cas() -> anyhow::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    anyhow::ensure!(!roots.is_empty(), "this system has no CA certificates");
+    Ok(roots)
+}
+
 fn roots(content: &[u8]) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for certificate in in_pem(content)? {

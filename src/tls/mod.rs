@@ -24,7 +24,7 @@ mod stream;
 pub use cause::explain;
 pub use certificate::date;
 pub use client::{ClientTls, Connector};
-pub use credentials::{trusted_cas, Credentials, Files};
+pub use credentials::{system_cas, trusted_cas, Credentials, Files};
 pub use folder::{create_files, CreatedFiles, Folder, Issued};
 pub use reload::keep_current;
 pub use section::Section;

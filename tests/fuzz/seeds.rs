@@ -42,12 +42,12 @@ pub fn generated(target: &Target, seed: u64) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Custom mutator for the `apply` target: usually replaces the input's last steps with new steps, and returns the new
+/// Custom mutator for the targets that apply ops: usually replaces the input's last steps with new steps, and returns the new
 /// length. Each input is slow to run, so libFuzzer's mutations of a few bytes would try too few ops.
 #[cfg(any(test, feature = "libfuzzer"))]
 pub fn continue_steps(target: &Target, buffer: &mut [u8], length: usize, seed: u32) -> Option<usize> {
     let mut random = StdRng::seed_from_u64(seed.into());
-    if target.name != "apply" || random.random_ratio(1, 4) {
+    if !["apply", "import"].contains(&target.name) || random.random_ratio(1, 4) {
         return None;
     }
     let head = &buffer[..random.random_range(0..=length.min(buffer.len() / 2))];

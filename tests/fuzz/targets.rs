@@ -41,6 +41,8 @@ macro_rules! targets {
 
 targets! {
     apply: apply::check, 50;
+    import: apply::check_import, 50;
+    history_file: proto::history_file, 500;
     list_query: queries::list_query, 500;
     worker_query: queries::worker_query, 1000;
     search_attribute: queries::search_attribute, 1000;

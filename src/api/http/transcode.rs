@@ -96,7 +96,7 @@ async fn receive(
     let (memory, method, bytes_max) =
         (&frontend.memory, binding.rpc.name(), frontend.config.frontend.message_bytes_max);
     let (text, _reservation) = memory.receive_http(method, body, bytes_max).await?;
-    let options = json::Options { shorthand: Style::of_body(&head.headers).shorthand, bytes_max };
+    let options = json::Options { shorthand: Style::of_body(&head.headers).shorthand, bytes_max, skips_unknown: false };
     let encoded = convert(text.len(), || binding.encode(&head.uri, &text, options))?;
     drop(text);
     kept.get_or_init(|| memory.count_request(method, encoded.len()));

@@ -4,7 +4,7 @@
 //!
 //! Functions that take `&mut` also fill in the same defaults as Temporal's frontend.
 
-mod callback;
+pub(super) mod callback;
 mod link;
 pub mod namespace;
 mod payload;

@@ -15,6 +15,7 @@ use tokio::time::{timeout_at, Instant};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
+use crate::api::migration::gate;
 use crate::api::quotas::LongPoll;
 use crate::api::validate;
 use crate::cluster::Target;
@@ -32,7 +33,11 @@ pub async fn get(
     frontend: &Frontend,
     call: Call<GetWorkflowExecutionHistoryRequest>,
 ) -> Result<GetWorkflowExecutionHistoryResponse, ApiError> {
-    let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    let mut namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    if call.message.wait_new_event && namespace.migration.is_some() {
+        // A client that awaits a result would give up if the run has not been imported yet.
+        namespace = Box::pin(gate::await_import(frontend, &call, namespace)).await?;
+    }
     let message = &call.message;
     let execution = validate::execution(message.execution.as_ref())?;
     // Only the web UI sets this extension, to begin at a given event. The UI also needs decoded events, never raw

@@ -37,7 +37,11 @@ struct Seen {
     writes: i64,
 }
 
-async fn namespace_of<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
+async fn namespace_of<T: Message + prost::Name>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    name: &str,
+) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
     frontend.require("Nexus operations", Rule::Nexus)?;
     Ok(namespace)
@@ -256,7 +260,7 @@ pub async fn delete(
 }
 
 /// Validates and commits a command for an existing operation.
-async fn send<T: Message>(
+async fn send<T: Message + prost::Name>(
     frontend: &Frontend,
     call: &Call<T>,
     (namespace, operation_id, run_id): (&str, String, String),

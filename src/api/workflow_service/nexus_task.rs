@@ -162,7 +162,7 @@ pub async fn failed(
     Ok(service::RespondNexusTaskFailedResponse {})
 }
 
-async fn open_token<T: prost::Message>(
+async fn open_token<T: prost::Message + prost::Name>(
     frontend: &Frontend,
     call: &Call<T>,
     namespace: &str,

@@ -28,6 +28,7 @@ use super::{assemble, deployment};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{accepted, is_bad_binary, name_of, Done, Frontend, Namespace};
+use crate::api::migration::gate;
 use crate::api::quotas::LongPoll;
 use crate::api::validate;
 use crate::auth::Grant;
@@ -200,7 +201,7 @@ pub(super) async fn wait<T: Answer>(
     loop {
         let (more_pollers, backlog);
         let mut result = traces::step("wait for a task", Vec::new, frontend.matching.poll(request.clone())).await?;
-        if frontend.is_revoked(grant, begun) {
+        if frontend.is_revoked(grant, begun) || gate::has_closed(frontend, namespace, begun).await {
             give_back(frontend, std::mem::replace(&mut result, PollResult::Empty));
         }
         let answered = match result {

@@ -146,7 +146,7 @@ pub async fn canceled_by_id(
 
 // ---- shared helpers ----
 
-async fn task_of<T: Message>(
+async fn task_of<T: Message + prost::Name>(
     frontend: &Frontend,
     call: &Call<T>,
     namespace: &str,

@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost::Message;
+use proto::everstep::migration::v1::PutSchedule;
 use proto::everstep::schedule::v1::{answer, op, Answer, Create, Delete, Op, Patch, Update};
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
@@ -24,7 +25,11 @@ use crate::reads::schedules;
 use crate::reads::visibility::PageRequest;
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for schedules.
-async fn namespace<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
+async fn namespace<T: Message + prost::Name>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    name: &str,
+) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
     frontend.require("schedules", Rule::Schedules)?;
     Ok(namespace)
@@ -56,6 +61,20 @@ pub async fn create(
         }
         _ => Err(ApiError::Internal("unexpected answer to CreateSchedule")),
     }
+}
+
+/// Validates an imported schedule as if a client had created it.
+pub async fn check_imported(
+    frontend: &Frontend,
+    namespace: &Namespace,
+    put: &mut PutSchedule,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let (described, metadata) = (put.described.get_or_insert_default(), namespace_metadata(namespace));
+    check_definition(frontend, &mut described.schedule, &metadata)?;
+    search_attributes::prepare(&mut described.search_attributes, &metadata)?;
+    validate::schedule::own_memo(described.memo.as_ref(), &mut described.schedule, &frontend.config.limits)?;
+    check_zone(frontend, namespace, &put.schedule_id, described.schedule.as_ref(), deadline).await
 }
 
 fn check_definition(

@@ -59,7 +59,11 @@ impl Seen {
 }
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for standalone activities.
-async fn namespace_of<T: Message>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
+async fn namespace_of<T: Message + prost::Name>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    name: &str,
+) -> Result<Namespace, ApiError> {
     let namespace = frontend.namespace(call, name).await?;
     frontend.require("standalone activities", Rule::StandaloneActivities)?;
     Ok(namespace)

@@ -33,7 +33,7 @@ pub mod schedule;
 pub mod start;
 mod texts;
 pub(crate) mod transitions;
-mod update_options;
+pub(crate) mod update_options;
 
 #[cfg(test)]
 mod tests;

@@ -106,7 +106,7 @@ pub fn restore(activity: &mut Activity) {
     }
 }
 
-fn present(activity: &Activity) -> state::ActivityOptions {
+pub fn present(activity: &Activity) -> state::ActivityOptions {
     state::ActivityOptions {
         task_queue: activity.task_queue.clone(),
         schedule_to_close: activity.schedule_to_close,

@@ -76,6 +76,39 @@ impl Loaded {
         Ok(())
     }
 
+    /// Records that a version polls a task queue.
+    pub(super) fn add_queue(&mut self, ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
+        let Register { build_id, task_type, task_queue } = register;
+        let known = routing::QueueRouting::read(ctx.txn, &queue_of(op, register)?)?;
+        let queues = &mut self.routing.queues;
+        let at = queues.binary_search_by_key(&(*task_type, task_queue), |queue| (queue.task_type, &queue.name));
+        if let Err(at) = at {
+            queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), build_ids: Vec::new() });
+        }
+        if let Some(queue) =
+            queues.get_mut(at.unwrap_or_else(|at| at)).filter(|queue| !queue.build_ids.contains(build_id))
+        {
+            queue.build_ids.push(build_id.clone());
+        }
+        // As on Temporal, the types of one task queue count once towards a version's limit.
+        let of_version = queues.iter().filter(|queue| queue.build_ids.contains(build_id));
+        let names: std::collections::BTreeSet<_> = of_version.map(|queue| &queue.name).collect();
+        let limits = [
+            ("task queues in the version", names.len(), op.limits.unwrap_or_default().queues_per_version as usize),
+            ("task queues in the deployment", queues.len(), QUEUES_MAX),
+            ("versions on the task queue", known.versions().count() + 1, VERSIONS_PER_QUEUE_MAX),
+            ("bytes in the deployment's routing", self.routing.encoded_len(), ROW_BYTES_MAX),
+        ];
+        match limits.into_iter().find(|(_, count, max)| count > max) {
+            Some((what, _, max)) => {
+                let text =
+                    format!("cannot add task queue {task_queue} since the maximum number of {what} ({max}) is reached");
+                Err(at_limit(text).into())
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Refuses a change that is based on an outdated description. A request without a token is always accepted.
     pub(super) fn check_token(&self, token: &[u8]) -> Result<(), Reject> {
         match token.is_empty() || token == self.row.conflict_token.to_be_bytes() {
@@ -110,7 +143,7 @@ impl Loaded {
         routing::store(ctx, &self.row.namespace_id, &self.row.name, Some(&self.routing))
     }
 
-    fn delete(self, ctx: &mut Context<'_, '_>) -> Decided<()> {
+    pub(super) fn delete(self, ctx: &mut Context<'_, '_>) -> Decided<()> {
         let Deployment { namespace_id, name, versions, .. } = &self.row;
         for row in versions {
             tables::set_version_metadata(ctx.txn, namespace_id, &version::new(name, &row.build_id), None);
@@ -175,12 +208,15 @@ pub(super) fn create_version(ctx: &mut Context<'_, '_>, op: &Op, create: &Create
     deployment.store(ctx)
 }
 
+fn queue_of(op: &Op, register: &Register) -> Result<QueueKey, Reject> {
+    let task_type =
+        TaskType::from_number(register.task_type).ok_or_else(|| Reject::invalid_argument("unknown task queue type"))?;
+    Ok(QueueKey { namespace_id: op.namespace_id.clone(), task_type, name: register.task_queue.clone() })
+}
+
 pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
-    let Register { build_id, task_type, task_queue } = register;
-    let kind = TaskType::from_number(*task_type).ok_or_else(|| Reject::invalid_argument("unknown task queue type"))?;
-    let queue = QueueKey { namespace_id: op.namespace_id.clone(), task_type: kind, name: task_queue.clone() };
-    let known = routing::QueueRouting::read(ctx.txn, &queue)?;
-    if known.has(&version::new(&op.name, build_id)) {
+    let (build_id, queue) = (&register.build_id, queue_of(op, register)?);
+    if routing::QueueRouting::read(ctx.txn, &queue)?.has(&version::new(&op.name, build_id)) {
         return Ok(());
     }
     let mut deployment = Loaded::find_or_new(ctx, op)?;
@@ -192,27 +228,7 @@ pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) 
             deployment.add_version(ctx, op, new)?;
         }
     }
-    let queues = &mut deployment.routing.queues;
-    let at = queues.binary_search_by_key(&(*task_type, task_queue), |queue| (queue.task_type, &queue.name));
-    if let Err(at) = at {
-        queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), build_ids: Vec::new() });
-    }
-    if let Some(queue) = queues.get_mut(at.unwrap_or_else(|at| at)) {
-        queue.build_ids.push(build_id.clone());
-    }
-    // As on Temporal, the types of one task queue count once towards a version's limit.
-    let of_version = queues.iter().filter(|queue| queue.build_ids.contains(build_id));
-    let names: std::collections::BTreeSet<_> = of_version.map(|queue| &queue.name).collect();
-    let limits = [
-        ("task queues in the version", names.len(), op.limits.unwrap_or_default().queues_per_version as usize),
-        ("task queues in the deployment", queues.len(), QUEUES_MAX),
-        ("versions on the task queue", known.versions().count() + 1, VERSIONS_PER_QUEUE_MAX),
-        ("bytes in the deployment's routing", deployment.routing.encoded_len(), ROW_BYTES_MAX),
-    ];
-    if let Some((what, _, max)) = limits.into_iter().find(|(_, count, max)| count > max) {
-        let text = format!("cannot add task queue {task_queue} since the maximum number of {what} ({max}) is reached");
-        return Err(at_limit(text).into());
-    }
+    deployment.add_queue(ctx, op, register)?;
     deployment.store(ctx)
 }
 

@@ -15,6 +15,7 @@
 
 pub mod evolve;
 mod fingerprint;
+mod import;
 pub mod inherit;
 mod manage;
 pub mod overrides;
@@ -50,6 +51,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
         Kind::Delete(_) => once(ctx, |ctx| manage::delete(ctx, op).map(done)),
         Kind::SetDrainage(set) => promote::set_drainage(ctx, op, set).map(done),
         Kind::Purge(_) => manage::purge(ctx, op).map(done),
+        Kind::Import(import) => import::decide(ctx, op, import).map(done),
         Kind::CopyRouting(copy) => routing::copy(ctx, op, copy).map(done),
         Kind::Reroute(task) => reroute::decide(ctx, &op.namespace_id, task).map(done),
     }

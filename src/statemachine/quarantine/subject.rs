@@ -1,10 +1,10 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
 use prost::Message;
-use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::{
     batch::v1 as batch, deployment::v1 as deployment, schedule::v1 as schedule, standalone::v1 as standalone,
 };
+use proto::everstep::{migration::v1 as migration, nexus::v1 as nexus};
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::{Subject, SubjectKind};
@@ -143,6 +143,7 @@ pub(super) fn of_op(kind: &Kind) -> (Option<Subject>, Role) {
         Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(_)) }) => Role::Work,
         Kind::Nexus(nexus::Op { kind: Some(nexus::op::Kind::Settle(_)) }) => Role::Work,
         Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_) => Role::Sweep,
+        Kind::Migration(migration::Op { kind: Some(migration::op::Kind::Wake(_)), .. }) => Role::Sweep,
         _ => Role::Call,
     };
     (of_kind(kind), role)
@@ -219,6 +220,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::Standalone(op) => of_standalone(op.kind.as_ref()?),
         Kind::Deployment(op) => of_deployment(op),
         Kind::Nexus(op) => of_nexus(op.kind.as_ref()?),
+        Kind::Migration(op) => of_migration(op),
         // These ops determine their subjects while they are applied.
         Kind::Deliver(_)
         | Kind::Tick(_)
@@ -303,4 +305,16 @@ fn of_deployment(op: &deployment::Op) -> Option<Subject> {
     let deployment::op::Kind::Reroute(task) = op.kind.as_ref()? else { return None };
     let kind = if task.standalone { SubjectKind::Activity } else { SubjectKind::Workflow };
     Some(subject(kind, &op.namespace_id, &task.workflow_id))
+}
+
+fn of_migration(op: &migration::Op) -> Option<Subject> {
+    use migration::op::Kind;
+    match op.kind.as_ref()? {
+        Kind::PutRun(put) => workflow(&op.namespace, &put.workflow_id),
+        Kind::RemoveRun(remove) => workflow(&op.namespace, &remove.workflow_id),
+        Kind::PutSchedule(put) => named(SubjectKind::Schedule, &op.namespace, &put.schedule_id),
+        Kind::RemoveSchedule(remove) => named(SubjectKind::Schedule, &op.namespace, &remove.schedule_id),
+        Kind::BeginImport(_) | Kind::RecordCopy(_) | Kind::FinishImport(_) | Kind::UndoImport(_) => None,
+        Kind::Seal(_) | Kind::Unseal(_) | Kind::Wake(_) => None,
+    }
 }

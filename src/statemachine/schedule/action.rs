@@ -62,6 +62,7 @@ pub fn ask_again(ctx: &mut Context<'_, '_>, schedule: &Schedule) -> Decided<()> 
             action: Some(reference(schedule, action.number, action.overlapping)),
             workflow_id: action.workflow_id.clone(),
             first_run_id: action.run_id.clone(),
+            imported: schedule.row.taken_until != 0,
         };
         send(ctx, schedule, &action.workflow_id, Kind::Ask(ask))?;
     }

@@ -19,6 +19,10 @@ pub fn advance(ctx: &mut Context<'_, '_>, mut schedule: Schedule) -> Decided<()>
     if schedule.is_deleted() {
         return schedule.remove(ctx);
     }
+    if schedule.row.dormant {
+        schedule.store(ctx, 0);
+        return Ok(());
+    }
     let searched = due::take(ctx, &mut schedule)?.max(due::take_backfills(ctx, &mut schedule)?);
     start_waiting(ctx, &mut schedule)?;
     let wake = due::next_wake(ctx, &mut schedule, searched)?;

@@ -60,7 +60,9 @@ pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Result<Search
         if records_offset {
             schedule.row.last_taken = search.local_time(time.nominal).or(schedule.row.last_taken);
         }
-        if ctx.now - time.due > window {
+        if time.due <= schedule.row.taken_until {
+            // The server from which the schedule was imported has dealt with this time.
+        } else if ctx.now - time.due > window {
             schedule.row.missed_catchup_window += 1;
             schedule.count(ctx, ScheduleEvent::MissedCatchupWindow);
         } else {

@@ -21,6 +21,7 @@ mod create;
 mod delete;
 mod due;
 mod entity;
+pub mod import;
 mod overlap;
 mod patch;
 mod search;
@@ -87,7 +88,8 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
 
 /// Asks for new reports about a schedule's open workflows, because shards have lost log entries.
 pub fn ask_again(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
-    Schedule::stored(ctx.txn, key)?.map_or(Ok(()), |schedule| action::ask_again(ctx, &schedule))
+    let schedule = Schedule::stored(ctx.txn, key)?.filter(|schedule| !schedule.row.dormant);
+    schedule.map_or(Ok(()), |schedule| action::ask_again(ctx, &schedule))
 }
 
 /// Computes a schedule's next time again, because the rules of time zones have changed.

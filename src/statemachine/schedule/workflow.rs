@@ -104,7 +104,10 @@ pub fn report_close(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
 /// Reports a scheduled workflow's state again. A workflow that this shard does not have is reported as refused or, if
 /// its start was reported before, as terminated.
 pub fn report_again(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
-    let Ask { namespace_id, action, workflow_id, first_run_id } = message.clone();
+    let Ask { namespace_id, action, workflow_id, first_run_id, imported } = message.clone();
+    if imported {
+        adopt(ctx, message)?;
+    }
     let schedule_id = action.as_ref().map(|action| action.schedule_id.clone()).unwrap_or_default();
     let latest = run::find(ctx.txn, &namespace_id, &workflow_id, "")?.filter(|run| run.row.schedule_action == action);
     let report = match latest {
@@ -134,6 +137,17 @@ pub fn report_again(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
         }
     };
     send(ctx, &message.namespace_id, &schedule_id, report)
+}
+
+/// Tells the latest run of an imported workflow which action has started it.
+fn adopt(ctx: &mut Context<'_, '_>, message: &Ask) -> Decided<()> {
+    let latest = run::find(ctx.txn, &message.namespace_id, &message.workflow_id, "")?;
+    let is_orphan = |run: &Run| run.row.first_run_id == message.first_run_id && run.row.schedule_action.is_none();
+    if let Some(mut run) = latest.filter(is_orphan) {
+        run.row.schedule_action.clone_from(&message.action);
+        tables::put_run(ctx.txn, run.key, &run.row);
+    }
+    Ok(())
 }
 
 /// Reports the end of a chain of runs to its schedule, if any. `events` are the final events of the last run.

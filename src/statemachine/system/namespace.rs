@@ -75,7 +75,7 @@ pub fn create_system(ctx: &mut Context<'_, '_>) {
     put(ctx, &row);
 }
 
-fn config(retention: prost_types::Duration) -> NamespaceConfig {
+pub(crate) fn config(retention: prost_types::Duration) -> NamespaceConfig {
     NamespaceConfig {
         workflow_execution_retention_ttl: Some(retention),
         bad_binaries: Some(BadBinaries::default()),
@@ -85,7 +85,7 @@ fn config(retention: prost_types::Duration) -> NamespaceConfig {
     }
 }
 
-pub(super) fn put(ctx: &mut Context<'_, '_>, row: &state::Namespace) {
+pub(crate) fn put(ctx: &mut Context<'_, '_>, row: &state::Namespace) {
     tables::put_namespace(ctx.txn, row);
     let name = row.info.as_ref().map(|info| info.name.clone()).unwrap_or_default();
     ctx.txn.effect(Effect::NamespaceChanged { id: row.id.clone(), name });
@@ -98,6 +98,9 @@ pub(super) fn find(ctx: &Context<'_, '_>, name: &str) -> Decided<state::Namespac
 pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> Decided<answer::Kind> {
     let request = op.request;
     let mut row = find(ctx, &request.namespace)?;
+    if row.migration.is_some() {
+        return Err(Reject::failed_precondition("a namespace that is imported or exported cannot be changed").into());
+    }
     let retention_before = retention(&row);
     update_info(&mut row, request)?;
     update_config(ctx, &mut row, request)?;
@@ -110,7 +113,7 @@ pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> De
 }
 
 /// Returns the retention of closed runs in ns.
-fn retention(row: &state::Namespace) -> i64 {
+pub(crate) fn retention(row: &state::Namespace) -> i64 {
     nanos_or_zero(row.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref()))
 }
 

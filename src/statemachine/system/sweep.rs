@@ -1,4 +1,4 @@
-//! Sweeps: changes to all runs of a namespace (retention, deletion). A sweep is recorded in the namespace's row until
+//! Sweeps: changes to all runs of a namespace (retention, deletion, the end of an import). A sweep is recorded in the namespace's row until
 //! every data shard has applied it to its runs, page by page. The leader of the system shard drives it (`effects`), and
 //! its successor continues from the row.
 
@@ -28,12 +28,14 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     sweep.shards_done.push(op.shard);
     let cluster = tables::cluster(ctx.txn)?.ok_or_else(|| Fault::corrupt("cluster row", "missing"))?;
     let over = (1..=cluster.data_shards).all(|shard| sweep.shards_done.contains(&shard));
-    let drop = sweep.drop;
+    let (drop, wakes) = (sweep.drop, sweep.wake.is_some());
     if over {
         row.sweep = None;
     }
     if over && drop {
         remove(ctx, &row)?;
+    } else if over && wakes {
+        super::namespace::put(ctx, &Namespace { migration: None, ..row });
     } else {
         tables::put_namespace(ctx.txn, &row);
     }

@@ -179,9 +179,9 @@ pub fn id_bytes(text: &str) -> Option<[u8; 16]> {
 }
 
 /// Returns the time at which `Context::new_id` created an id, rounded down to milliseconds; 0 if the text is not a
-/// UUID.
+/// UUID of version 7. Imported runs may have other ids.
 pub fn id_time(text: &str) -> i64 {
-    let id = id_bytes(text).unwrap_or_default();
+    let id = id_bytes(text).filter(|id| id[6] >> 4 == 7).unwrap_or_default();
     id.iter().take(6).fold(0, |time, byte| (time << 8) | i64::from(*byte)).saturating_mul(crate::time::MILLISECOND)
 }
 

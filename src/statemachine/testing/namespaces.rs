@@ -132,7 +132,7 @@ fn page(script: &mut Script, verb: &str, name: &str, words: &Words<'_>) {
     let namespace_id = find(script, name).id;
     let max = words.get("max", "100").parse().expect("a number");
     let kind = if verb == "drop" {
-        Kind::DropNamespace(op::DropNamespace { namespace_id, max })
+        Kind::DropNamespace(op::DropNamespace { namespace_id, max, import_epoch: 0 })
     } else {
         let from = if words.has("from") { script.last.cursor.clone() } else { bytes::Bytes::new() };
         Kind::ChangeRetention(op::ChangeRetention { namespace_id, retention: seconds(words.pairs[1].0), from, max })

@@ -53,7 +53,7 @@ pub fn start(
     };
     run.add_with(ctx, Attributes::TimerStartedEventAttributes(started), extras)?;
     if let Some(timer) = tables::timer(ctx.txn, run.key, &attributes.timer_id)? {
-        deadline(run, &timer).put(ctx.txn, &timer.timer_id);
+        arm(ctx, run, &timer);
     }
     Ok(())
 }
@@ -116,10 +116,14 @@ pub fn fire(ctx: &mut Context<'_, '_>, key: &DeadlineKey, timer_id: &str) -> Dec
 /// Arms the timers of a run that a reset has rebuilt from events. They keep their due times.
 pub fn arm_all(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     for timer in tables::timers(ctx.txn, run.key)? {
-        deadline(run, &timer).put(ctx.txn, &timer.timer_id);
+        arm(ctx, run, &timer);
         ctx.txn.budget.check()?;
     }
     Ok(())
+}
+
+pub fn arm(ctx: &mut Context<'_, '_>, run: &Run, timer: &Timer) {
+    deadline(run, timer).put(ctx.txn, &timer.timer_id);
 }
 
 /// Removes the deadline of a timer whose run has closed.

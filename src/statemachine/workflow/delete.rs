@@ -34,6 +34,10 @@ pub fn delete(ctx: &mut Context<'_, '_>, run: Run) -> Decided<()> {
 
 /// Terminates a run that is about to be deleted, unless it has closed.
 fn terminate(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<Option<Run>> {
+    if run.is_copy(ctx.txn)? {
+        // Nothing is armed, and the run goes on at its source, so nobody is notified.
+        return Ok(Some(run));
+    }
     if run.is_open() && quarantine::is_quarantined(ctx)? {
         // The run is quarantined, and writing its closing events may be exactly what fails. Nobody would read them, so
         // they are skipped.

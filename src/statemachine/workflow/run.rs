@@ -14,7 +14,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::sdk::v1::{EventGroupMarker, UserMetadata};
 
 use super::{buffer, events, evolve, history_limits, retried_calls, task};
-use crate::reject::Decided;
+use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::timestamp;
 use crate::{op, state, task_queue, visibility, Context, Effect, Kv, Reject};
@@ -103,6 +103,16 @@ impl Run {
 
     pub fn is_open(&self) -> bool {
         matches!(self.status(), Status::Running | Status::Paused)
+    }
+
+    /// Returns whether the run was imported and has not been woken yet.
+    pub fn is_dormant(&self) -> bool {
+        self.row.imported.as_ref().is_some_and(|imported| imported.dormant)
+    }
+
+    /// Returns whether the run is only a copy of a run that another server owns.
+    pub fn is_copy(&self, kv: &dyn Kv) -> Result<bool, crate::Fault> {
+        Ok(self.is_dormant() && !tables::namespace_here(kv, &self.row.namespace_id)?.import_finished)
     }
 
     /// Returns whether a worker has the workflow task.
@@ -281,6 +291,9 @@ impl Run {
 
     /// Stores all changes: history, row, visibility and the ready task. Emits the effects.
     pub fn finish(mut self, ctx: &mut Context<'_, '_>) -> Decided<()> {
+        if self.is_copy(ctx.txn)? {
+            return Err(Reject::new(code::UNAVAILABLE, "the workflow is being imported").into());
+        }
         history_limits::enforce(ctx, &mut self)?;
         task_queue::queue_workflow_task(ctx, &mut self)?;
         let changed = self.new_events().next().is_some() || self.updates_changed;
@@ -316,7 +329,7 @@ impl Run {
         Ok(())
     }
 
-    fn to_current(&self) -> state::Current {
+    pub(crate) fn to_current(&self) -> state::Current {
         state::Current {
             run_id: self.row.run_id.clone(),
             status: self.row.status,

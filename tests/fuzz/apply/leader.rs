@@ -138,7 +138,7 @@ pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
     let (namespace, max) = (&mut world.namespaces[choices.below(2)], choices.of(&[100, 1]));
     let namespace_id = namespace.id.clone();
     match choices.below(8) {
-        7 => drop(world.propose(Kind::DropNamespace(DropNamespace { namespace_id, max }))),
+        7 => drop(world.propose(Kind::DropNamespace(DropNamespace { namespace_id, max, import_epoch: 0 }))),
         4..=6 if world.format.has(Rule::ListIndex) => drop(world.propose(Kind::MakePostings(MakePostings { max }))),
         _ => {
             // The API accepts every retention above a minimum.

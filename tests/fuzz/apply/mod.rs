@@ -10,6 +10,7 @@ mod calls;
 mod deployments;
 mod known;
 mod leader;
+mod migration;
 mod nexus;
 mod reads;
 mod shard;
@@ -66,10 +67,27 @@ const STEPS: [Step; 36] = [
 ];
 
 pub fn check(input: &[u8]) {
-    run(input);
+    run(input, |_, choices| choices.of(&STEPS));
 }
 
-fn run(input: &[u8]) -> World {
+/// Like [`check`], with an import: the first steps make runs, the next ones also copy them, and the last ones also wake
+/// the copies.
+pub fn check_import(input: &[u8]) {
+    run(input, import_step);
+}
+
+fn import_step(number: usize, choices: &mut Choices<'_>) -> Step {
+    use migration::{import_run, import_schedule, remove_run, wake};
+    match number {
+        10..24 if !choices.one_in(3) => {
+            choices.of(&[import_run, import_run, import_run, import_run, import_schedule, remove_run])
+        }
+        24.. if number == 24 || choices.one_in(6) => wake,
+        _ => choices.of(&STEPS),
+    }
+}
+
+fn run(input: &[u8], step: fn(usize, &mut Choices<'_>) -> Step) -> World {
     let mut parts = parts(input).map(Choices);
     let mut head = parts.next().unwrap_or(Choices(&[]));
     let format = if head.one_in(2) { head.of(&Format::ALL) } else { Format::NEWEST };
@@ -78,8 +96,8 @@ fn run(input: &[u8]) -> World {
     if head.one_in(4) {
         world.tighten_limits(&mut head);
     }
-    for mut choices in parts.take(STEPS_MAX) {
-        choices.of(&STEPS)(&mut world, &mut choices);
+    for (number, mut choices) in parts.take(STEPS_MAX).enumerate() {
+        step(number, &mut choices)(&mut world, &mut choices);
     }
     world.data.check_batches_of(batch);
     world.system.check_batches_of(batch);
@@ -116,7 +134,7 @@ mod tests {
     fn generated_ops_are_accepted_and_record_events() {
         let inputs = crate::seeds::generated(&TARGETS[0], 2).take(50);
         let (mut accepted, mut events) = (BTreeSet::new(), BTreeSet::new());
-        for world in inputs.map(|input| run(&input)) {
+        for world in inputs.map(|input| run(&input, |_, choices| choices.of(&STEPS))) {
             let log = world.data.log.iter().chain(&world.system.log);
             let log = log.filter(|(_, outcome)| !matches!(outcome.answer.kind, Some(answer::Kind::Reject(_))));
             accepted.extend(log.filter_map(|(proposal, _)| proposal.op.as_ref()).map(name));
@@ -124,5 +142,13 @@ mod tests {
         }
         assert!(accepted.len() >= 50, "only {}: {accepted:?}", accepted.len());
         assert!(events.len() >= 20, "only {}: {events:?}", events.len());
+    }
+
+    #[test]
+    fn generated_imports_are_accepted_and_woken() {
+        let inputs = crate::seeds::generated(&TARGETS[1], 2).take(50);
+        let runs = inputs.flat_map(|input| known::runs(&run(&input, import_step)));
+        let woken = runs.filter(|run| run.imported.as_ref().is_some_and(|imported| !imported.dormant)).count();
+        assert!(woken >= 20, "only {woken}");
     }
 }

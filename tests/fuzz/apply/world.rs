@@ -34,6 +34,7 @@ pub struct World {
     pub tokens: Vec<TaskRef>,
     /// Where the next page of a sweep begins.
     pub cursor: bytes::Bytes,
+    pub wake_cursor: bytes::Bytes,
     limits: Option<Limits>,
     proposals: u64,
 }
@@ -56,6 +57,7 @@ impl World {
             namespaces: [(1, "default"), (2, "other")].map(metadata),
             tokens: Vec::new(),
             cursor: bytes::Bytes::new(),
+            wake_cursor: bytes::Bytes::new(),
             limits: None,
             proposals: 0,
         };

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::input::{parts, text, Choices};
 use crate::messages::{descriptor, Generator, Known};
 
-const SHORT: Options = Options { shorthand: true, bytes_max: 1 << 20 };
+const SHORT: Options = Options { shorthand: true, bytes_max: 1 << 20, skips_unknown: false };
 const LONG: Options = Options { shorthand: false, ..SHORT };
 
 /// Input: the URL, the body, and the headers `host` and `origin`. An accepted request is a valid message, and a page of

@@ -56,3 +56,10 @@ fn check<M: Message + Default>(name: &str, encoded: &[u8]) -> Option<M> {
     );
     Some(message)
 }
+
+pub fn history_file(input: &[u8]) {
+    for events in everstep::migration::files::histories(input.to_vec()).into_iter().flatten().flatten() {
+        let encoded = History::from(events).encode_to_vec();
+        assert!(History::decode(encoded.as_slice()).is_ok(), "a history that was read cannot be sent");
+    }
+}

@@ -31,7 +31,7 @@ pub fn page(world: &mut World, random: &mut Random) -> Checked<bool> {
     };
     let max = random.one_of([0, 3, 16, 256, u32::MAX]);
     let kind = match sweep.drop {
-        true => Kind::DropNamespace(DropNamespace { namespace_id: namespace_id.clone(), max }),
+        true => Kind::DropNamespace(DropNamespace { namespace_id: namespace_id.clone(), max, import_epoch: 0 }),
         false => {
             let (namespace_id, retention) = (namespace_id.clone(), sweep.retention);
             Kind::ChangeRetention(ChangeRetention { namespace_id, retention, from, max })

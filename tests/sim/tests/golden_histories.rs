@@ -1,5 +1,5 @@
 //! Folds histories recorded from a real Temporal server (tests/golden/expected) into the state machine's state, and
-//! compares that state with Temporal's Describe response at the same length of the history.
+//! compares that state with Temporal's Describe response at the same length of the history. Also imports every history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,15 +7,19 @@ use std::path::Path;
 use base64::Engine;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor};
+use proto::everstep::migration::v1::{op, Op, PutRun, RunState, Wake};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::history::v1::{history_event, HistoryEvent};
 use serde_json::{json, Map, Value};
+use statemachine::migration::dry_run;
+use statemachine::op::NamespaceMetadata;
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey};
-use statemachine::testing::fold;
+use statemachine::testing::{fold, harness::START};
+use statemachine::time::DAY;
 use statemachine::MemoryKv;
 
-/// Families of scenarios that the state machine supports. Others contain events that it does not know yet.
+/// Families of scenarios whose descriptions follow from their histories alone.
 const FAMILIES: [&str; 7] = ["activity", "chain", "child", "task", "timer", "update", "workflow"];
 const NAMESPACE: &str = "aaaaaaaa-0000-4000-8000-000000000001";
 
@@ -30,10 +34,8 @@ fn scenarios() -> Vec<Scenario> {
     for entry in fs_err::read_dir(folder).expect("recorded answers") {
         let path = entry.expect("a file").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
-        if FAMILIES.contains(&name.split('.').next().unwrap_or_default()) {
-            let text = fs_err::read_to_string(&path).expect("recorded answers");
-            found.push(Scenario { name, entries: serde_json::from_str(&text).expect("JSON") });
-        }
+        let text = fs_err::read_to_string(&path).expect("recorded answers");
+        found.push(Scenario { name, entries: serde_json::from_str(&text).expect("JSON") });
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found
@@ -135,6 +137,19 @@ fn event(pool: &DescriptorPool, recorded: &Value) -> HistoryEvent {
     HistoryEvent::decode(message.encode_to_vec().as_slice()).expect("the same type")
 }
 
+/// Returns a scenario's histories that begin with the first event and were not read in reverse.
+fn whole_histories(pool: &DescriptorPool, entries: &[Value]) -> Vec<Vec<HistoryEvent>> {
+    let mut found = Vec::new();
+    entries.iter().for_each(|entry| histories(entry, &mut found));
+    let is_whole =
+        |events: &&Vec<Value>| !events.is_empty() && events.iter().zip(1..).all(|(event, id)| event["event_id"] == id);
+    found
+        .into_iter()
+        .filter(is_whole)
+        .map(|events| events.iter().map(|recorded| event(pool, recorded)).collect())
+        .collect()
+}
+
 /// A run's state, folded from its history.
 struct Folded {
     key: RunKey,
@@ -203,24 +218,16 @@ fn folded_histories_match_the_recorded_describe_responses() {
     let (mut histories_folded, mut descriptions) = (0, 0);
     let mut wrong = Vec::new();
     for Scenario { name, entries } in scenarios() {
+        if !FAMILIES.contains(&name.split('.').next().unwrap_or_default()) {
+            continue;
+        }
         let mut longest: BTreeMap<String, Vec<HistoryEvent>> = BTreeMap::new();
-        for entry in &entries {
-            let mut found = Vec::new();
-            histories(entry, &mut found);
-            for recorded in
-                found.into_iter().filter(|events| events.first().is_some_and(|first| first["event_id"] == 1))
-            {
-                let events: Vec<HistoryEvent> = recorded.iter().map(|recorded| event(&pool, recorded)).collect();
-                let dense = events.iter().zip(1..).all(|(event, id)| event.event_id == id);
-                if !dense {
-                    continue; // The history was read in reverse.
-                }
-                histories_folded += 1;
-                let run = folded(&name, &events);
-                let known = longest.entry(run.row.run_id).or_default();
-                if known.len() < events.len() {
-                    *known = events;
-                }
+        for events in whole_histories(&pool, &entries) {
+            histories_folded += 1;
+            let run = folded(&name, &events);
+            let known = longest.entry(run.row.run_id).or_default();
+            if known.len() < events.len() {
+                *known = events;
             }
         }
         for entry in &entries {
@@ -241,4 +248,37 @@ fn folded_histories_match_the_recorded_describe_responses() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(histories_folded > 150 && descriptions > 20, "{histories_folded} histories, {descriptions} descriptions");
     println!("{histories_folded} histories folded, {descriptions} descriptions compared");
+}
+
+#[test]
+fn every_recorded_history_can_be_imported_and_woken() {
+    let pool = DescriptorPool::decode(proto::PUBLIC_DESCRIPTORS).expect("generated descriptors");
+    let (mut imported, mut refused) = (0, Vec::new());
+    for Scenario { name, entries } in scenarios() {
+        for events in whole_histories(&pool, &entries) {
+            let Some(history_event::Attributes::WorkflowExecutionStartedEventAttributes(started)) =
+                events[0].attributes.clone()
+            else {
+                panic!("{name}: the first event starts nothing");
+            };
+            let put = PutRun {
+                workflow_id: started.workflow_id,
+                run_id: started.original_execution_run_id,
+                history_length: events.len() as i64,
+                events,
+                state: Some(RunState { digest: 1, for_reading: true, ..Default::default() }),
+                ..Default::default()
+            };
+            let namespace = Some(NamespaceMetadata { id: NAMESPACE.into(), ..Default::default() });
+            let kinds = [op::Kind::PutRun(put), op::Kind::Wake(Wake { max: 1, ..Default::default() })];
+            let ops = kinds.map(|kind| Op { namespace: namespace.clone(), epoch: 1, kind: Some(kind) });
+            match dry_run(ops, &Default::default(), START + DAY) {
+                Ok(_) => imported += 1,
+                Err(stop) => refused.push(format!("{name}: {stop:?}")),
+            }
+        }
+    }
+    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(imported > 250, "{imported}");
+    println!("{imported} histories imported");
 }

@@ -22,6 +22,8 @@ pub struct Options {
     pub shorthand: bool,
     /// Maximum size of the encoded message.
     pub bytes_max: usize,
+    /// Skip the fields that only newer versions know, instead of refusing them.
+    pub skips_unknown: bool,
 }
 
 /// Returns the encoded message. An empty text is an empty message.
@@ -89,6 +91,10 @@ impl<'t> Reader<'t> {
         let (mut seen, mut oneofs) = (BTreeSet::new(), Vec::new());
         while let Some(key) = self.cursor.next_key() {
             let field = serde_json::from_str::<String>(key).ok().and_then(|name| field_named(message, &name));
+            if field.is_none() && self.options.skips_unknown && message.full_name() != PAYLOAD {
+                self.cursor.value();
+                continue;
+            }
             let field = field.ok_or_else(|| self.mistake(format!("unknown field {}", excerpt(key))))?;
             if !seen.insert(field.number()) {
                 return Err(self.mistake(format!("duplicate field {}", excerpt(key))));

@@ -7,6 +7,7 @@ pub mod describe;
 use std::time::Duration;
 
 use proto::everstep::deployment::v1::{op::Kind, Limits, Op, Register};
+use proto::everstep::migration_service::v1::ImportedDeployment;
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use statemachine::deployment::route::{Routes, Stored};
@@ -86,6 +87,17 @@ impl Changer<'_> {
         }
         Ok(())
     }
+}
+
+/// Replaces a deployment with its copy from another server.
+pub async fn import(
+    frontend: &Frontend,
+    namespace_id: &str,
+    imported: ImportedDeployment,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let changer = Changer { frontend, namespace_id, name: &imported.name, identity: "", deadline };
+    changer.commit(Kind::Import(imported.import.unwrap_or_default())).await.map(drop)
 }
 
 /// Returns whether every data shard has the deployment's latest routing.

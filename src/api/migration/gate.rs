@@ -1,0 +1,74 @@
+//! Closes a namespace to workers and to clients' writes while it is imported or exported. Reads pass.
+//!
+//! During an import, requests wait for its end. So the workers and clients that have been pointed here go on at once
+//! when the namespace opens, instead of after their own backoff.
+
+use std::time::Duration;
+
+use statemachine::state::migration::Stage;
+use statemachine::Reject;
+use tokio::time::{sleep, Instant};
+
+use crate::api::call::Call;
+use crate::api::errors::ApiError;
+use crate::api::frontend::{name_of, namespace_error, Frontend, Namespace};
+use crate::client::MIGRATION_CLIENT;
+
+/// Longest wait for the end of an import, and how long before the client's deadline it ends.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+const TIME_BUFFER: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Name prefixes of the RPCs that change nothing durable and need no worker.
+const HARMLESS: &[&str] = &["Count", "Describe", "Get", "List", "Scan", "RecordWorkerHeartbeat", "ShutdownWorker"];
+/// RPCs with which the migration itself changes a closed namespace.
+const OF_MIGRATION: &[&str] = &["AddSearchAttributes", "PatchSchedule", "UpdateTaskQueueConfig"];
+
+/// Lets the RPC `method` pass, or refuses it. Returns the namespace as it is after a wait.
+pub async fn pass<T>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    method: &str,
+    namespace: Namespace,
+) -> Result<Namespace, ApiError> {
+    let is_harmless = HARMLESS.iter().any(|prefix| method.starts_with(prefix));
+    if is_harmless || (call.client_name == MIGRATION_CLIENT && OF_MIGRATION.contains(&method)) {
+        return Ok(namespace);
+    }
+    let namespace = await_import(frontend, call, namespace).await?;
+    let name = name_of(&namespace);
+    match namespace.migration.map(|migration| migration.stage()) {
+        None => Ok(namespace),
+        Some(Stage::HistoryFiles) => Err(Reject::failed_precondition(format!(
+            "the namespace {name:?} holds history files, and can only be read"
+        ))
+        .into()),
+        Some(_) => {
+            Err(ApiError::Unavailable(format!("the namespace {name:?} is sealed for an export to another server")))
+        }
+    }
+}
+
+/// Waits until the namespace is no longer being imported.
+pub async fn await_import<T>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    mut namespace: Namespace,
+) -> Result<Namespace, ApiError> {
+    let until = call.until(WAIT_MAX);
+    while namespace.migration.is_some_and(|migration| matches!(migration.stage(), Stage::Copying | Stage::Waking)) {
+        let name = name_of(&namespace);
+        if Instant::now() + TIME_BUFFER >= until {
+            return Err(ApiError::Unavailable(format!("the namespace {name:?} is being imported")));
+        }
+        sleep(CHECK_INTERVAL).await;
+        namespace = frontend.namespaces.by_name(name).await.map_err(|error| namespace_error(error, name))?;
+    }
+    Ok(namespace)
+}
+
+/// Returns whether the namespace was sealed while a poll was waiting, which must then get no task.
+pub async fn has_closed(frontend: &Frontend, namespace: &Namespace, since: Instant) -> bool {
+    since.elapsed() >= CHECK_INTERVAL
+        && frontend.namespaces.by_id(&namespace.id).await.is_ok_and(|now| now.migration.is_some())
+}

@@ -1,0 +1,178 @@
+//! The server's side of `everstep import` and `everstep export`: a gRPC service of its own, the gate that closes a
+//! namespace during its migration (`gate`), and the task tokens of the server that it came from (`foreign_token`).
+
+pub(super) mod foreign_token;
+pub(super) mod gate;
+
+use std::sync::Arc;
+
+use proto::everstep::migration::v1::{op::Kind, Op, PutRun};
+use proto::everstep::migration_service::v1::import_request::Item;
+use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
+use proto::everstep::migration_service::v1::{
+    ChangeMigrationRequest, ChangeMigrationResponse, GetCopiesRequest, GetCopiesResponse, GetMigrationRequest,
+    GetMigrationResponse, ImportRequest, ImportResponse,
+};
+use proto::temporal::api::enums::v1::CallbackState;
+use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
+use statemachine::state::{self, migration::Stage};
+use statemachine::{migration, tables, Reject, Rule};
+use tonic::{Request, Response, Status};
+
+use super::call::Call;
+use super::errors::ApiError;
+use super::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use super::serve::answer;
+use super::validate;
+use super::workflow_service::{deployment, schedule};
+use crate::cluster::Target;
+
+/// Maximum number of runs in one GetCopies request.
+const COPIES_MAX: usize = 1000;
+
+pub struct MigrationService(pub Arc<Frontend>);
+
+/// Only the changes of a migration's stage are audited, because an import makes a request for every run.
+#[tonic::async_trait]
+impl migration_service_server::MigrationService for MigrationService {
+    async fn get_migration(
+        &self,
+        request: Request<GetMigrationRequest>,
+    ) -> Result<Response<GetMigrationResponse>, Status> {
+        answer(None, get(&self.0, Call::new(request)).await)
+    }
+
+    async fn change_migration(
+        &self,
+        request: Request<ChangeMigrationRequest>,
+    ) -> Result<Response<ChangeMigrationResponse>, Status> {
+        let mut call = Call::new(request);
+        call.message.step = step(call.message.op.as_ref()).unwrap_or_default().into();
+        answer(self.0.record(SERVICE_NAME, &call), change(&self.0, call).await)
+    }
+
+    async fn get_copies(&self, request: Request<GetCopiesRequest>) -> Result<Response<GetCopiesResponse>, Status> {
+        answer(None, copies(&self.0, Call::new(request)).await)
+    }
+
+    async fn import(&self, request: Request<ImportRequest>) -> Result<Response<ImportResponse>, Status> {
+        answer(None, import(&self.0, Call::new(request)).await.map(|()| ImportResponse {}))
+    }
+}
+
+/// Returns the name of an op that changes a migration's stage, or `None` for any other op.
+fn step(op: Option<&Op>) -> Option<&'static str> {
+    match op?.kind.as_ref()? {
+        Kind::BeginImport(_) => Some("BeginImport"),
+        Kind::RecordCopy(_) => Some("RecordCopy"),
+        Kind::FinishImport(_) => Some("FinishImport"),
+        Kind::UndoImport(_) => Some("UndoImport"),
+        Kind::Seal(_) => Some("Seal"),
+        Kind::Unseal(_) => Some("Unseal"),
+        Kind::PutRun(_) | Kind::RemoveRun(_) | Kind::PutSchedule(_) | Kind::RemoveSchedule(_) | Kind::Wake(_) => None,
+    }
+}
+
+fn authorize<T>(frontend: &Frontend, call: &Call<T>, namespace: &str) -> Result<(), ApiError> {
+    frontend.authorize(call, "")?;
+    validate::namespace_name(namespace)?;
+    frontend.require("imports and exports", Rule::Migration)
+}
+
+/// Reads a namespace's latest row, because the importer acts on its stage.
+async fn find<T>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Option<state::Namespace>, ApiError> {
+    authorize(frontend, call, name)?;
+    let rows = frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
+    Ok(tables::namespace_by_name(&rows, name)?)
+}
+
+async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<GetMigrationResponse, ApiError> {
+    let namespace = find(frontend, &call, &call.message.namespace).await?;
+    Ok(GetMigrationResponse { namespace, limits: Some(frontend.config.core_limits().to_proposal()) })
+}
+
+async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {
+    let (name, mut op) = (&call.message.namespace, call.message.op.clone().unwrap_or_default());
+    let found = find(frontend, &call, name).await?;
+    step(Some(&op)).ok_or_else(|| Reject::invalid_argument("this is no change of a migration's stage"))?;
+    op.namespace = Some(match (&mut op.kind, found) {
+        (Some(Kind::BeginImport(begin)), _) => {
+            name.clone_into(&mut begin.info.get_or_insert_default().name);
+            let retention = begin.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref());
+            validate::namespace::retention(retention, &frontend.config.limits)?;
+            NamespaceMetadata::default()
+        }
+        (_, found) => namespace_metadata(&found.ok_or_else(|| Reject::namespace_not_found(name))?),
+    });
+    match frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?.answer {
+        answer::Kind::Namespace(changed) => Ok(ChangeMigrationResponse { namespace: changed.namespace }),
+        _ => Err(ApiError::Internal("unexpected answer to a change of a migration")),
+    }
+}
+
+async fn copies(frontend: &Frontend, call: Call<GetCopiesRequest>) -> Result<GetCopiesResponse, ApiError> {
+    let (request, deadline) = (&call.message, call.until(CALL_TIMEOUT));
+    let namespace = find(frontend, &call, &request.namespace).await?;
+    let id = namespace.ok_or_else(|| Reject::namespace_not_found(&request.namespace))?.id;
+    if request.runs.len() > COPIES_MAX {
+        return Err(Reject::invalid_argument(format!("a request names at most {COPIES_MAX} runs")).into());
+    }
+    let directory = &frontend.router.directory;
+    let shards: std::collections::BTreeMap<_, _> =
+        directory.data_shards().into_iter().zip(frontend.read_all(deadline).await?).collect();
+    let shard_of = |workflow_id: &str| directory.shard_of(Target::Workflow { namespace_id: &id, workflow_id });
+    let runs: Vec<_> = request.runs.iter().map(|run| (shard_of(&run.workflow_id), run.clone())).collect();
+    let read = move |_: &dyn Fn() -> bool| {
+        let rows = |shard| shards.get(shard).ok_or(ApiError::Internal("a workflow has no shard"));
+        let copied = runs.iter().map(|(shard, run)| Ok(migration::copied(rows(shard)?, &id, run)?));
+        Ok(GetCopiesResponse { runs: copied.collect::<Result<_, ApiError>>()? })
+    };
+    frontend.searches.run(deadline, read).await?
+}
+
+async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), ApiError> {
+    let (name, deadline) = (call.message.namespace.clone(), call.until(CALL_TIMEOUT));
+    authorize(frontend, &call, &name)?;
+    let epoch = call.message.epoch;
+    let stage =
+        |row: &state::Namespace| row.migration.filter(|_| row.import_epoch == epoch).map(|migration| migration.stage());
+    // The shard refuses a copy after the import's end, so the local row will do unless it is older than the import.
+    let namespace = match frontend.namespaces.by_name(&name).await {
+        Ok(row) if stage(&row).is_some() && matches!(call.message.item, Some(Item::Run(_))) => row,
+        _ => Arc::new(find(frontend, &call, &name).await?.ok_or_else(|| Reject::namespace_not_found(&name))?),
+    };
+    let mut metadata = namespace_metadata(&namespace);
+    match stage(&namespace) {
+        Some(Stage::Copying) => {}
+        Some(Stage::HistoryFiles) => metadata.retention = 0,
+        Some(Stage::Waking | Stage::Sealed) | None => return Err(migration::not_importing(&name).into()),
+    }
+    let (id, kind) =
+        match call.message.item.ok_or_else(|| Reject::invalid_argument("the request has nothing to import"))? {
+            Item::Run(put) => {
+                check_callbacks(frontend, &put)?;
+                (put.workflow_id.clone(), Kind::PutRun(put))
+            }
+            Item::RemovedRun(remove) => (remove.workflow_id.clone(), Kind::RemoveRun(remove)),
+            Item::Schedule(mut put) => {
+                schedule::check_imported(frontend, &namespace, &mut put, deadline).await?;
+                (put.schedule_id.clone(), Kind::PutSchedule(put))
+            }
+            Item::RemovedSchedule(remove) => (remove.schedule_id.clone(), Kind::RemoveSchedule(remove)),
+            Item::Deployment(imported) => return deployment::import(frontend, &namespace.id, imported, deadline).await,
+        };
+    validate::required("Id", &id)?;
+    metadata.search_attributes.clear();
+    let op = Op { namespace: Some(metadata), epoch, kind: Some(kind) };
+    frontend.propose(&namespace.id, &id, OpKind::Migration(op), deadline).await.map(drop)
+}
+
+/// Refuses a run that has yet to call an address which this cluster may not call.
+fn check_callbacks(frontend: &Frontend, put: &PutRun) -> Result<(), Reject> {
+    let all = put.state.iter().flat_map(|state| &state.callbacks);
+    let waiting = all.filter(|info| !matches!(info.state(), CallbackState::Succeeded | CallbackState::Failed));
+    let allowed = &frontend.config.callbacks.allowed_addresses;
+    waiting
+        .filter_map(|info| info.callback.clone())
+        .try_for_each(|callback| validate::callback::callbacks(&mut [callback], allowed))
+}

@@ -1,0 +1,160 @@
+//! `everstep import` and `everstep export`: a client that moves a namespace from a *source* server to a *target* server
+//! ([ADR 14](../../docs/internals/adr/0014-migration.md)).
+//!
+//! ```text
+//!   source: Temporal's public API ──► runs, schedules, settings ──┬─► to_everstep: dormant copies, woken by `finish`
+//!                                                                 └─► to_temporal: Temporal's AdminService
+//! ```
+//!
+//! The client keeps no state. Every step finds out from the two servers what is left to do, so a command can be killed at
+//! any moment and run again.
+
+mod events;
+pub mod files;
+mod progress;
+mod report;
+mod runs;
+mod schedules;
+mod server;
+mod settings;
+mod to_everstep;
+mod to_temporal;
+mod verify;
+mod workers;
+
+use std::sync::Arc;
+
+use anyhow::{ensure, Context};
+use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
+use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
+
+pub use self::report::Report;
+pub use self::server::Server;
+pub use self::to_everstep::FINISH_RATE;
+
+/// What the operator accepts in order to finish.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Concessions {
+    /// What is refused stays behind at the source.
+    pub leave_refused: bool,
+    /// Running activities start again on Temporal.
+    pub restart_activities: bool,
+}
+
+/// The two servers of a migration.
+pub struct Migration {
+    source: Server,
+    target: Server,
+    namespace: DescribeNamespaceResponse,
+    source_is_everstep: bool,
+    target_is_everstep: bool,
+    memory: runs::Memory,
+}
+
+impl Migration {
+    /// Finds out what the servers are.
+    pub async fn new(source: Server, target: Server, direction: Direction) -> anyhow::Result<Arc<Self>> {
+        let namespace = source.describe_namespace().await?;
+        let namespace = namespace.with_context(|| format!("{source} has no namespace {:?}", source.namespace))?;
+        let (source_is_everstep, target_is_everstep) = (source.is_everstep().await?, target.is_everstep().await?);
+        let (own, is_everstep) = match direction {
+            Direction::Import => (&target, target_is_everstep),
+            Direction::Export => (&source, source_is_everstep),
+        };
+        ensure!(is_everstep, "--address: {own} is not an Everstep cluster that can import and export");
+        Ok(Arc::new(Self {
+            source,
+            target,
+            namespace,
+            source_is_everstep,
+            target_is_everstep,
+            memory: Default::default(),
+        }))
+    }
+
+    fn namespace_id(&self) -> &str {
+        self.namespace.namespace_info.as_ref().map_or("", |info| &info.id)
+    }
+
+    /// Reads the source, and reports what would be moved and what would be refused.
+    pub async fn check(self: &Arc<Self>) -> anyhow::Result<Report> {
+        match self.target_is_everstep {
+            true => to_everstep::check(self).await,
+            false => to_temporal::check(self).await,
+        }
+    }
+
+    /// Copies what can be copied while the source serves.
+    pub async fn copy(self: &Arc<Self>) -> anyhow::Result<Report> {
+        match self.target_is_everstep {
+            true => to_everstep::copy(self).await,
+            false => to_temporal::copy(self).await,
+        }
+    }
+
+    /// Copies the rest, and hands the namespace over to the target.
+    pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
+        match self.target_is_everstep {
+            true => to_everstep::finish(self, concessions).await,
+            false => to_temporal::finish(self, concessions).await,
+        }
+    }
+
+    /// Compares the two sides, run by run.
+    pub async fn verify(self: &Arc<Self>) -> anyhow::Result<Report> {
+        verify::all(self).await
+    }
+
+    /// Returns the number of runs that [`Self::undo`] would delete. Fails if the migration cannot be undone.
+    pub async fn check_undo(&self) -> anyhow::Result<i64> {
+        match self.target_is_everstep {
+            true => to_everstep::unfinished(self).await.map(drop)?,
+            false => to_temporal::check_undo(self).await?,
+        }
+        self.target.count_runs("").await
+    }
+
+    /// Reopens the source, and then deletes the target's copy.
+    pub async fn undo(&self) -> anyhow::Result<()> {
+        self.check_undo().await?;
+        reopen(&self.source).await?;
+        match self.target_is_everstep {
+            true => to_everstep::delete_copy(self).await,
+            false => to_temporal::delete_copy(self).await,
+        }
+    }
+}
+
+/// Which of the two servers the operator calls the own cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Import,
+    Export,
+}
+
+/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
+async fn seal(source: &Server, cut: bool) -> anyhow::Result<i64> {
+    let sealed = source.change_migration(Kind::Seal(Seal { cut })).await?;
+    Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
+}
+
+/// Lets a source serve again after a `finish` that did not hand the namespace over.
+pub async fn reopen(source: &Server) -> anyhow::Result<()> {
+    if source.is_everstep().await? {
+        source.change_migration(Kind::Unseal(Unseal {})).await?;
+    }
+    schedules::resume_all(source, schedules::ids(source).await?).await
+}
+
+/// Returns this machine's time in nanoseconds since the epoch.
+fn now() -> i64 {
+    chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now()).timestamp_nanos_opt().unwrap_or(i64::MAX)
+}
+
+fn time_of(time: Option<prost_types::Timestamp>) -> i64 {
+    time.as_ref().map_or(0, statemachine::time::nanos_of_timestamp)
+}
+
+fn rfc3339(time: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(time).to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true)
+}

@@ -1,0 +1,104 @@
+//! The result of a step of a migration, as text or JSON.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use proto::temporal::api::common::v1::WorkflowExecution;
+use serde::Serialize;
+
+/// Maximum number of problems that a report names. The others are counted, and printed when they are found.
+const NAMED_MAX: usize = 1000;
+
+/// Something that was refused, or that differs between the two sides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    pub kind: &'static str,
+    pub id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub run_id: String,
+    pub reason: String,
+}
+
+impl Problem {
+    pub fn new(kind: &'static str, id: &str, reason: impl ToString) -> Self {
+        Self { kind, id: id.into(), run_id: String::new(), reason: reason.to_string() }
+    }
+
+    pub fn of_run(run: &WorkflowExecution, reason: impl ToString) -> Self {
+        Self { run_id: run.run_id.clone(), ..Self::new("workflow", &run.workflow_id, reason) }
+    }
+}
+
+/// Ids and reasons may contain users' text, so control characters are escaped.
+impl std::fmt::Display for Problem {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let run = if self.run_id.is_empty() { String::new() } else { format!(", run {}", self.run_id.escape_debug()) };
+        write!(formatter, "{} {:?}{run}: {}", self.kind, self.id, printable(&self.reason))
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.chars().flat_map(|c| if c.is_control() { c.escape_debug().collect() } else { vec![c] }).collect()
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    pub result: String,
+    /// Numbers of runs, schedules and so on, by a name in snake case.
+    pub counts: BTreeMap<&'static str, i64>,
+    pub problem_count: usize,
+    pub problems: Vec<Problem>,
+    pub notes: Vec<String>,
+    /// False if the command must end with an error.
+    pub ok: bool,
+}
+
+impl Report {
+    pub fn count(&mut self, what: &'static str, more: impl TryInto<i64>) {
+        *self.counts.entry(what).or_default() += more.try_into().unwrap_or(i64::MAX);
+    }
+
+    pub fn counted(&self, what: &str) -> i64 {
+        self.counts.get(what).copied().unwrap_or_default()
+    }
+
+    pub fn problem(&mut self, problem: Problem) {
+        self.problem_count += 1;
+        if self.problems.len() < NAMED_MAX {
+            self.problems.push(problem);
+        } else {
+            eprintln!("{problem}");
+        }
+    }
+
+    pub fn note(&mut self, note: impl Into<String>) {
+        let note = note.into();
+        if !self.notes.contains(&note) && self.notes.len() < NAMED_MAX {
+            self.notes.push(note);
+        }
+    }
+
+    /// Ends the report with one of two sentences, depending on whether there were problems.
+    pub fn conclude(mut self, without_problems: impl Into<String>, with_problems: impl Into<String>) -> Self {
+        self.ok = self.problem_count == 0;
+        self.result = if self.ok { without_problems.into() } else { with_problems.into() };
+        self
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        for (what, count) in &self.counts {
+            writeln!(text, "{:<28}{count:>9}", what.replace('_', " ")).ok();
+        }
+        for note in &self.notes {
+            writeln!(text, "note: {}", printable(note)).ok();
+        }
+        for problem in &self.problems {
+            writeln!(text, "{problem}").ok();
+        }
+        if self.problem_count > self.problems.len() {
+            writeln!(text, "and {} more, which were printed above", self.problem_count - self.problems.len()).ok();
+        }
+        text + &self.result + "\n"
+    }
+}

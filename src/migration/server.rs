@@ -1,0 +1,348 @@
+//! A connection to one namespace of a server with Temporal's API. Requests keep to a rate, and are repeated while the
+//! server is unavailable or limits them.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{anyhow, Context};
+use futures::{stream, Stream};
+use parking_lot::Mutex;
+use prost::{Message, Name};
+use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op};
+use proto::everstep::migration_service::v1 as own;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::operatorservice::v1 as operator;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use proto::temporal::api::workflowservice::v1 as api;
+use proto::temporal::server::api::adminservice::v1 as admin;
+use statemachine::state;
+use tokio::time::{sleep, timeout, Instant};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Endpoint;
+use tonic::{Code, Request, Status};
+
+use crate::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
+use crate::rate_limit::Pacer;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request is repeated, and the longest pause between two attempts.
+const PATIENCE: Duration = Duration::from_secs(120);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Attempts for an internal error, which may be caused by the request.
+const INTERNAL_ATTEMPTS: u32 = 4;
+/// Shortest time between two notes that the server is being waited for.
+const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
+const LIST_PAGE: i32 = 1000;
+
+/// The request of a unary RPC, whose name is the request's without `Request`.
+pub trait Rpc: Message + Name + Clone + 'static {
+    const SERVICE: &'static str;
+    type Response: Message + Default + 'static;
+}
+
+macro_rules! rpcs {
+    ($module:ident::$service:ident: $($request:ident -> $response:ident,)*) => {$(
+        impl Rpc for $module::$request {
+            const SERVICE: &'static str = $module::$service::SERVICE_NAME;
+            type Response = $module::$response;
+        }
+    )*};
+}
+
+rpcs! { api::workflow_service_server:
+    CountActivityExecutionsRequest -> CountActivityExecutionsResponse,
+    CountNexusOperationExecutionsRequest -> CountNexusOperationExecutionsResponse,
+    CountWorkflowExecutionsRequest -> CountWorkflowExecutionsResponse,
+    CreateScheduleRequest -> CreateScheduleResponse,
+    DescribeNamespaceRequest -> DescribeNamespaceResponse,
+    DescribeScheduleRequest -> DescribeScheduleResponse,
+    DescribeTaskQueueRequest -> DescribeTaskQueueResponse,
+    DescribeWorkerDeploymentRequest -> DescribeWorkerDeploymentResponse,
+    DescribeWorkerDeploymentVersionRequest -> DescribeWorkerDeploymentVersionResponse,
+    DescribeWorkflowExecutionRequest -> DescribeWorkflowExecutionResponse,
+    GetWorkflowExecutionHistoryRequest -> GetWorkflowExecutionHistoryResponse,
+    ListBatchOperationsRequest -> ListBatchOperationsResponse,
+    ListSchedulesRequest -> ListSchedulesResponse,
+    ListWorkerDeploymentsRequest -> ListWorkerDeploymentsResponse,
+    ListWorkflowExecutionsRequest -> ListWorkflowExecutionsResponse,
+    PatchScheduleRequest -> PatchScheduleResponse,
+    QueryWorkflowRequest -> QueryWorkflowResponse,
+    RegisterNamespaceRequest -> RegisterNamespaceResponse,
+    ResetStickyTaskQueueRequest -> ResetStickyTaskQueueResponse,
+    SetWorkerDeploymentCurrentVersionRequest -> SetWorkerDeploymentCurrentVersionResponse,
+    SetWorkerDeploymentRampingVersionRequest -> SetWorkerDeploymentRampingVersionResponse,
+    UpdateNamespaceRequest -> UpdateNamespaceResponse,
+    UpdateTaskQueueConfigRequest -> UpdateTaskQueueConfigResponse,
+}
+rpcs! { operator::operator_service_server:
+    AddSearchAttributesRequest -> AddSearchAttributesResponse,
+    CreateNexusEndpointRequest -> CreateNexusEndpointResponse,
+    DeleteNamespaceRequest -> DeleteNamespaceResponse,
+    ListNexusEndpointsRequest -> ListNexusEndpointsResponse,
+    ListSearchAttributesRequest -> ListSearchAttributesResponse,
+}
+rpcs! { admin::admin_service_server:
+    DescribeMutableStateRequest -> DescribeMutableStateResponse,
+    ImportWorkflowExecutionRequest -> ImportWorkflowExecutionResponse,
+}
+rpcs! { own::migration_service_server:
+    ChangeMigrationRequest -> ChangeMigrationResponse,
+    GetCopiesRequest -> GetCopiesResponse,
+    GetMigrationRequest -> GetMigrationResponse,
+    ImportRequest -> ImportResponse,
+}
+
+/// A request that has failed for good.
+#[derive(Debug, thiserror::Error)]
+#[error("{method} at {address}: {}", text(status))]
+pub struct Failed {
+    address: String,
+    method: &'static str,
+    pub status: Status,
+}
+
+fn text(status: &Status) -> String {
+    match std::error::Error::source(status) {
+        Some(cause) => std::iter::successors(Some(cause), |cause| cause.source()).last().unwrap_or(cause).to_string(),
+        None => format!("{} ({:?})", status.message(), status.code()),
+    }
+}
+
+impl Failed {
+    /// Returns whether the run, schedule or deployment that the request names does not exist, although its namespace does.
+    pub fn is_missing(&self) -> bool {
+        self.status.code() == Code::NotFound && !self.status.message().starts_with("Namespace ")
+    }
+
+    /// Returns whether the server lacks the feature, or keeps it from this caller.
+    pub fn is_not_offered(&self) -> bool {
+        matches!(self.status.code(), Code::Unimplemented | Code::PermissionDenied)
+    }
+
+    /// Returns whether the failure concerns this request's item alone, so that the others can go on.
+    pub fn is_about_item(&self) -> bool {
+        use Code::{AlreadyExists, DataLoss, Internal, InvalidArgument, OutOfRange, Unimplemented};
+        matches!(self.status.code(), InvalidArgument | AlreadyExists | OutOfRange | Unimplemented | Internal | DataLoss)
+            || is_too_large(&self.status)
+    }
+}
+
+fn is_too_large(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().contains("larger than max")
+}
+
+pub struct Server {
+    address: String,
+    pub namespace: String,
+    channel: ApiChannel,
+    pacer: Pacer,
+    last_note: Mutex<Instant>,
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.address)
+    }
+}
+
+impl Server {
+    /// Connects to `HOST:PORT`. `rate` limits the requests per second.
+    pub async fn connect(
+        address: &str,
+        connector: &ApiConnector,
+        namespace: &str,
+        rate: Option<u32>,
+    ) -> anyhow::Result<Self> {
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).ok().filter(|endpoint| endpoint.uri().port().is_some());
+        let endpoint = endpoint.with_context(|| format!("{address:?} is no address of the form HOST:PORT"))?;
+        let endpoint = endpoint.http2_adaptive_window(true).tcp_keepalive(Some(REQUEST_TIMEOUT));
+        let connected = timeout(CONNECT_TIMEOUT, connector.connect(&endpoint)).await.map_err(|_| anyhow!("no answer"));
+        let channel = connected
+            .and_then(|channel| Ok(channel?))
+            .map_err(|error| anyhow!("cannot connect to {address}: {}", error.root_cause()))?;
+        let pacer = rate.map_or_else(Pacer::unlimited, |rate| Pacer::per_second(rate.into()));
+        Ok(Self {
+            address: address.into(),
+            namespace: namespace.into(),
+            channel,
+            pacer,
+            last_note: Mutex::new(Instant::now()),
+        })
+    }
+
+    /// Sends a request once.
+    pub async fn call_once<R: Rpc>(&self, message: R, limit: Duration) -> Result<R::Response, Failed> {
+        self.pacer.take(1.0).await;
+        let method = crate::audit::method_of::<R>();
+        let mut request = Request::new(message);
+        request.set_timeout(limit);
+        request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));
+        // Temporal Cloud routes requests with an API key by this header.
+        if let Ok(namespace) = self.namespace.parse() {
+            request.metadata_mut().insert("temporal-namespace", namespace);
+        }
+        let path = format!("/{}/{method}", R::SERVICE).try_into().expect("names of services and methods are ASCII");
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let sent = async {
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()).await
+        };
+        let answer = timeout(limit, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        answer.map(tonic::Response::into_inner).map_err(|status| Failed {
+            address: self.address.clone(),
+            method,
+            status,
+        })
+    }
+
+    /// Sends a request until it is answered or refused, or until the server has been away for too long.
+    pub async fn call<R: Rpc>(&self, message: R) -> Result<R::Response, Failed> {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, ResourceExhausted, Unavailable, Unknown};
+        let (began, mut backoff) = (Instant::now(), Duration::from_millis(50));
+        for attempt in 1.. {
+            let failed = match self.call_once(message.clone(), REQUEST_TIMEOUT).await {
+                Ok(response) => return Ok(response),
+                Err(failed) => failed,
+            };
+            let may_pass = match failed.status.code() {
+                Unavailable | ResourceExhausted | DeadlineExceeded | Cancelled | Aborted | Unknown => {
+                    !is_too_large(&failed.status)
+                }
+                Internal => attempt < INTERNAL_ATTEMPTS,
+                _ => false,
+            };
+            if !may_pass || began.elapsed() >= PATIENCE {
+                return Err(failed);
+            }
+            if attempt > 3 {
+                self.note_waiting(&failed);
+            }
+            sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+        unreachable!("the patience ends first")
+    }
+
+    fn note_waiting(&self, failed: &Failed) {
+        let mut last = self.last_note.lock();
+        if last.elapsed() >= NOTE_INTERVAL {
+            *last = Instant::now();
+            eprintln!("waiting: {failed}");
+        }
+    }
+
+    /// Like [`Self::call`], but returns `None` if the item that the request names does not exist.
+    pub async fn find<R: Rpc>(&self, message: R) -> Result<Option<R::Response>, Failed> {
+        match self.call(message).await {
+            Err(failed) if failed.is_missing() => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Like [`Self::call`], but returns `None` if the server does not offer the RPC.
+    pub async fn call_if_offered<R: Rpc>(&self, message: R) -> Result<Option<R::Response>, Failed> {
+        match self.call(message).await {
+            Err(failed) if failed.is_not_offered() => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Describes the namespace. The request is not repeated, so that a wrong address or a missing TLS flag fails at once.
+    pub async fn describe_namespace(&self) -> Result<Option<api::DescribeNamespaceResponse>, Failed> {
+        let request = api::DescribeNamespaceRequest { namespace: self.namespace.clone(), ..Default::default() };
+        let answer = match self.call_once(request.clone(), REQUEST_TIMEOUT).await {
+            Err(failed)
+                if matches!(failed.status.code(), Code::Unavailable | Code::ResourceExhausted)
+                    && std::error::Error::source(&failed.status).is_none() =>
+            {
+                self.call(request).await
+            }
+            answer => answer,
+        };
+        match answer {
+            Err(failed) if failed.status.code() == Code::NotFound => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    pub async fn is_everstep(&self) -> anyhow::Result<bool> {
+        self.describe_namespace().await?;
+        match self.migration().await {
+            Ok(_) => Ok(true),
+            Err(failed) if failed.status.code() == Code::Unimplemented => Ok(false),
+            // A proxy in front of Temporal may deny every service that it does not know.
+            Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(false),
+            Err(failed) => Err(failed).context("a migration needs the cluster's admin role, and data format 3"),
+        }
+    }
+
+    /// Returns the pages of the runs that match a query.
+    pub fn list_runs<'s>(
+        &'s self,
+        query: &'s str,
+    ) -> impl Stream<Item = Result<Vec<WorkflowExecutionInfo>, Failed>> + 's {
+        stream::try_unfold(Some(bytes::Bytes::new()), move |token| async move {
+            let Some(next_page_token) = token else { return Ok(None) };
+            let (namespace, query) = (self.namespace.clone(), query.to_owned());
+            let page = self
+                .call(api::ListWorkflowExecutionsRequest { namespace, page_size: LIST_PAGE, next_page_token, query })
+                .await?;
+            Ok(Some((page.executions, Some(page.next_page_token).filter(|token| !token.is_empty()))))
+        })
+    }
+
+    pub async fn count_runs(&self, query: &str) -> anyhow::Result<i64> {
+        let request = api::CountWorkflowExecutionsRequest { namespace: self.namespace.clone(), query: query.into() };
+        Ok(self.call(request).await?.count)
+    }
+
+    /// Returns the query for open runs. Older versions of Temporal do not know the status Paused.
+    pub async fn open_runs_query(&self) -> anyhow::Result<&'static str> {
+        let query = "(ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')";
+        let request = api::CountWorkflowExecutionsRequest { namespace: self.namespace.clone(), query: query.into() };
+        match self.call(request).await {
+            Err(failed) if failed.status.code() == Code::InvalidArgument => Ok("ExecutionStatus = 'Running'"),
+            answer => Ok(answer.map(|_| query)?),
+        }
+    }
+
+    // ---- Everstep only ----
+
+    pub async fn migration(&self) -> Result<own::GetMigrationResponse, Failed> {
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone() }).await
+    }
+
+    /// Changes the stage of the namespace's migration, and returns the namespace.
+    pub async fn change_migration(&self, kind: Kind) -> Result<state::Namespace, Failed> {
+        let epoch = self.migration().await?.namespace.map_or(0, |namespace| namespace.import_epoch);
+        self.change_import(epoch, kind).await
+    }
+
+    /// Like [`Self::change_migration`], but only for the import with this epoch.
+    pub async fn change_import(&self, epoch: i64, kind: Kind) -> Result<state::Namespace, Failed> {
+        let op = Some(Op { namespace: None, epoch, kind: Some(kind) });
+        Ok(self
+            .call(own::ChangeMigrationRequest { namespace: self.namespace.clone(), op, ..Default::default() })
+            .await?
+            .namespace
+            .unwrap_or_default())
+    }
+
+    pub async fn import(&self, epoch: i64, item: own::import_request::Item) -> Result<(), Failed> {
+        self.call(own::ImportRequest { namespace: self.namespace.clone(), epoch, item: Some(item) }).await.map(drop)
+    }
+
+    /// Returns what the server has of each run.
+    pub async fn copies(&self, runs: &[WorkflowExecution]) -> Result<Vec<CopiedRun>, Failed> {
+        let mut copies = Vec::new();
+        for runs in runs.chunks(LIST_PAGE as usize) {
+            copies.extend(
+                self.call(own::GetCopiesRequest { namespace: self.namespace.clone(), runs: runs.to_vec() }).await?.runs,
+            );
+        }
+        Ok(copies)
+    }
+}

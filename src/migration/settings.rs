@@ -1,0 +1,325 @@
+//! Copies what belongs to a namespace as a whole and has public RPCs: search attributes, settings of task queues, and Nexus
+//! endpoints. Also reads worker deployments, and finds what no migration moves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt};
+use proto::everstep::deployment::v1::Import;
+use proto::temporal::api::common::v1::SearchAttributes;
+use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
+use proto::temporal::api::enums::v1::{BatchOperationState, IndexedValueType, TaskQueueType};
+use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
+use proto::temporal::api::operatorservice::v1 as operator;
+use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueue};
+use proto::temporal::api::workflowservice::v1 as api;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::{
+    ConcurrencyLimitUpdate, RateLimitUpdate,
+};
+use statemachine::visibility::attributes;
+use tonic::Code;
+
+use super::report::{Problem, Report};
+use super::server::{Failed, Server};
+use super::Migration;
+use crate::client::MIGRATION_CLIENT;
+
+/// Maximum number of task queues and of search attributes that are remembered. Some SDKs make a queue for each worker.
+const NAMES_MAX: usize = 10_000;
+
+/// Names that were met in runs. No RPC lists task queues, and Temporal Cloud lists no search attributes.
+#[derive(Default)]
+pub struct Names {
+    pub queues: BTreeSet<String>,
+    pub attributes: BTreeMap<String, i32>,
+}
+
+impl Names {
+    pub fn add_queue(&mut self, name: &str) {
+        if self.queues.len() < NAMES_MAX && !name.is_empty() && !self.queues.contains(name) {
+            self.queues.insert(name.into());
+        }
+    }
+
+    /// Remembers the custom attributes whose values name their type.
+    pub fn add_attributes(&mut self, all: Option<&SearchAttributes>) {
+        let kinds = || (1..).map_while(|number| IndexedValueType::try_from(number).ok());
+        for (name, value) in all.iter().flat_map(|all| &all.indexed_fields) {
+            let is_named = |kind: &IndexedValueType| {
+                value.metadata.get("type").is_some_and(|named| named == attributes::type_name(*kind))
+            };
+            if self.attributes.len() < NAMES_MAX && is_custom(name) && !self.attributes.contains_key(name) {
+                self.attributes.extend(kinds().find(is_named).map(|kind| (name.clone(), kind as i32)));
+            }
+        }
+    }
+
+    pub fn merge(&mut self, other: Self) {
+        other.queues.iter().for_each(|name| self.add_queue(name));
+        self.attributes.extend(other.attributes.into_iter().take(NAMES_MAX.saturating_sub(self.attributes.len())));
+    }
+}
+
+pub fn is_custom(name: &str) -> bool {
+    !name.starts_with("Temporal")
+        && attributes::SYSTEM.iter().all(|(known, _)| *known != name)
+        && attributes::PREDEFINED.iter().all(|(known, ..)| *known != name)
+}
+
+/// Returns a namespace's custom search attributes, or `None` if the server does not list them.
+pub async fn search_attributes(server: &Server) -> Result<Option<BTreeMap<String, i32>>, Failed> {
+    let listed =
+        server.call_if_offered(operator::ListSearchAttributesRequest { namespace: server.namespace.clone() }).await?;
+    Ok(listed.map(|listed| listed.custom_attributes.into_iter().filter(|(name, _)| is_custom(name)).collect()))
+}
+
+/// Registers the source's search attributes at the target. If the source lists none, registers those in `met`.
+pub async fn copy_search_attributes(migration: &Migration, met: &Names, report: &mut Report) -> anyhow::Result<()> {
+    let wanted = search_attributes(&migration.source).await?.unwrap_or_else(|| met.attributes.clone());
+    report.counts.insert("search_attributes", wanted.len() as i64);
+    add_search_attributes(&migration.target, wanted, report).await
+}
+
+pub async fn add_search_attributes(
+    target: &Server,
+    wanted: BTreeMap<String, i32>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let present = search_attributes(target).await?.unwrap_or_default();
+    for (name, kind) in wanted {
+        let refusal = match present.get(&name) {
+            Some(known) => (*known != kind).then(|| "the target has it with another type".to_owned()),
+            None => {
+                let search_attributes = [(name.clone(), kind)].into();
+                refusal(
+                    target
+                        .call(operator::AddSearchAttributesRequest {
+                            search_attributes,
+                            namespace: target.namespace.clone(),
+                        })
+                        .await,
+                )?
+            }
+        };
+        let problem = refusal.map(|reason| Problem::new("search attribute", &name, reason));
+        problem
+            .filter(|problem| !report.problems.contains(problem))
+            .into_iter()
+            .for_each(|problem| report.problem(problem));
+    }
+    Ok(())
+}
+
+/// Returns the reason if a request was refused for its item's sake.
+pub fn refusal<T>(answer: Result<T, Failed>) -> Result<Option<String>, Failed> {
+    match answer {
+        Err(failed) if failed.is_about_item() => Ok(Some(failed.status.message().into())),
+        answer => answer.map(|_| None),
+    }
+}
+
+pub async fn describe_queue(
+    server: &Server,
+    name: &str,
+    kind: TaskQueueType,
+) -> Result<api::DescribeTaskQueueResponse, Failed> {
+    let request = api::DescribeTaskQueueRequest {
+        namespace: server.namespace.clone(),
+        task_queue: Some(TaskQueue { name: name.into(), ..Default::default() }),
+        task_queue_type: kind as i32,
+        report_config: true,
+        ..Default::default()
+    };
+    match server.call(request).await {
+        // Older servers do not know every type of queue.
+        Err(failed) if failed.status.code() == Code::InvalidArgument => Ok(Default::default()),
+        answer => answer,
+    }
+}
+
+/// Gives the target's task queues the limits and fairness weights of the source's.
+pub async fn copy_queue_settings(migration: &Migration, met: &Names, report: &mut Report) -> anyhow::Result<()> {
+    let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity, TaskQueueType::Nexus];
+    let queues = futures::stream::iter(met.queues.iter().flat_map(|name| kinds.map(|kind| (name, kind))));
+    let copied =
+        queues.map(|(name, kind)| async move { Ok::<_, Failed>((name, copy_queue(migration, name, kind).await?)) });
+    let mut copied = copied.buffer_unordered(super::runs::CONCURRENCY);
+    while let Some((name, refusal)) = copied.try_next().await? {
+        refusal.into_iter().for_each(|reason| report.problem(Problem::new("task queue", name, reason)));
+    }
+    if met.queues.len() == NAMES_MAX {
+        report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
+    }
+    Ok(())
+}
+
+async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> Result<Option<String>, Failed> {
+    let Some(config) =
+        describe_queue(&migration.source, name, kind).await?.config.filter(|config| *config != Default::default())
+    else {
+        return Ok(None);
+    };
+    let present =
+        describe_queue(&migration.target, name, kind).await?.config.unwrap_or_default().fairness_weight_overrides;
+    let rate = |limit: RateLimitConfig| RateLimitUpdate {
+        rate_limit: limit.rate_limit,
+        reason: limit.metadata.unwrap_or_default().reason,
+    };
+    let request = api::UpdateTaskQueueConfigRequest {
+        namespace: migration.target.namespace.clone(),
+        identity: MIGRATION_CLIENT.into(),
+        task_queue: name.into(),
+        task_queue_type: kind as i32,
+        update_queue_rate_limit: config.queue_rate_limit.map(rate),
+        update_fairness_key_rate_limit_default: config.fairness_keys_rate_limit_default.map(rate),
+        unset_fairness_weight_overrides: present
+            .into_keys()
+            .filter(|key| !config.fairness_weight_overrides.contains_key(key))
+            .collect(),
+        set_fairness_weight_overrides: config.fairness_weight_overrides,
+        update_queue_concurrency_limit: config.queue_concurrency_limit.map(|limit| ConcurrencyLimitUpdate {
+            concurrency_limit: limit.concurrency_limit,
+            reason: limit.metadata.unwrap_or_default().reason,
+        }),
+    };
+    refusal(migration.target.call(request).await)
+}
+
+async fn list_endpoints(server: &Server) -> Result<Option<Vec<EndpointSpec>>, Failed> {
+    let (mut request, mut all) =
+        (operator::ListNexusEndpointsRequest { page_size: 100, ..Default::default() }, Vec::new());
+    loop {
+        let page = match server.call(request.clone()).await {
+            // Temporal answers NotFound where Nexus is switched off.
+            Err(failed) if failed.is_not_offered() || failed.is_missing() => return Ok(None),
+            page => page?,
+        };
+        all.extend(page.endpoints.into_iter().filter_map(|endpoint| endpoint.spec));
+        if page.next_page_token.is_empty() {
+            return Ok(Some(all));
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+/// Returns the source's Nexus endpoints that can work at the target: those to this namespace, and those to URLs.
+pub async fn endpoints(source: &Server, report: &mut Report) -> anyhow::Result<Vec<EndpointSpec>> {
+    let Some(all) = list_endpoints(source).await? else {
+        report.note(format!("{source} does not list its Nexus endpoints; create them at the target if you use any"));
+        return Ok(Vec::new());
+    };
+    let mut moved = Vec::new();
+    for spec in all {
+        match spec.target.as_ref().and_then(|target| target.variant.as_ref()) {
+            Some(Variant::Worker(to)) if to.namespace != source.namespace => report.note(format!(
+                "the Nexus endpoint {:?} leads to the namespace {:?}, and moves with that one",
+                spec.name, to.namespace
+            )),
+            _ => moved.push(spec),
+        }
+    }
+    report.counts.insert("nexus_endpoints", moved.len() as i64);
+    Ok(moved)
+}
+
+pub async fn copy_endpoints(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let wanted = endpoints(&migration.source, report).await?;
+    let present = if wanted.is_empty() { None } else { list_endpoints(&migration.target).await? }.unwrap_or_default();
+    for spec in wanted {
+        let refusal = match present.iter().find(|present| present.name == spec.name) {
+            Some(present) => {
+                (present.target != spec.target).then(|| "the target has it with another destination".to_owned())
+            }
+            None => {
+                match migration.target.call(operator::CreateNexusEndpointRequest { spec: Some(spec.clone()) }).await {
+                    Err(failed) if failed.status.code() == Code::FailedPrecondition => {
+                        Some(failed.status.message().into())
+                    }
+                    answer => refusal(answer)?,
+                }
+            }
+        };
+        refusal.into_iter().for_each(|reason| report.problem(Problem::new("Nexus endpoint", &spec.name, reason)));
+    }
+    Ok(())
+}
+
+pub async fn deployment_names(server: &Server) -> Result<Vec<String>, Failed> {
+    let mut request = api::ListWorkerDeploymentsRequest { namespace: server.namespace.clone(), ..Default::default() };
+    let mut names = Vec::new();
+    while let Some(page) = server.call_if_offered(request.clone()).await? {
+        names.extend(page.worker_deployments.into_iter().map(|deployment| deployment.name));
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.next_page_token = page.next_page_token;
+    }
+    Ok(names)
+}
+
+/// Describes a worker deployment with its versions. The result has no `info` if the deployment does not exist.
+pub async fn deployment(server: &Server, name: &str) -> Result<Import, Failed> {
+    let namespace = server.namespace.clone();
+    let described = server
+        .find(api::DescribeWorkerDeploymentRequest { namespace: namespace.clone(), deployment_name: name.into() })
+        .await?;
+    let mut import =
+        Import { info: described.and_then(|described| described.worker_deployment_info), versions: Vec::new() };
+    for summary in import.info.iter().flat_map(|info| &info.version_summaries) {
+        let deployment_version = summary.deployment_version.clone();
+        let request = api::DescribeWorkerDeploymentVersionRequest {
+            namespace: namespace.clone(),
+            deployment_version,
+            ..Default::default()
+        };
+        let Some(described) = server.find(request).await? else { continue };
+        let mut info = described.worker_deployment_version_info.unwrap_or_default();
+        if !described.version_task_queues.is_empty() {
+            let queues = described.version_task_queues.into_iter();
+            info.task_queue_infos =
+                queues.map(|queue| VersionTaskQueueInfo { name: queue.name, r#type: queue.r#type }).collect();
+        }
+        import.versions.push(info);
+    }
+    Ok(import)
+}
+
+/// Reports the source's standalone activities, standalone Nexus operations and batch operations, which are not moved.
+/// Running ones are problems.
+pub async fn report_unmoved(source: &Server, report: &mut Report) -> anyhow::Result<()> {
+    let namespace = || source.namespace.clone();
+    for (query, is_running) in [("ExecutionStatus = 'Running'", true), ("ExecutionStatus != 'Running'", false)] {
+        let activities = source
+            .call_if_offered(api::CountActivityExecutionsRequest { namespace: namespace(), query: query.into() })
+            .await?;
+        let operations = source
+            .call_if_offered(api::CountNexusOperationExecutionsRequest { namespace: namespace(), query: query.into() })
+            .await?;
+        let counts = [
+            ("standalone activities", activities.map_or(0, |counted| counted.count)),
+            ("standalone Nexus operations", operations.map_or(0, |counted| counted.count)),
+        ];
+        for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            match is_running {
+                true => report.problem(Problem::new(
+                    "namespace",
+                    &source.namespace,
+                    format!("{count} {what} are running, and cannot be moved"),
+                )),
+                false => report.note(format!("{count} closed {what} stay behind")),
+            }
+        }
+    }
+    let batches = source
+        .call_if_offered(api::ListBatchOperationsRequest {
+            namespace: namespace(),
+            page_size: 100,
+            ..Default::default()
+        })
+        .await?;
+    for batch in
+        batches.unwrap_or_default().operation_info.iter().filter(|batch| batch.state() == BatchOperationState::Running)
+    {
+        report.problem(Problem::new("batch operation", &batch.job_id, "it is running, and cannot be moved"));
+    }
+    Ok(())
+}

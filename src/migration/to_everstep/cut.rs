@@ -1,0 +1,243 @@
+//! `finish`: the last pass over a source that nobody uses any more, and the hand-over.
+//!
+//! The source still fires timers and passes messages, so its runs are read at different moments. That is harmless where
+//! the target repeats the work: a timer fires again, and a parent asks for its child's result. It is not where one run's
+//! history says that another run has changed, so that run is read again afterwards.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures::{Stream, StreamExt, TryStreamExt};
+use proto::everstep::migration::v1::{op::Kind, CopiedRun, FinishImport};
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::TaskQueueType;
+use statemachine::tables::id_bytes;
+use tokio::time::{sleep, sleep_until, Instant};
+
+use super::run::{Copier, Outcome};
+use super::{begin, copier, is_final, namespace, standing, with_copies, Standing, CLOSED_LAG_MAX};
+use crate::migration::progress::Progress;
+use crate::migration::report::{Problem, Report};
+use crate::migration::server::Server;
+use crate::migration::settings::{self, Names};
+use crate::migration::workers::{Queues, Watch};
+use crate::migration::{now, reopen, rfc3339, runs, seal, Concessions, Migration};
+
+/// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+/// How long the requests take that an Everstep cluster had admitted before it was sealed.
+pub const SEALING_TIME: Duration = Duration::from_secs(2);
+/// How long the source may take to settle. A workflow task times out after two minutes at most.
+const SETTLING_MAX: Duration = Duration::from_secs(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const WAKING_NOTE_INTERVAL: u32 = 25;
+
+pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
+    let (began, started, mut report) = (now(), Instant::now(), Report::default());
+    let (standing, limits) = standing(migration).await?;
+    if !matches!(standing, Standing::Finished) {
+        let namespace = begin(migration).await?;
+        let (epoch, copied_until) = (namespace.import_epoch, namespace.migration.unwrap_or_default().copied_until);
+        // Nothing can use a sealed source, but requests that were under way may end after `began`.
+        let quiet_since = if migration.source_is_everstep { began + SEALING_TIME.as_nanos() as i64 } else { began };
+        let copier = copier(migration, limits, Some(epoch), Some(quiet_since));
+        let prepared = prepare(&copier, copied_until, concessions, &mut report).await;
+        if !matches!(prepared, Ok(true)) {
+            give_up(migration).await;
+            prepared?;
+            let advice = "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused.";
+            return Ok(report.conclude("", advice));
+        }
+        let closed_since = began - CLOSED_LAG_MAX;
+        migration.target.change_import(epoch, Kind::FinishImport(FinishImport { closed_since, began })).await?;
+    }
+    let problems_before = report.problem_count;
+    settings::copy_endpoints(migration, &mut report).await?;
+    await_waking(&migration.target).await?;
+    report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
+    let done = format!("{} serves the namespace {:?} now.", migration.target, migration.target.namespace);
+    let is_ok = report.problem_count == problems_before && (problems_before == 0 || concessions.leave_refused);
+    Ok(Report { ok: is_ok, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
+}
+
+/// Lets the source go on, unless another `finish` has handed the namespace over meanwhile.
+async fn give_up(migration: &Migration) {
+    let reopened = async { super::unfinished(migration).await.map(|_| reopen(&migration.source))?.await };
+    if let Err(error) = reopened.await {
+        eprintln!(
+            "The source may still be sealed or have paused schedules, until you run `finish` or `undo`: {error:#}"
+        );
+    }
+}
+
+/// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
+async fn prepare(
+    copier: &Arc<Copier>,
+    copied_until: i64,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<bool> {
+    let migration = &copier.migration;
+    let (source, target) = (&migration.source, &migration.target);
+    let mut watch = (!migration.source_is_everstep).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default()));
+    let quiet_until = Instant::now() + QUIET_TIME;
+    if let Some(watch) = &mut watch {
+        let mut queues = Queues::default();
+        let copies = runs::listed(target, target.open_runs_query().await?);
+        copies.map_ok(|run| queues.add(TaskQueueType::Workflow, &run.task_queue)).try_collect::<()>().await?;
+        watch.require_none(&queues).await?;
+        sleep_until(quiet_until).await;
+    } else {
+        seal(source, false).await?;
+        sleep(SEALING_TIME).await;
+    }
+    settings::copy_search_attributes(migration, &Names::default(), report).await?;
+    let scheduled = namespace::copy_schedules(copier, report).await?;
+    let open = source.open_runs_query().await?;
+    let closed = format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", rfc3339(copied_until));
+    let progress = Progress::new("read", source.count_runs(open).await?);
+    let mut pass = Pass { copier, report, progress, found: Found::default() };
+    let seen = RefCell::new(HashSet::new());
+    for (server, query) in [(source, open), (target, target.open_runs_query().await?), (source, &closed)] {
+        pass.read_list(server, query, &seen).await?;
+    }
+    pass.found
+        .again
+        .extend(scheduled.into_iter().filter(|run| is_new(&seen, run)).map(|run| (run.workflow_id, run.run_id)));
+    pass.settle(&seen).await?;
+    // The lists have caught up by now.
+    for query in [open, &closed] {
+        pass.read_list(source, query, &seen).await?;
+    }
+    pass.settle(&seen).await?;
+    let Found { mut names, queues, refused_closed, .. } = pass.found;
+    if let Some(watch) = &mut watch {
+        watch.require_none(&queues).await?;
+    }
+    settings::copy_search_attributes(migration, &names, report).await?;
+    namespace::copy_deployments(copier, &mut names, report).await?;
+    settings::copy_queue_settings(migration, &names, report).await?;
+    settings::report_unmoved(source, report).await?;
+    Ok(report.problem_count == refused_closed || concessions.leave_refused)
+}
+
+/// The ids of the runs that the pass has met.
+type Seen = RefCell<HashSet<[u8; 16]>>;
+
+fn is_new(seen: &Seen, run: &WorkflowExecution) -> bool {
+    id_bytes(&run.run_id).is_none_or(|id| seen.borrow_mut().insert(id))
+}
+
+#[derive(Default)]
+struct Found {
+    /// Workflow ids and run ids of the runs that must be read again.
+    again: BTreeSet<(String, String)>,
+    unsettled: Option<WorkflowExecution>,
+    refused: HashSet<WorkflowExecution>,
+    refused_closed: usize,
+    names: Names,
+    queues: Queues,
+}
+
+struct Pass<'p> {
+    copier: &'p Arc<Copier>,
+    report: &'p mut Report,
+    progress: Progress,
+    found: Found,
+}
+
+impl Pass<'_> {
+    async fn read_list(&mut self, server: &Server, query: &str, seen: &Seen) -> anyhow::Result<()> {
+        let listed = with_copies(self.copier, server, query, |run| is_new(seen, run));
+        self.read(
+            listed.try_filter(|(_, copy)| std::future::ready(!is_final(copy))).map_ok(|(run, copy)| (run, Some(copy))),
+            seen,
+        )
+        .await
+    }
+
+    /// Reads runs again until no workflow task is running, and no message is under way.
+    async fn settle(&mut self, seen: &Seen) -> anyhow::Result<()> {
+        let (began, mut noted) = (Instant::now(), false);
+        while !self.found.again.is_empty() {
+            if let Some(run) = self.found.unsettled.take() {
+                let id = run.workflow_id;
+                ensure!(
+                    began.elapsed() < SETTLING_MAX,
+                    "the workflow {id:?} still has a running task or an unanswered signal"
+                );
+                if !std::mem::replace(&mut noted, true) {
+                    eprintln!("waiting for workflow tasks to time out at the source, such as that of {id:?}");
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            ensure!(began.elapsed() < 2 * SETTLING_MAX, "the source's workflows keep changing");
+            let again = std::mem::take(&mut self.found.again).into_iter();
+            let again = again.map(|(workflow_id, run_id)| Ok((WorkflowExecution { workflow_id, run_id }, None)));
+            self.read(futures::stream::iter(again), seen).await?;
+        }
+        Ok(())
+    }
+
+    async fn read(
+        &mut self,
+        all: impl Stream<Item = anyhow::Result<(WorkflowExecution, Option<CopiedRun>)>>,
+        seen: &Seen,
+    ) -> anyhow::Result<()> {
+        let mut outcomes = runs::in_parallel(all, |(run, copy)| {
+            let copier = self.copier.clone();
+            async move { Ok((copier.run(&run, copy).await?, run)) }
+        });
+        while let Some((outcome, run)) = outcomes.next().await.transpose()? {
+            self.progress.advance();
+            let found = &mut self.found;
+            match outcome {
+                Outcome::Read(read) if read.is_in_use => {
+                    bail!(
+                        "a worker or a client still uses the workflow {:?} at {}",
+                        run.workflow_id,
+                        self.copier.migration.source
+                    );
+                }
+                Outcome::Read(read) => {
+                    self.report.count("changed_runs", read.has_changed);
+                    is_new(seen, &read.execution);
+                    found.unsettled = found.unsettled.take().or(read.is_unsettled.then(|| read.execution.clone()));
+                    let again = read.related.into_iter().chain(read.is_unsettled.then_some(read.execution));
+                    found.again.extend(again.map(|run| (run.workflow_id, run.run_id)));
+                    found.names.merge(read.names);
+                    found.queues.merge(read.queues);
+                }
+                Outcome::Gone => {}
+                // The latest run of a workflow id is listed too, and refused under its own id then.
+                Outcome::Refused { .. } if run.run_id.is_empty() => {}
+                Outcome::Refused { reason, is_open } => {
+                    self.copier.remove(&run).await?;
+                    if found.refused.insert(run.clone()) {
+                        found.refused_closed += usize::from(!is_open);
+                        self.report.problem(Problem::of_run(&run, reason));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn await_waking(target: &Server) -> anyhow::Result<()> {
+    for round in 1_u32.. {
+        if target.migration().await?.namespace.is_none_or(|namespace| namespace.migration.is_none()) {
+            break;
+        }
+        if round.is_multiple_of(WAKING_NOTE_INTERVAL) {
+            eprintln!(
+                "the import is finished, and {target} is waking the runs; it does not need this command for that"
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

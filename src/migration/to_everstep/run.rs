@@ -1,0 +1,204 @@
+//! Brings the copy of one run up to date.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::everstep::migration::v1::{CopiedRun, RemoveRun};
+use proto::everstep::migration_service::v1::import_request::Item;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::{EventType, TaskQueueType};
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::server::api::adminservice::v1::DescribeMutableStateRequest;
+use statemachine::time::{MINUTE, SECOND};
+use tokio::time::Instant;
+
+use super::parts::{parts, State, Trial};
+use crate::migration::runs::{self, Described};
+use crate::migration::server::Failed;
+use crate::migration::settings::Names;
+use crate::migration::workers::Queues;
+use crate::migration::{events, now, time_of, Migration};
+
+/// How long clients may retry a signal.
+const RETRY_TIME_MAX: i64 = 5 * MINUTE;
+/// How long before `finish` an event must be for the lists to show the runs that it has created or changed.
+const LIST_LAG_MAX: i64 = 15 * SECOND;
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Copier {
+    pub migration: Arc<Migration>,
+    pub trial: Trial,
+    /// The import to write to. `None`: runs are only tried.
+    pub epoch: Option<i64>,
+    /// When `finish` began, from which time on the source must have no workers and clients.
+    pub quiet_since: Option<i64>,
+}
+
+pub enum Outcome {
+    Read(Box<Read>),
+    /// The source does not have the run.
+    Gone,
+    Refused {
+        reason: String,
+        is_open: bool,
+    },
+}
+
+/// What was learnt from reading a run.
+#[derive(Default)]
+pub struct Read {
+    pub execution: WorkflowExecution,
+    pub is_open: bool,
+    pub has_changed: bool,
+    /// The source has acknowledged something that the run's history does not show yet.
+    pub is_unsettled: bool,
+    /// A worker or a client has used the run since `quiet_since`.
+    pub is_in_use: bool,
+    /// The runs that must be read after this one, because its new events prove that they have changed.
+    pub related: Vec<WorkflowExecution>,
+    pub names: Names,
+    pub queues: Queues,
+    pub describing: Duration,
+}
+
+enum Stop {
+    Refused(String),
+    Failed(Failed),
+}
+
+impl From<Failed> for Stop {
+    fn from(failed: Failed) -> Self {
+        match failed.is_about_item() {
+            true => Self::Refused(failed.to_string()),
+            false => Self::Failed(failed),
+        }
+    }
+}
+
+impl Copier {
+    /// Reads a run, and sends the target what its copy `known` lacks. Without a run id, takes the latest run.
+    pub async fn run(&self, run: &WorkflowExecution, known: Option<CopiedRun>) -> anyhow::Result<Outcome> {
+        let (began, mut is_open) = (Instant::now(), true);
+        let copied = async {
+            let Some(described) = runs::describe(&self.migration.source, run).await? else { return Ok(None) };
+            is_open = described.is_open();
+            let read = Read { describing: began.elapsed(), ..self.summary(&described) };
+            self.copy(&described, known, read).await
+        };
+        match copied.await {
+            Ok(Some(read)) => Ok(Outcome::Read(read.into())),
+            Ok(None) => self.remove(run).await.map(|()| Outcome::Gone),
+            Err(Stop::Refused(reason)) => Ok(Outcome::Refused { reason, is_open }),
+            Err(Stop::Failed(failed)) => Err(failed.into()),
+        }
+    }
+
+    pub async fn remove(&self, run: &WorkflowExecution) -> anyhow::Result<()> {
+        Ok(self
+            .send(Item::RemovedRun(RemoveRun { workflow_id: run.workflow_id.clone(), run_id: run.run_id.clone() }))
+            .await?)
+    }
+
+    pub async fn send(&self, item: Item) -> Result<(), Failed> {
+        match self.epoch {
+            Some(epoch) => self.migration.target.import(epoch, item).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns what the target has of each run.
+    pub async fn copies(&self, runs: &[WorkflowExecution]) -> Result<Vec<CopiedRun>, Failed> {
+        match self.epoch {
+            Some(_) => self.migration.target.copies(runs).await,
+            None => Ok(vec![CopiedRun::default(); runs.len()]),
+        }
+    }
+
+    fn summary(&self, run: &Described) -> Read {
+        let mut read = Read { execution: run.execution.clone(), is_open: run.is_open(), ..Default::default() };
+        read.is_unsettled = run.has_started_task();
+        read.names.add_queue(&run.info.task_queue);
+        read.names.add_attributes(run.info.search_attributes.as_ref());
+        let mut worked = vec![run.rest.pending_workflow_task.and_then(|task| task.started_time)];
+        if run.is_open() {
+            read.queues.add(TaskQueueType::Workflow, &run.info.task_queue);
+            for activity in &run.rest.pending_activities {
+                let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
+                let queue = queue.map_or(&run.info.task_queue, |queue| &queue.name);
+                read.queues.add(TaskQueueType::Activity, queue);
+                read.names.add_queue(queue);
+                worked.extend([activity.last_started_time, activity.last_heartbeat_time]);
+            }
+        }
+        read.is_in_use = self.quiet_since.is_some_and(|since| worked.into_iter().any(|time| time_of(time) > since));
+        read
+    }
+
+    async fn copy(&self, run: &Described, known: Option<CopiedRun>, mut read: Read) -> Result<Option<Read>, Stop> {
+        let migration = &self.migration;
+        run.obstacle(migration.namespace_id()).map_or(Ok(()), |reason| Err(Stop::Refused(reason.into())))?;
+        self.trial.check_size(run).map_err(Stop::Refused)?;
+        let mut known = match known {
+            Some(known) => known,
+            None => self.copies(std::slice::from_ref(&run.execution)).await?.pop().unwrap_or_default(),
+        };
+        let mut state = State::of(run);
+        if known.history_length == state.history_length && known.digest != 0 {
+            read.is_unsettled |= known.awaits_replies;
+            if !state.is_in(&known) {
+                self.send_parts(&run.execution, &[], &state).await?;
+            }
+            return Ok(Some(Read { has_changed: !state.is_in(&known), ..read }));
+        }
+        let _memory = migration.memory.reserve(run).await;
+        let Some(history) = runs::history(&migration.source, &run.execution, state.history_length).await? else {
+            return Ok(None);
+        };
+        read.is_unsettled |= self.trial.run(&run.execution, &history, &state).map_err(Stop::Refused)?.awaits_replies;
+        let last_known = usize::try_from(known.history_length - 1).ok().map(|at| history.get(at));
+        if last_known.is_some_and(|event| event.is_none_or(|event| time_of(event.event_time) != known.last_event_time))
+        {
+            // The source has another history now, as after a failover or a restore.
+            let (workflow_id, run_id) = (run.execution.workflow_id.clone(), run.execution.run_id.clone());
+            self.send(Item::RemovedRun(RemoveRun { workflow_id, run_id })).await?;
+            known = CopiedRun::default();
+        }
+        let new = &history[known.history_length as usize..];
+        self.note_events(new, &mut read);
+        let is_recent_signal = |event: &HistoryEvent| {
+            event.event_type() == EventType::WorkflowExecutionSignaled
+                && time_of(event.event_time) > now() - RETRY_TIME_MAX
+        };
+        if self.epoch.is_some() && !migration.source_is_everstep && new.iter().any(is_recent_signal) {
+            state.add_signals(self.signal_request_ids(&run.execution).await);
+        }
+        self.send_parts(&run.execution, new, &state).await?;
+        Ok(Some(Read { has_changed: true, ..read }))
+    }
+
+    async fn send_parts(&self, run: &WorkflowExecution, events: &[HistoryEvent], state: &State) -> Result<(), Failed> {
+        for part in parts(run, events, state) {
+            self.send(Item::Run(part)).await?;
+        }
+        Ok(())
+    }
+
+    fn note_events(&self, events: &[HistoryEvent], read: &mut Read) {
+        events.iter().filter_map(events::activity_queue).for_each(|queue| read.names.add_queue(queue));
+        let Some(since) = self.quiet_since else { return };
+        read.is_in_use |=
+            events.iter().any(|event| time_of(event.event_time) > since && events::is_from_outside(event));
+        let recent = events.iter().filter(|event| time_of(event.event_time) > since - LIST_LAG_MAX);
+        read.related.extend(recent.filter_map(|event| events::related_run(&read.execution.workflow_id, event)));
+    }
+
+    /// Returns the request ids of a run's signals, so that a signal which its client sends again after the cut counts once.
+    /// Temporal tells them only through its AdminService, which it may not offer.
+    async fn signal_request_ids(&self, run: &WorkflowExecution) -> Vec<String> {
+        let source = &self.migration.source;
+        let request = DescribeMutableStateRequest { namespace: source.namespace.clone(), execution: Some(run.clone()) };
+        let state =
+            source.call_once(request, ADMIN_TIMEOUT).await.ok().and_then(|described| described.database_mutable_state);
+        state.unwrap_or_default().signal_requested_ids
+    }
+}

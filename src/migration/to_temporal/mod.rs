@@ -1,0 +1,349 @@
+//! Moves a namespace from an Everstep cluster to Temporal.
+//!
+//! A run goes on as soon as Temporal has it, and cannot be extended later. So `copy` takes only closed runs. `finish` seals
+//! the namespace, fixes one moment as the *cut*, and exports every run as it was then. What the source does after the cut
+//! follows from timers, and Temporal does the same.
+
+mod run;
+mod survey;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure, Context};
+use futures::TryStreamExt;
+use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
+use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
+use proto::temporal::api::workflowservice::v1 as api;
+use statemachine::schedule::import::continues_after;
+use statemachine::time::SECOND;
+use tokio::time::{sleep, Instant};
+use tonic::Code;
+
+use self::run::{Exported, Target};
+use super::progress::Progress;
+use super::report::{Problem, Report};
+use super::settings::{self, refusal, Names};
+use super::to_everstep::SEALING_TIME;
+use super::{now, reopen, rfc3339, runs, schedules, seal, Concessions, Migration};
+use crate::client::MIGRATION_CLIENT;
+
+/// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
+/// copied, and the cut, from which on Temporal may have open runs.
+const SOURCE_KEY: &str = "everstep-source";
+const COPIED_KEY: &str = "everstep-copied-until";
+const CUT_KEY: &str = "everstep-cut";
+/// The most by which the clocks of the source and of this machine may differ.
+const CLOCK_MARGIN: i64 = 60 * SECOND;
+/// Runs that closed this shortly before the cut may not have told their parents and children yet.
+const MESSAGE_TIME: i64 = 2 * SECOND;
+/// How long Temporal may take until all its services know a new namespace or search attribute.
+const CACHE_TIME: Duration = Duration::from_secs(20);
+
+/// The target's namespace, which this migration has created.
+pub(super) struct Created {
+    target: Target,
+    copied_until: i64,
+    pub cut: Option<i64>,
+}
+
+/// Returns the target's namespace if it exists. Fails if something else has created it.
+pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created>> {
+    let target = &migration.target;
+    let Some(described) = target.describe_namespace().await? else { return Ok(None) };
+    let info = described.namespace_info.unwrap_or_default();
+    ensure!(
+        info.data.get(SOURCE_KEY).is_some_and(|id| id == migration.namespace_id()),
+        "{target} has another namespace with the name {:?}; remove it first with `temporal operator namespace delete`",
+        target.namespace
+    );
+    let time = |key| info.data.get(key).and_then(|time| time.parse().ok());
+    let (copied_until, cut) = (time(COPIED_KEY).unwrap_or_default(), time(CUT_KEY));
+    Ok(Some(Created {
+        target: Target { namespace_id: info.id, failover_version: described.failover_version },
+        copied_until,
+        cut,
+    }))
+}
+
+/// Creates the target's namespace unless it exists, and registers the search attributes.
+async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Created> {
+    let (target, is_new) = (&migration.target, find(migration).await?.is_none());
+    if is_new {
+        let mut info = migration.namespace.namespace_info.clone().unwrap_or_default();
+        info.data.retain(|key, _| ![COPIED_KEY, CUT_KEY].contains(&key.as_str()));
+        info.data.insert(SOURCE_KEY.into(), info.id);
+        let request = api::RegisterNamespaceRequest {
+            namespace: target.namespace.clone(),
+            description: info.description,
+            owner_email: info.owner_email,
+            workflow_execution_retention_period: migration
+                .namespace
+                .config
+                .as_ref()
+                .and_then(|config| config.workflow_execution_retention_ttl),
+            data: info.data,
+            ..Default::default()
+        };
+        target.call(request).await.context("cannot create the namespace")?;
+    }
+    let until = Instant::now() + CACHE_TIME;
+    while target.count_runs("").await.is_err() && Instant::now() < until {
+        sleep(Duration::from_millis(500)).await;
+    }
+    settings::copy_search_attributes(migration, &Names::default(), report).await?;
+    for name in settings::search_attributes(target).await?.unwrap_or_default().keys() {
+        while target.count_runs(&format!("`{name}` IS NULL")).await.is_err() && Instant::now() < until {
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+    find(migration).await?.context("the new namespace has disappeared")
+}
+
+async fn record(migration: &Migration, key: &str, time: i64) -> anyhow::Result<()> {
+    let update_info = Some(UpdateNamespaceInfo { data: [(key.into(), time.to_string())].into(), ..Default::default() });
+    let request = api::UpdateNamespaceRequest {
+        namespace: migration.target.namespace.clone(),
+        update_info,
+        ..Default::default()
+    };
+    Ok(migration.target.call(request).await.map(drop)?)
+}
+
+pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
+    find(migration).await?;
+    let mut report = Report::default();
+    survey::check_target(migration, &mut report).await?;
+    survey::open_runs(migration, &mut report).await?.add_notes(&mut report);
+    report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
+    survey::the_rest(migration, &mut report).await?;
+    Ok(report.conclude(
+        "Everything can be moved, with the losses that the notes name.",
+        "What is named above would be refused.",
+    ))
+}
+
+pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
+    let (until, mut report) = (now() - CLOCK_MARGIN, Report::default());
+    let created = begin(migration, &mut report).await?;
+    ensure!(created.cut.is_none(), "`finish` has begun to hand the namespace over; run it again");
+    let query = format!("CloseTime < '{}'", rfc3339(until));
+    export_runs(migration, &created.target, &query, i64::MAX, &mut report).await?;
+    record(migration, COPIED_KEY, until).await?;
+    Ok(report.conclude(
+        "The closed runs are copied. `finish` moves the rest.",
+        "What is named above was refused. The other closed runs are copied.",
+    ))
+}
+
+async fn export_runs(
+    migration: &Arc<Migration>,
+    target: &Target,
+    query: &str,
+    cut: i64,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut progress = Progress::new("exported", migration.source.count_runs(query).await?);
+    let mut outcomes = runs::in_parallel(runs::listed(&migration.source, query), |info| {
+        let (migration, target, run) = (migration.clone(), target.clone(), runs::execution(&info));
+        async move { Ok((run::export(&migration, &target, &run, cut).await?, run)) }
+    });
+    while let Some((outcome, run)) = outcomes.try_next().await? {
+        progress.advance();
+        report.count("exported_runs", matches!(outcome, Exported::Now));
+        if let Exported::Refused(reason) = outcome {
+            report.problem(Problem::of_run(&run, reason));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
+    let (started, mut report) = (Instant::now(), Report::default());
+    let created = begin(migration, &mut report).await?;
+    let (cut, mut names) = match created.cut {
+        Some(cut) => (cut, survey::open_runs(migration, &mut Report::default()).await?.names),
+        None => {
+            let prepared = prepare(migration, concessions, &mut report).await;
+            if !matches!(prepared, Ok(Some(_))) {
+                reopen(&migration.source).await?;
+            }
+            let Some(prepared) = prepared? else {
+                return Ok(report.conclude("", "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused."));
+            };
+            prepared
+        }
+    };
+    let sealed = migration.source.migration().await?.namespace.and_then(|namespace| namespace.migration);
+    ensure!(
+        sealed.is_some_and(|sealed| sealed.cut_time == cut),
+        "the source has been reopened since the cut; delete the target's namespace, and start again"
+    );
+    report = Report { notes: report.notes, ..Default::default() };
+    let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
+    // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
+    // lately must reach them.
+    export_runs(
+        migration,
+        &created.target,
+        &format!("CloseTime >= '{from}' AND CloseTime < '{lately}'"),
+        cut,
+        &mut report,
+    )
+    .await?;
+    sleep(SEALING_TIME).await;
+    let open = migration.source.open_runs_query().await?.to_owned();
+    for query in [open, format!("CloseTime > '{at}'"), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
+        export_runs(migration, &created.target, &query, cut, &mut report).await?;
+    }
+    export_deployments(migration, &mut names, &mut report).await?;
+    settings::copy_queue_settings(migration, &names, &mut report).await?;
+    settings::copy_endpoints(migration, &mut report).await?;
+    export_schedules(migration, &mut report).await?;
+    report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
+    let done = format!(
+        "{} serves the namespace {:?} now. Point workers and clients there.",
+        migration.target, migration.target.namespace
+    );
+    let report =
+        report.conclude(&done, format!("{done} What is named above has stayed behind; `finish` tries it again."));
+    Ok(Report { ok: report.ok || concessions.leave_refused, ..report })
+}
+
+/// Brings the source to rest and fixes the cut. Returns `None` if something would stay behind that the operator has not
+/// given up.
+async fn prepare(
+    migration: &Arc<Migration>,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<Option<(i64, Names)>> {
+    let (source, target) = (&migration.source, &migration.target);
+    survey::check_target(migration, report).await?;
+    ensure!(
+        report.problem_count == 0 || concessions.leave_refused,
+        "{}",
+        report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    );
+    seal(source, false).await?;
+    for id in schedules::ids(source).await? {
+        schedules::pause(source, &id).await?;
+    }
+    sleep(SEALING_TIME).await;
+    let survey = survey::settled_runs(migration, report).await?;
+    ensure!(
+        survey.running_activities == 0 || concessions.restart_activities,
+        "{} activities are running, and would start again on Temporal: let them end, or pass --restart-activities",
+        survey.running_activities
+    );
+    survey.add_notes(report);
+    settings::report_unmoved(source, report).await?;
+    for name in &survey.names.queues {
+        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+            if let Some(poller) = settings::describe_queue(target, name, kind).await?.pollers.first() {
+                bail!(
+                    "the worker {:?} polls {target} already, and would run workflows whose relatives are not there yet",
+                    poller.identity
+                );
+            }
+        }
+    }
+    if report.problem_count > 0 && !concessions.leave_refused {
+        return Ok(None);
+    }
+    sleep(SEALING_TIME).await;
+    let cut = seal(source, true).await?;
+    record(migration, CUT_KEY, cut).await?;
+    Ok(Some((cut, survey.names)))
+}
+
+/// Sets each deployment's current and ramping version. Temporal registers the other versions when their workers poll.
+async fn export_deployments(migration: &Migration, names: &mut Names, report: &mut Report) -> anyhow::Result<()> {
+    let target = &migration.target;
+    for name in settings::deployment_names(&migration.source).await? {
+        let described = settings::deployment(&migration.source, &name).await?;
+        described
+            .versions
+            .iter()
+            .flat_map(|version| &version.task_queue_infos)
+            .for_each(|queue| names.add_queue(&queue.name));
+        let config = described.info.and_then(|info| info.routing_config).unwrap_or_default();
+        let mut refusals = Vec::new();
+        if let Some(current) = config.current_deployment_version {
+            let request = api::SetWorkerDeploymentCurrentVersionRequest {
+                namespace: target.namespace.clone(),
+                deployment_name: name.clone(),
+                build_id: current.build_id,
+                identity: MIGRATION_CLIENT.into(),
+                ignore_missing_task_queues: true,
+                allow_no_pollers: true,
+                ..Default::default()
+            };
+            refusals.extend(refusal(target.call(request).await)?);
+        }
+        if config.ramping_deployment_version.is_some() || config.ramping_version_percentage > 0.0 {
+            let request = api::SetWorkerDeploymentRampingVersionRequest {
+                namespace: target.namespace.clone(),
+                deployment_name: name.clone(),
+                build_id: config.ramping_deployment_version.unwrap_or_default().build_id,
+                percentage: config.ramping_version_percentage,
+                identity: MIGRATION_CLIENT.into(),
+                ignore_missing_task_queues: true,
+                allow_no_pollers: true,
+                ..Default::default()
+            };
+            refusals.extend(refusal(target.call(request).await)?);
+        }
+        refusals.into_iter().for_each(|reason| report.problem(Problem::new("worker deployment", &name, reason)));
+    }
+    Ok(())
+}
+
+/// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.
+async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let (target, mut created) = (&migration.target, Vec::new());
+    for id in schedules::ids(&migration.source).await? {
+        let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
+        let mut definition = schedule.described.schedule.clone().unwrap_or_default();
+        if let Some((paused_at, state)) = schedule.paused_at.zip(definition.state.as_mut()) {
+            (state.paused, state.notes) =
+                (true, schedules::note(continues_after(&schedule.info(), paused_at), &state.notes));
+        }
+        let request = api::CreateScheduleRequest {
+            namespace: target.namespace.clone(),
+            schedule_id: id.clone(),
+            schedule: Some(definition),
+            identity: MIGRATION_CLIENT.into(),
+            request_id: uuid::Uuid::new_v4().to_string(),
+            memo: schedule.described.memo,
+            search_attributes: schedule.described.search_attributes,
+            initial_patch: None,
+        };
+        match target.call(request).await {
+            Err(failed) if failed.status.code() == Code::AlreadyExists => created.push(id),
+            answer => match refusal(answer)? {
+                Some(reason) => report.problem(Problem::new("schedule", &id, reason)),
+                None => created.push(id),
+            },
+        }
+    }
+    report.count("schedules", created.len());
+    schedules::resume_all(target, created).await
+}
+
+pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<()> {
+    let target = &migration.target;
+    let created = find(migration)
+        .await?
+        .with_context(|| format!("{target} has no export of the namespace {:?}", target.namespace))?;
+    ensure!(
+        created.cut.is_none(),
+        "`finish` has handed open workflows to {target}; run it to its end, or see `undo --force`"
+    );
+    Ok(())
+}
+
+pub(super) async fn delete_copy(migration: &Migration) -> anyhow::Result<()> {
+    let request = DeleteNamespaceRequest { namespace: migration.target.namespace.clone(), ..Default::default() };
+    Ok(migration.target.call(request).await.map(drop)?)
+}

@@ -1,0 +1,107 @@
+//! Hands one run to Temporal's AdminService, which rebuilds the run's state from its history.
+
+use prost::Message;
+use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
+use proto::temporal::api::enums::v1::{EncodingType, EventType};
+use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::temporal::server::api::adminservice::v1::{versions::Item, ImportWorkflowExecutionRequest, Versions};
+
+use crate::migration::server::Failed;
+use crate::migration::to_everstep::parts::groups;
+use crate::migration::{events, runs, time_of, Migration};
+
+/// Maximum size of the batches in one request, unless one alone is larger.
+const REQUEST_BYTES: usize = 1 << 20;
+
+/// The target's namespace.
+#[derive(Clone)]
+pub struct Target {
+    pub namespace_id: String,
+    pub failover_version: i64,
+}
+
+pub enum Exported {
+    Now,
+    /// The target has the run already, or the run has started after the cut or been deleted.
+    Skipped,
+    Refused(String),
+}
+
+/// Exports a run as it was at the time `cut`.
+pub async fn export(
+    migration: &Migration,
+    target: &Target,
+    run: &WorkflowExecution,
+    cut: i64,
+) -> anyhow::Result<Exported> {
+    let exported = async {
+        if runs::describe(&migration.target, run).await?.is_some() {
+            return Ok(Exported::Skipped);
+        }
+        let Some(described) = runs::describe(&migration.source, run).await? else { return Ok(Exported::Skipped) };
+        if let Some(reason) = described.obstacle(migration.namespace_id()) {
+            return Ok(Exported::Refused(reason.into()));
+        }
+        let _memory = migration.memory.reserve(&described).await;
+        let mut history =
+            runs::history(&migration.source, run, described.info.history_length).await?.unwrap_or_default();
+        let length = events::length_at(&history, cut);
+        let is_open = described.is_open() || length < history.len();
+        history.truncate(length);
+        if history.is_empty() || time_of(described.info.start_time) > cut {
+            return Ok(Exported::Skipped);
+        }
+        adapt(&mut history, migration.namespace_id(), target, is_open);
+        send(migration, run, &history).await.map(|()| Exported::Now)
+    };
+    match exported.await {
+        Err(failed) if failed.status.message().contains("global namespace mode") => Err(anyhow::Error::new(failed)
+            .context("Temporal imports runs only with `clusterMetadata.enableGlobalNamespace: true`")),
+        Err(failed) if failed.is_about_item() && !failed.is_not_offered() => {
+            Ok(Exported::Refused(failed.status.message().into()))
+        }
+        exported => Ok(exported?),
+    }
+}
+
+fn adapt(history: &mut [HistoryEvent], namespace_id: &str, target: &Target, is_open: bool) {
+    let mut clock = 0;
+    for event in history {
+        // Of a workflow id's runs, Temporal takes the one with the highest task id for the latest. A run may begin in the
+        // instant in which the one before it closes.
+        clock = time_of(event.event_time).max(clock);
+        (event.version, event.task_id) = (target.failover_version, clock / 1000 + i64::from(is_open));
+        if let Some(id) = events::namespace_id(event).filter(|id| *id == namespace_id) {
+            id.clone_from(&target.namespace_id);
+        }
+        if !is_open {
+            // Temporal would call them again.
+            events::remove_callbacks(event);
+        }
+    }
+}
+
+async fn send(migration: &Migration, run: &WorkflowExecution, history: &[HistoryEvent]) -> Result<(), Failed> {
+    // Temporal resets a run only to the end of a batch.
+    let batches = groups(history, Message::encoded_len, |event| event.event_type() == EventType::WorkflowTaskStarted);
+    let last = history.last().map(|last| Item { event_id: last.event_id, version: last.version });
+    let mut request = ImportWorkflowExecutionRequest {
+        namespace: migration.target.namespace.clone(),
+        execution: Some(run.clone()),
+        version_history: Some(Versions { items: last.into_iter().collect() }),
+        ..Default::default()
+    };
+    let batches: Vec<_> = batches.into_iter().map(|events| History::from(events.to_vec()).encode_to_vec()).collect();
+    let mut batches = batches.into_iter().peekable();
+    loop {
+        let mut bytes = 0;
+        while let Some(batch) = batches.next_if(|batch| bytes == 0 || bytes + batch.len() <= REQUEST_BYTES) {
+            bytes += batch.len();
+            request.history_batches.push(DataBlob { encoding_type: EncodingType::Proto3 as i32, data: batch.into() });
+        }
+        request.token = migration.target.call(request.clone()).await?.token;
+        if std::mem::take(&mut request.history_batches).is_empty() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Finds out beforehand what Temporal cannot take.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use futures::TryStreamExt;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
+use tokio::time::{sleep, Instant};
+use tonic::Code;
+
+use crate::migration::report::{Problem, Report};
+use crate::migration::runs::{self, Described};
+use crate::migration::settings::{self, Names};
+use crate::migration::{schedules, Migration};
+
+/// How long the source may take to settle. A workflow task times out after two minutes at most.
+const SETTLING_MAX: Duration = Duration::from_secs(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A namespace that every Temporal server has.
+const SYSTEM_NAMESPACE: &str = "temporal-system";
+
+/// What the source's open runs have that no event describes.
+#[derive(Default)]
+pub struct Survey {
+    pub names: Names,
+    pub running_activities: usize,
+    /// Activities with attempts, heartbeat details or a pause.
+    activities_with_state: usize,
+    /// A run with a running workflow task, or with a message under way.
+    unsettled: Option<WorkflowExecution>,
+}
+
+impl Survey {
+    fn add(&mut self, run: &Described, awaits_replies: bool) {
+        self.names.add_queue(&run.info.task_queue);
+        for activity in &run.rest.pending_activities {
+            self.running_activities += usize::from(activity.last_started_time.is_some());
+            self.activities_with_state +=
+                usize::from(activity.attempt > 1 || activity.heartbeat_details.is_some() || activity.paused);
+            let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
+            queue.into_iter().for_each(|queue| self.names.add_queue(&queue.name));
+        }
+        if run.has_started_task() || awaits_replies {
+            self.unsettled = Some(run.execution.clone());
+        }
+    }
+
+    pub fn add_notes(&self, report: &mut Report) {
+        if self.running_activities > 0 {
+            report.note(format!(
+                "{} running activities start again on Temporal, and their task tokens are void",
+                self.running_activities
+            ));
+        }
+        if self.activities_with_state > 0 {
+            report.note(format!(
+                "{} activities begin at attempt 1, without heartbeat details, pauses and changed options",
+                self.activities_with_state
+            ));
+        }
+    }
+}
+
+/// Asks Temporal to import a run without events, which it refuses in one way if it could import real ones.
+pub async fn check_target(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let target = &migration.target;
+    let execution =
+        Some(WorkflowExecution { workflow_id: "everstep-check".into(), run_id: uuid::Uuid::new_v4().to_string() });
+    let request = ImportWorkflowExecutionRequest {
+        namespace: SYSTEM_NAMESPACE.into(),
+        execution,
+        version_history: Some(Versions::default()),
+        ..Default::default()
+    };
+    match target.call_once(request, REQUEST_TIMEOUT).await {
+        Err(failed) if failed.status.code() != Code::InvalidArgument => {
+            let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
+            report.problem(Problem::new(
+                "server",
+                &target.to_string(),
+                format!("{needs}: {}", failed.status.message()),
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Describes the open runs, and reports those that cannot go on at Temporal.
+pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyhow::Result<Survey> {
+    let mut described =
+        runs::in_parallel(runs::listed(&migration.source, migration.source.open_runs_query().await?), |info| {
+            let (migration, run) = (migration.clone(), runs::execution(&info));
+            async move {
+                let awaits_replies =
+                    migration.source.copies(std::slice::from_ref(&run)).await?.iter().any(|copy| copy.awaits_replies);
+                Ok((runs::describe(&migration.source, &run).await?, awaits_replies))
+            }
+        });
+    let mut survey = Survey::default();
+    report.count("open_runs", 0);
+    while let Some((run, awaits_replies)) = described.try_next().await? {
+        let Some(run) = run.filter(Described::is_open) else { continue };
+        report.count("open_runs", 1);
+        match run.obstacle(migration.namespace_id()) {
+            Some(reason) => report.problem(Problem::of_run(&run.execution, reason)),
+            None => survey.add(&run, awaits_replies),
+        }
+    }
+    Ok(survey)
+}
+
+/// Like [`open_runs`], once no workflow task is running and no message is under way.
+pub async fn settled_runs(migration: &Arc<Migration>, report: &mut Report) -> anyhow::Result<Survey> {
+    let began = Instant::now();
+    loop {
+        let mut attempt = Report::default();
+        let survey = open_runs(migration, &mut attempt).await?;
+        let Some(run) = &survey.unsettled else {
+            attempt.problems.into_iter().for_each(|problem| report.problem(problem));
+            return Ok(survey);
+        };
+        ensure!(
+            began.elapsed() < SETTLING_MAX,
+            "the workflow {:?} still has a running task or an unanswered signal",
+            run.workflow_id
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reports the schedules, worker deployments, search attributes and Nexus endpoints, and what they lose.
+pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let source = &migration.source;
+    report.count("schedules", schedules::ids(source).await?.len());
+    if report.counted("schedules") > 0 {
+        report.note("schedules lose their counts, their last result, and track of the workflows that are running");
+    }
+    report.count("worker_deployments", settings::deployment_names(source).await?.len());
+    if report.counted("worker_deployments") > 0 {
+        report.note(
+            "worker deployments keep only their current and ramping version; other versions appear when they poll",
+        );
+    }
+    report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
+    settings::endpoints(source, report).await?;
+    settings::report_unmoved(source, report).await
+}

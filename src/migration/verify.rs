@@ -1,0 +1,230 @@
+//! Compares the source with the target, run by run.
+//!
+//! Before the hand-over, the target must equal the source. After it, both sides go their own ways, so the events that were
+//! moved must be equal, and the source must have no later event that a worker or a client has caused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::Context;
+use futures::TryStreamExt;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::schedule::v1::schedule_action::Action;
+use statemachine::migration::fill_in;
+use statemachine::state::migration::Stage;
+use statemachine::time::nanos_or_zero;
+
+use super::progress::Progress;
+use super::report::{Problem, Report};
+use super::runs::{self, Described};
+use super::schedules::{self, Schedule};
+use super::{events, now, settings, time_of, to_temporal, Migration};
+
+/// How far the migration has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Copying,
+    /// Temporal has only closed runs.
+    CopyingClosed,
+    /// An Everstep cluster has taken over, after a last pass that began at this time.
+    Finished(i64),
+    /// Temporal has the runs as they were at this time.
+    Cut(i64),
+}
+
+enum Verdict {
+    Equal,
+    /// The run was not meant to be moved, or no longer exists.
+    Skipped,
+    Differs(String),
+}
+
+pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
+    let (source, target) = (&migration.source, &migration.target);
+    let (phase, mut report) = (phase(migration).await?, Report::default());
+    let query =
+        if phase == Phase::CopyingClosed { "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'" } else { "" };
+    let mut progress = Progress::new("compared", source.count_runs(query).await?);
+    let mut verdicts = runs::in_parallel(runs::listed(source, query), |info| {
+        let (migration, run) = (migration.clone(), runs::execution(&info));
+        async move { Ok((compare_run(&migration, phase, &run).await?, run)) }
+    });
+    report.count("equal_runs", 0);
+    while let Some((verdict, run)) = verdicts.try_next().await? {
+        progress.advance();
+        match verdict {
+            Verdict::Equal => report.count("equal_runs", 1),
+            Verdict::Skipped => report.count("skipped_runs", 1),
+            Verdict::Differs(how) => report.problem(Problem::of_run(&run, how)),
+        }
+    }
+    if phase == Phase::Copying && target.count_runs("").await? > report.counted("equal_runs") {
+        let mut extra = runs::in_parallel(runs::listed(target, ""), |info| {
+            let (migration, run) = (migration.clone(), runs::execution(&info));
+            async move { Ok(runs::describe(&migration.source, &run).await?.is_none().then_some(run)) }
+        });
+        while let Some(run) = extra.try_next().await? {
+            run.into_iter().for_each(|run| report.problem(Problem::of_run(&run, "only the target has it")));
+        }
+    }
+    compare_the_rest(migration, phase, &mut report).await?;
+    Ok(report.conclude("The target has what the source has.", "The two sides differ in what is named above."))
+}
+
+async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
+    let target = &migration.target;
+    let missing = || format!("{target} has no copy of the namespace {:?}", target.namespace);
+    if !migration.target_is_everstep {
+        return Ok(to_temporal::find(migration)
+            .await?
+            .with_context(missing)?
+            .cut
+            .map_or(Phase::CopyingClosed, Phase::Cut));
+    }
+    let namespace = target.migration().await?.namespace;
+    let namespace = namespace
+        .filter(|namespace| namespace.id == migration.namespace_id() && namespace.import_epoch != 0)
+        .with_context(missing)?;
+    let is_copying = namespace.migration.is_some_and(|migration| migration.stage() == Stage::Copying);
+    Ok(if is_copying { Phase::Copying } else { Phase::Finished(namespace.import_cut) })
+}
+
+async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecution) -> anyhow::Result<Verdict> {
+    let (source, target) = (&migration.source, &migration.target);
+    let Some(original) = runs::describe(source, run).await? else { return Ok(Verdict::Skipped) };
+    let _memory = migration.memory.reserve(&original).await;
+    let Some(history) = runs::history(source, run, original.info.history_length).await? else {
+        return Ok(Verdict::Skipped);
+    };
+    let copy = runs::describe(target, run).await?;
+    let moved = match phase {
+        _ if copy.is_none() => 0,
+        Phase::Copying | Phase::Finished(_) => {
+            target.copies(std::slice::from_ref(run)).await?.first().map_or(0, |copy| copy.history_length) as usize
+        }
+        Phase::CopyingClosed => history.len(),
+        Phase::Cut(cut) => events::length_at(&history, cut),
+    };
+    let retention = nanos_or_zero(
+        migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref()),
+    );
+    let has_expired = !original.is_open() && time_of(original.info.close_time).saturating_add(retention) <= now();
+    let later = history.get(moved..).unwrap_or_default();
+    let is_handed_over = matches!(phase, Phase::Finished(_) | Phase::Cut(_));
+    let Some(copy) = copy else {
+        // The source goes on starting retries and cron runs, which have never had a worker.
+        let is_echo = !later.iter().any(events::is_from_outside)
+            && matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info.start_time) > cut);
+        return Ok(if has_expired || is_echo {
+            Verdict::Skipped
+        } else {
+            Verdict::Differs("the target does not have it".into())
+        });
+    };
+    if let Some(event) = later.iter().find(|event| !is_handed_over || events::is_from_outside(event)) {
+        let (id, kind) = (event.event_id, event.event_type());
+        return Ok(Verdict::Differs(format!("the target lacks event {id} ({kind:?}) and what follows it")));
+    }
+    let copied = runs::history(target, run, moved as i64).await?.unwrap_or_default();
+    let comparable = |event: Option<&HistoryEvent>| event.map(|event| comparable(event.clone(), run));
+    if let Some(at) = (0..moved).find(|at| comparable(history.get(*at)) != comparable(copied.get(*at))) {
+        return Ok(Verdict::Differs(format!("event {} differs", at + 1)));
+    }
+    let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
+    Ok(is_at_rest
+        .then(|| difference(&original, &copy, migration.target_is_everstep))
+        .flatten()
+        .map_or(Verdict::Equal, |what| Verdict::Differs(format!("its {what} differs"))))
+}
+
+/// Removes from an event what a server chooses for itself.
+fn comparable(mut event: HistoryEvent, run: &WorkflowExecution) -> HistoryEvent {
+    fill_in(&mut event, "", &run.workflow_id, &run.run_id);
+    (event.version, event.task_id) = (0, 0);
+    events::namespace_id(&mut event).into_iter().for_each(String::clear);
+    events::remove_callbacks(&mut event);
+    for value in events::search_attributes(&mut event).into_iter().flat_map(|all| all.indexed_fields.values_mut()) {
+        value.metadata.remove("type");
+    }
+    event
+}
+
+/// Returns a part in which the descriptions of two runs with the same history differ.
+fn difference(original: &Described, copy: &Described, keeps_attempts: bool) -> Option<&'static str> {
+    let attributes = |run: &Described| -> BTreeMap<_, _> {
+        let all = run.info.search_attributes.clone().unwrap_or_default().indexed_fields.into_iter();
+        let custom =
+            all.filter(|(name, value)| settings::is_custom(name) && !statemachine::workflow::evolve::is_null(value));
+        custom.map(|(name, value)| (name, value.data)).collect()
+    };
+    let memo = |run: &Described| run.info.memo.clone().unwrap_or_default().fields;
+    let activities = |run: &Described| -> BTreeMap<_, _> {
+        let all = run.rest.pending_activities.iter().filter(|_| run.is_open() && keeps_attempts);
+        let details =
+            |details: &Option<proto::temporal::api::common::v1::Payloads>| details.clone().unwrap_or_default().payloads;
+        all.map(|one| (one.activity_id.clone(), (one.attempt.max(1), one.paused, details(&one.heartbeat_details))))
+            .collect()
+    };
+    let parts = [
+        ("status", original.info.status == copy.info.status),
+        ("workflow type", original.info.r#type == copy.info.r#type),
+        ("task queue", original.info.task_queue == copy.info.task_queue),
+        ("memo", memo(original) == memo(copy)),
+        ("set of search attributes", attributes(original) == attributes(copy)),
+        ("state of pending activities", activities(original) == activities(copy)),
+    ];
+    parts.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)
+}
+
+/// Compares search attributes, schedules and worker deployments. After the hand-over they may have been changed at the
+/// target, so they only have to exist.
+async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+    let (source, target) = (&migration.source, &migration.target);
+    let present = settings::search_attributes(target).await?.unwrap_or_default();
+    for (name, kind) in settings::search_attributes(source).await?.unwrap_or_default() {
+        if present.get(&name) != Some(&kind) {
+            report.problem(Problem::new("search attribute", &name, "the target lacks it, or has it with another type"));
+        }
+    }
+    if phase == Phase::CopyingClosed {
+        report.note("only closed runs and search attributes were compared, because `finish` moves the rest");
+        return Ok(());
+    }
+    for id in schedules::ids(source).await? {
+        let Some(original) = schedules::describe(source, &id).await? else { continue };
+        match schedules::describe(target, &id).await? {
+            None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
+            Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
+                report.problem(Problem::new("schedule", &id, "it differs"))
+            }
+            Some(_) => report.count("schedules", 1),
+        }
+    }
+    for name in settings::deployment_names(source).await? {
+        let routing = async |server| {
+            Ok::<_, anyhow::Error>(
+                settings::deployment(server, &name).await?.info.map(|info| info.routing_config.unwrap_or_default()),
+            )
+        };
+        match (routing(source).await?, routing(target).await?) {
+            (Some(original), None) if migration.target_is_everstep || original.current_deployment_version.is_some() => {
+                report.problem(Problem::new("worker deployment", &name, "the target does not have it"));
+            }
+            (Some(original), Some(copy)) if phase == Phase::Copying && original != copy => {
+                report.problem(Problem::new("worker deployment", &name, "its routing differs"));
+            }
+            _ => report.count("worker_deployments", 1),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the parts of a schedule that decide when it starts what.
+fn essence(schedule: &Schedule) -> impl PartialEq {
+    let definition = schedule.described.schedule.clone().unwrap_or_default();
+    let workflow = definition.action.and_then(|action| action.action).map(|Action::StartWorkflow(workflow)| {
+        (workflow.workflow_id, workflow.workflow_type, workflow.task_queue.map(|queue| queue.name), workflow.input)
+    });
+    (definition.spec, workflow, definition.policies.map(|policies| policies.overlap_policy), schedule.state().paused)
+}

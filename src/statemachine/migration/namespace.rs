@@ -1,0 +1,138 @@
+//! The stages of a namespace's migration, on the system shard.
+
+use proto::everstep::migration::v1::{BeginImport, FinishImport, RecordCopy, Seal};
+use proto::temporal::api::enums::v1::NamespaceState;
+use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
+
+use super::not_importing;
+use crate::op::{answer, DeleteNamespace, NamespaceAnswer};
+use crate::reject::{code, Decided};
+use crate::state::{migration::Stage, Migration, Namespace, Sweep};
+use crate::system::{namespace, sweep};
+use crate::time::{duration, DAY};
+use crate::{checked, tables, Context, Reject};
+
+fn stage(row: &Namespace) -> Option<Stage> {
+    row.migration.map(|migration| migration.stage())
+}
+
+fn store(ctx: &mut Context<'_, '_>, row: Namespace) -> answer::Kind {
+    namespace::put(ctx, &row);
+    answer::Kind::Namespace(NamespaceAnswer { namespace: Some(row) })
+}
+
+fn find(ctx: &Context<'_, '_>, op: checked::Migration<'_>) -> Decided<Namespace> {
+    let is_deleted = |row: &Namespace| row.info.as_ref().is_some_and(|info| info.state() == NamespaceState::Deleted);
+    let row =
+        tables::namespace(ctx.txn, &op.namespace.id)?.filter(|row| row.import_epoch == op.epoch && !is_deleted(row));
+    Ok(row.ok_or_else(|| Reject::namespace_not_found(&op.namespace.name))?)
+}
+
+pub(super) fn begin(ctx: &mut Context<'_, '_>, op: &BeginImport) -> Decided<answer::Kind> {
+    let sent = op.info.clone().unwrap_or_default();
+    let wanted = if op.history_files { Stage::HistoryFiles } else { Stage::Copying };
+    let mut row = match tables::namespace_by_name(ctx.txn, &sent.name)? {
+        Some(row) if stage(&row) == Some(wanted) && (op.history_files || row.id == sent.id) => row,
+        Some(_) => {
+            let text =
+                format!("the namespace {:?} exists already, and is no unfinished import from this source", sent.name);
+            return Err(Reject::new(code::ALREADY_EXISTS, text).into());
+        }
+        None => new(ctx, &sent, wanted)?,
+    };
+    let config = op.config.clone().unwrap_or_default();
+    let (is_new, retention_before) = (row.config.is_none(), namespace::retention(&row));
+    let state = match sent.state() {
+        NamespaceState::Deprecated => NamespaceState::Deprecated,
+        _ => NamespaceState::Registered,
+    };
+    let NamespaceInfo { name, description, owner_email, data, .. } = sent;
+    let (id, state) = (row.id.clone(), state as i32);
+    row.info = Some(NamespaceInfo { name, state, description, owner_email, data, id, ..Default::default() });
+    row.config = Some(NamespaceConfig {
+        bad_binaries: Some(config.bad_binaries.unwrap_or_default()),
+        ..namespace::config(config.workflow_execution_retention_ttl.unwrap_or_else(|| duration(DAY)))
+    });
+    let retention = namespace::retention(&row);
+    if !is_new && !op.history_files && retention != retention_before {
+        sweep::begin(ctx, &mut row, Sweep { retention, ..Default::default() })?;
+    }
+    Ok(store(ctx, row))
+}
+
+/// Returns the row of a new namespace. It has the source's id, because histories and task tokens contain that id.
+fn new(ctx: &mut Context<'_, '_>, sent: &NamespaceInfo, stage: Stage) -> Decided<Namespace> {
+    let id = if stage == Stage::HistoryFiles { ctx.new_id() } else { sent.id.clone() };
+    if tables::id_bytes(&id).is_none_or(|bytes| tables::id_text(&bytes) != id) {
+        return Err(Reject::invalid_argument("the namespace's id is not a UUID").into());
+    }
+    if let Some(other) = tables::namespace(ctx.txn, &id)? {
+        let name = other.info.unwrap_or_default().name;
+        return Err(match other.sweep.is_some_and(|sweep| sweep.drop) {
+            true => Reject::new(code::UNAVAILABLE, format!("the namespace {name:?} has this id, and is being deleted")),
+            false => Reject::new(code::ALREADY_EXISTS, format!("the namespace {name:?} has this id")),
+        }
+        .into());
+    }
+    let migration = Some(Migration { stage: stage as i32, ..Default::default() });
+    Ok(Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() })
+}
+
+pub(super) fn record_copy(
+    ctx: &mut Context<'_, '_>,
+    op: checked::Migration<'_>,
+    record: &RecordCopy,
+) -> Decided<answer::Kind> {
+    let mut row = find(ctx, op)?;
+    let migration = row.migration.as_mut().filter(|migration| migration.stage() == Stage::Copying);
+    let migration = migration.ok_or_else(|| not_importing(&op.namespace.name))?;
+    migration.copied_until = migration.copied_until.max(record.copied_until);
+    Ok(store(ctx, row))
+}
+
+pub(super) fn finish(
+    ctx: &mut Context<'_, '_>,
+    op: checked::Migration<'_>,
+    finish: &FinishImport,
+) -> Decided<answer::Kind> {
+    let mut row = find(ctx, op)?;
+    match stage(&row) {
+        Some(Stage::Copying) if row.sweep.is_some() => {
+            return Err(Reject::new(code::UNAVAILABLE, "the namespace's new retention is being applied").into());
+        }
+        Some(Stage::Copying) => {
+            row.import_cut = finish.began;
+            row.migration = Some(Migration { stage: Stage::Waking as i32, ..Default::default() });
+            sweep::begin(ctx, &mut row, Sweep { wake: Some(finish.closed_since), ..Default::default() })?;
+        }
+        Some(Stage::Waking) | None if row.import_epoch != 0 => {}
+        _ => return Err(not_importing(&op.namespace.name).into()),
+    }
+    Ok(store(ctx, row))
+}
+
+pub(super) fn undo(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
+    let row = find(ctx, op)?;
+    if !matches!(stage(&row), Some(Stage::Copying | Stage::HistoryFiles)) {
+        return Err(not_importing(&op.namespace.name).into());
+    }
+    namespace::delete(ctx, &DeleteNamespace { namespace_id: row.id, ..Default::default() })
+}
+
+pub(super) fn seal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, seal: &Seal) -> Decided<answer::Kind> {
+    let mut row = find(ctx, op)?;
+    let migration = row.migration.get_or_insert(Migration { stage: Stage::Sealed as i32, ..Default::default() });
+    if migration.stage() != Stage::Sealed {
+        return Err(Reject::failed_precondition("a namespace whose import is not finished cannot be exported").into());
+    }
+    if seal.cut && migration.cut_time == 0 {
+        migration.cut_time = ctx.now;
+    }
+    Ok(store(ctx, row))
+}
+
+pub(super) fn unseal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
+    let mut row = find(ctx, op)?;
+    row.migration.take_if(|migration| migration.stage() == Stage::Sealed);
+    Ok(store(ctx, row))
+}

@@ -1,0 +1,256 @@
+//! Imports the runs of test scripts into an empty shard, and compares what the two shards would do next.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use proto::everstep::migration::v1::{op::Kind, Op, PutRun, RunState, Wake};
+use proto::temporal::api::enums::v1::PendingActivityState;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::workflow::v1::PendingActivityInfo;
+
+use crate::limits::Limits;
+use crate::op::{self, answer, DropNamespace};
+use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Table};
+use crate::testing::harness::apply_to;
+use crate::testing::{fold, script, Harness};
+use crate::time::{timestamp, timestamp_if_set};
+use crate::{state, Format, MemoryKv};
+
+fn rows_of(kv: &MemoryKv, table: Table) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
+    kv.rows.iter().filter(move |(key, _)| key[2] == table as u8)
+}
+
+fn runs(kv: &MemoryKv) -> Vec<state::Run> {
+    rows_of(kv, Table::Run).map(|(_, row)| state::Run::decode(row.as_slice()).expect("a run")).collect()
+}
+
+/// Returns the op that copies a run, with what a server would describe of it.
+fn put(kv: &MemoryKv, row: &state::Run) -> PutRun {
+    let key = RunKey::new(&row.namespace_id, &row.workflow_id, &row.run_id).expect("ids");
+    let batches = tables::read_batches(kv, key, 1, i64::MAX, usize::MAX).expect("no fault");
+    let activities = tables::activities(kv, key).expect("no fault").into_iter().map(|activity| PendingActivityInfo {
+        activity_id: activity.activity_id,
+        state: if activity.started_time == 0 { PendingActivityState::Scheduled } else { PendingActivityState::Started }
+            as i32,
+        last_started_time: timestamp_if_set(activity.started_time),
+        attempt: activity.attempt,
+        scheduled_time: Some(timestamp(activity.attempt_scheduled_time)),
+        paused: activity.pause.is_some(),
+        ..Default::default()
+    });
+    let reset_run_id = row.reset_run_id.clone();
+    PutRun {
+        workflow_id: row.workflow_id.clone(),
+        run_id: row.run_id.clone(),
+        events: batches.iter().flat_map(|batch| batch.events().expect("events")).collect(),
+        history_length: row.next_event_id - 1,
+        activities: activities.collect(),
+        state: Some(RunState {
+            digest: 1,
+            has_workflow_task: row.task.is_some(),
+            reset_run_id,
+            for_reading: true,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+/// The shard that runs are imported into.
+struct Target {
+    harness: Harness,
+    epoch: i64,
+}
+
+impl Target {
+    fn new(source: &Harness) -> Self {
+        let mut harness = Harness::default();
+        (harness.now, harness.namespace) = (source.now, source.namespace.clone());
+        Self { harness, epoch: 1 }
+    }
+
+    fn apply(&mut self, kind: op::op::Kind) -> Result<answer::Kind, String> {
+        let proposal = self.harness.proposal(kind);
+        match apply_to(&mut self.harness.kv, &proposal).expect("no fault").answer.kind.expect("an answer") {
+            answer::Kind::Reject(reject) => Err(reject.message),
+            answer => Ok(answer),
+        }
+    }
+
+    fn propose(&mut self, kind: Kind) -> Result<answer::Kind, String> {
+        self.apply(op::op::Kind::Migration(Op {
+            namespace: Some(self.harness.namespace.clone()),
+            epoch: self.epoch,
+            kind: Some(kind),
+        }))
+    }
+
+    /// Returns the number of entries that waking takes.
+    fn wake(&mut self) -> usize {
+        let mut page = Wake { max: 100, ..Default::default() };
+        for entries in 1..1000 {
+            let Ok(answer::Kind::Sweep(swept)) = self.propose(Kind::Wake(page.clone())) else { panic!("a page") };
+            if swept.next.is_empty() {
+                return entries;
+            }
+            page.from = swept.next;
+        }
+        panic!("waking does not end");
+    }
+}
+
+/// Returns the ready tasks and the deadlines that a migration must keep.
+fn work(kv: &MemoryKv) -> BTreeSet<String> {
+    let is_ready = |key: &[u8]| matches!(tables::queue_of_key(key), Some(Table::Ready | Table::Lane));
+    let ready = kv.rows.keys().filter(|key| is_ready(key)).map(|key| ReadyKey::decode(key).expect("a key"));
+    let ready = ready.map(|key| format!("{:?} task of {:?}", key.queue.task_type, key.run));
+    let is_kept = |kind| matches!(kind, DeadlineKind::Timer | DeadlineKind::RunTimeout | DeadlineKind::NexusOperation);
+    let deadlines = DeadlineKey::due(kv, i64::MAX, usize::MAX).expect("no fault").into_iter().map(|(key, _)| key);
+    let deadlines = deadlines.filter(|key| is_kept(key.kind)).map(|key| format!("{:?} of {:?}", key.kind, key.run));
+    ready.chain(deadlines).collect()
+}
+
+/// Returns whether the importer would take the shard's state as it is, and the state depends on nothing but runs.
+fn is_at_rest(source: &Harness) -> bool {
+    let others = [
+        Table::Quarantine,
+        Table::Standalone,
+        Table::NexusOperation,
+        Table::ResetDraft,
+        Table::Cleanup,
+        Table::Routing,
+    ];
+    let is_started = |run: &state::Run| run.task.as_ref().is_some_and(|task| task.started_event_id != 0);
+    let is_due = DeadlineKey::first(&source.kv).expect("no fault").is_some_and(|first| first.due <= source.now);
+    source.format == Format::NEWEST
+        && !is_due
+        && others.iter().all(|table| rows_of(&source.kv, *table).next().is_none())
+        && runs(&source.kv).iter().all(|run| !is_started(run) && run.namespace_id == source.namespace.id)
+}
+
+#[test]
+fn every_state_of_every_script_goes_on_after_an_import() {
+    let mut compared = 0;
+    for entry in fs_err::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts")).expect("the scripts") {
+        let path = entry.expect("a script").path();
+        let text = fs_err::read_to_string(&path).expect("a script");
+        // Older formats have histories that this one cannot write.
+        let is_plain = !text.contains("\nformat ") && !text.contains("\nlimit");
+        script::run_in(Harness::default(), if is_plain { &text } else { "" }, |source| {
+            if !is_at_rest(source) {
+                return;
+            }
+            let mut target = Target::new(source);
+            for run in runs(&source.kv) {
+                let put = put(&source.kv, &run);
+                let first_half = PutRun {
+                    events: put.events[..put.events.len().div_ceil(2)].to_vec(),
+                    history_length: 0,
+                    ..put.clone()
+                };
+                for part in [first_half, put.clone(), put] {
+                    assert_eq!(target.propose(Kind::PutRun(part)).err(), None, "{}", path.display());
+                }
+            }
+            assert_eq!(work(&target.harness.kv), BTreeSet::new(), "{}: a copy is dormant", path.display());
+            target.wake();
+            assert_eq!(fold::check(&target.harness.kv), Ok(()), "{}", path.display());
+            assert_eq!(work(&target.harness.kv), work(&source.kv), "{} after {} ops", path.display(), source.log.len());
+            compared += 1;
+        });
+    }
+    assert!(compared > 500, "{compared}");
+}
+
+/// Runs a script, and returns an empty target with the op that copies the workflow `w`.
+fn after(lines: &str) -> (Target, PutRun) {
+    let mut last = None;
+    script::run_in(Harness::default(), lines, |source| {
+        last = source.run("w").map(|run| (Target::new(source), put(&source.kv, &run.row)))
+    });
+    last.expect("the script starts the workflow")
+}
+
+const WITH_TIMER: &str = "start\npoll-workflow\ncomplete start-timer=t:10s";
+
+#[test]
+fn bad_histories_are_refused_by_name_and_leave_nothing() {
+    type Damage = fn(&mut Vec<HistoryEvent>);
+    let cases: [(Damage, &str); 7] = [
+        (|events| drop(events.remove(2)), "event 4 (WorkflowTaskCompleted): the history has a gap: event 3 is missing"),
+        (|events| events.truncate(4), "the history has a gap: event 5 is missing"),
+        (|events| events.clear(), "the history is empty"),
+        (
+            |events| (events[4].event_type, events[4].attributes) = (999, None),
+            "event 5 (999): Everstep does not support this event",
+        ),
+        (|events| events[4].event_time = Some(timestamp(i64::MAX)), "event 5 (TimerStarted): a time is missing"),
+        (
+            |events| events[4] = HistoryEvent { event_id: 5, ..events[3].clone() },
+            "event 5 (WorkflowTaskCompleted): it does not fit",
+        ),
+        (
+            |events| events[4] = HistoryEvent { event_id: 5, ..events[0].clone() },
+            "event 5 (WorkflowExecutionStarted): a history begins",
+        ),
+    ];
+    for (damage, reason) in cases {
+        let (mut target, mut put) = after(WITH_TIMER);
+        damage(&mut put.events);
+        let refusal = target.propose(Kind::PutRun(put)).expect_err(reason);
+        assert!(refusal.starts_with(reason), "{refusal}");
+        assert!(target.harness.kv.rows.is_empty(), "{reason}");
+    }
+    let (mut target, put) = after(WITH_TIMER);
+    target.harness.limits = Some(Limits { history_events: 4, ..Default::default() });
+    assert!(target.propose(Kind::PutRun(put)).is_err_and(|refusal| refusal.contains("limits.history_events")));
+}
+
+#[test]
+fn a_copy_cannot_be_changed_until_it_is_woken_and_not_replaced_afterwards() {
+    let (mut target, put) = after(WITH_TIMER);
+    target.propose(Kind::PutRun(put.clone())).expect("a copy");
+    let execution =
+        proto::temporal::api::common::v1::WorkflowExecution { workflow_id: "w".into(), run_id: String::new() };
+    let request = proto::temporal::api::workflowservice::v1::SignalWorkflowExecutionRequest {
+        workflow_execution: Some(execution),
+        ..Default::default()
+    };
+    let signal = op::op::Kind::SignalWorkflow(op::SignalWorkflow {
+        namespace: Some(target.harness.namespace.clone()),
+        request: Some(request),
+    });
+    assert_eq!(target.apply(signal.clone()).err().as_deref(), Some("the workflow is being imported"));
+    target.wake();
+    assert_eq!(target.apply(signal).err(), None);
+    assert!(target.propose(Kind::PutRun(put)).is_err_and(|refusal| refusal.starts_with("no import")));
+}
+
+#[test]
+fn an_import_that_was_undone_leaves_nothing_and_cannot_disturb_the_next() {
+    let (mut target, put) = after("start\npoll-workflow\ncomplete start-child=c\ndeliver");
+    target.propose(Kind::PutRun(put.clone())).expect("a copy");
+    let undo = op::op::Kind::DropNamespace(DropNamespace {
+        namespace_id: target.harness.namespace.id.clone(),
+        max: 9,
+        import_epoch: 1,
+    });
+    target.apply(undo.clone()).expect("a page");
+    let tables: BTreeSet<_> = target.harness.kv.rows.keys().filter_map(|key| Table::from_number(key[2])).collect();
+    assert!(tables.is_subset(&[Table::NamespaceHere, Table::ShardTime, Table::PostingsMade].into()), "{tables:?}");
+    target.propose(Kind::PutRun(put.clone())).expect_err("the import is over");
+    target.epoch = 2;
+    target.propose(Kind::PutRun(put)).expect("a new import");
+    target.apply(undo).expect("a late page");
+    assert_eq!(runs(&target.harness.kv).len(), 1);
+}
+
+#[test]
+fn a_run_with_many_timers_is_woken_in_several_entries() {
+    let timers: String = (0..200).map(|number| format!(" start-timer=t{number}:10s")).collect();
+    let (mut target, put) = after(&format!("start\npoll-workflow\ncomplete{timers}"));
+    target.propose(Kind::PutRun(put)).expect("a copy");
+    target.harness.limits = Some(Limits { entry_steps: 5000, ..Default::default() });
+    assert!(target.wake() > 3);
+    assert_eq!(DeadlineKey::due(&target.harness.kv, i64::MAX, usize::MAX).expect("no fault").len(), 200);
+}

@@ -1,0 +1,140 @@
+"""Starts the servers of a migration, and runs the manual's commands against them."""
+
+import asyncio
+import contextlib
+import json
+import os
+import pathlib
+import re
+import shlex
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import time
+
+ROOT = pathlib.Path(__file__).parents[2]
+EVERSTEP = os.environ["EVERSTEP"]
+PATIENCE = 180
+COMMANDS = [
+    line
+    for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/migration.md").read_text(), re.DOTALL)
+    for line in block.splitlines()
+]
+
+
+def free_port():
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return listener.getsockname()[1]
+
+
+class Server(contextlib.AbstractContextManager):
+    """A server's process. Its log is printed if a test fails."""
+
+    def __init__(self, folder):
+        folder.mkdir()
+        self.folder, self.port, self.process = folder, free_port(), None
+        self.address = f"127.0.0.1:{self.port}"
+
+    def start(self, *arguments):
+        with (self.folder / "log").open("a") as log:
+            self.process = subprocess.Popen(list(map(str, arguments)), stdout=log, stderr=log)
+
+    def await_log(self, text):
+        deadline = time.monotonic() + PATIENCE
+        while text not in (self.folder / "log").read_text():
+            assert self.process.poll() is None and time.monotonic() < deadline, (self.folder / "log").read_text()
+            time.sleep(0.1)
+
+    def stop(self):
+        self.process.send_signal(signal.SIGINT)
+        try:
+            self.process.wait(30)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+
+    def __exit__(self, kind, *_):
+        self.stop()
+        if kind:
+            print((self.folder / "log").read_text()[-5000:])
+
+    def cli(self, line):
+        """Runs the `temporal` CLI, and returns what it prints."""
+        arguments = ["temporal", *shlex.split(line), "--address", self.address]
+        done = subprocess.run(arguments, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+class Temporal(Server):
+    def __init__(self, folder, *flags, can_import=False):
+        super().__init__(folder)
+        database = folder / "temporal.db"
+        command = ["temporal", "server", "start-dev", "--headless", "--port", self.port, "-f", database, *flags]
+        command += ["--sqlite-pragma", "journal_mode=WAL", "--sqlite-pragma", "synchronous=OFF"]
+        self.start(*command)
+        self.await_log("Metrics:")
+        if can_import:
+            self.stop()
+            with contextlib.closing(sqlite3.connect(database)) as connection, connection:
+                (stored,) = connection.execute("SELECT data FROM cluster_metadata_info").fetchone()
+                is_global_namespace_enabled = b"\x48\x01"
+                connection.execute("UPDATE cluster_metadata_info SET data = ?", [stored + is_global_namespace_enabled])
+            (folder / "log").write_text("")
+            self.start(*command)
+            self.await_log("Metrics:")
+
+
+class Everstep(Server):
+    def __init__(self, folder, *flags, nodes=1):
+        super().__init__(folder)
+        ports = ["--port", self.port, "--ui-port", free_port(), "--http-port", free_port()]
+        self.start(EVERSTEP, "dev", "--nodes", nodes, "--db", folder / "db", *ports, *flags)
+        self.await_log("Ready")
+
+    async def kill_leader(self):
+        script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader"]
+        process = await asyncio.create_subprocess_exec(*script, "--db", self.folder / "db", "--everstep", EVERSTEP)
+        assert await process.wait() == 0
+
+
+class Commands:
+    """Runs the manual's commands for an Everstep cluster and another server."""
+
+    def __init__(self, own, other, namespace, *flags):
+        self.replacements = {"temporal.example.com:7233": other.address, "orders": namespace}
+        self.flags = ["--address", own.address, "--output", "json", *flags]
+
+    async def start(self, step, *flags):
+        line = next(line for line in COMMANDS if line.startswith(f"everstep {step} "))
+        words = [self.replacements.get(word, word) for word in shlex.split(line, comments=True)[1:]]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "stdin": subprocess.DEVNULL}
+        return await asyncio.create_subprocess_exec(EVERSTEP, *words, *self.flags, *map(str, flags), **pipes)
+
+    async def run(self, step, *flags, code=0):
+        """Returns the report, or the error message if there is none."""
+        process = await self.start(step, *flags)
+        output, errors = await asyncio.wait_for(process.communicate(), 2 * PATIENCE)
+        print(f"$ {step} {flags}\n{errors.decode()}{output.decode()}")
+        assert process.returncode == code
+        return json.loads(output) if output else errors.decode()
+
+    async def kill(self, step, *flags, after):
+        """Kills the command after some seconds, unless it has ended."""
+        process = await self.start(step, *flags)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), after)
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.communicate()
+
+
+async def eventually(condition, seconds=PATIENCE):
+    """Returns the first true result of a coroutine function."""
+    deadline = time.monotonic() + seconds
+    while not (result := await condition()):
+        assert time.monotonic() < deadline, f"{condition.__name__} does not hold after {seconds} s"
+        await asyncio.sleep(0.2)
+    return result
