@@ -251,7 +251,7 @@ impl Server {
     }
 
     /// Describes the namespace. The request is not repeated, so that a wrong address or a missing TLS flag fails at once.
-    pub async fn describe_namespace(&self) -> Result<Option<api::DescribeNamespaceResponse>, Failed> {
+    pub async fn describe_namespace(&self) -> anyhow::Result<Option<api::DescribeNamespaceResponse>> {
         let request = api::DescribeNamespaceRequest { namespace: self.namespace.clone(), ..Default::default() };
         let answer = match self.call_once(request.clone(), REQUEST_TIMEOUT).await {
             Err(failed)
@@ -264,7 +264,10 @@ impl Server {
         };
         match answer {
             Err(failed) if failed.status.code() == Code::NotFound => Ok(None),
-            answer => answer.map(Some),
+            Err(failed) if std::error::Error::source(&failed.status).is_some() => {
+                Err(anyhow!("{failed}; check the address, and whether the server needs TLS or a client certificate"))
+            }
+            answer => Ok(Some(answer?)),
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures::TryStreamExt;
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::{history_event::Attributes, HistoryEvent};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use statemachine::migration::fill_in;
 use statemachine::state::migration::Stage;
@@ -144,6 +144,10 @@ fn comparable(mut event: HistoryEvent, run: &WorkflowExecution) -> HistoryEvent 
     (event.version, event.task_id) = (0, 0);
     events::namespace_id(&mut event).into_iter().for_each(String::clear);
     events::remove_callbacks(&mut event);
+    if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes {
+        let points = started.prev_auto_reset_points.iter_mut().flat_map(|all| &mut all.points);
+        points.for_each(|point| point.expire_time = None);
+    }
     for value in events::search_attributes(&mut event).into_iter().flat_map(|all| all.indexed_fields.values_mut()) {
         value.metadata.remove("type");
     }

@@ -46,8 +46,7 @@ pub fn to_update(run: &state::Run, update: &state::Update) -> Link {
     let is_its =
         |info: &state::RequestIdInfo| (info.event_type, info.event_id) == (event_type, update.accepted_event_id);
     if let Some((request_id, _)) = run.request_ids.iter().find(|(_, info)| is_its(info)) {
-        let request = RequestIdReference { request_id: request_id.clone(), event_type };
-        return to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::RequestIdRef(request));
+        return to_update_request(run, request_id.clone());
     }
     let (event_id, event_type) = match update.accepted_event_id {
         0 => (1, EventType::WorkflowExecutionStarted),
@@ -55,6 +54,23 @@ pub fn to_update(run: &state::Run, update: &state::Update) -> Link {
     };
     let event = EventReference { event_id, event_type: event_type as i32 };
     to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::EventRef(event))
+}
+
+pub fn to_update_request(run: &state::Run, request_id: String) -> Link {
+    let request = RequestIdReference { request_id, event_type: EventType::WorkflowExecutionUpdateAccepted as i32 };
+    to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::RequestIdRef(request))
+}
+
+/// Returns a link to the workflow itself, because a rejected update has no event.
+pub fn to_rejected_update(run: &state::Run) -> Link {
+    let (namespace, workflow_id, run_id) = (run.namespace.clone(), run.workflow_id.clone(), run.run_id.clone());
+    let workflow = proto::temporal::api::common::v1::link::Workflow {
+        namespace,
+        workflow_id,
+        run_id,
+        reason: "Update rejected".into(),
+    };
+    Link { variant: Some(Variant::Workflow(workflow)) }
 }
 
 /// Returns `None` for the kinds of links that have no URL.

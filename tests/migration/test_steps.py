@@ -88,7 +88,7 @@ async def test_a_copy_is_closed_is_verified_and_can_be_undone(temporal, cluster,
     assert (await commands.run("import verify"))["counts"]["equal_runs"] == 2
 
     await source.get_workflow_handle("signal").signal(Waiting.release)
-    temporal.cli("workflow delete -n undone --workflow-id deleted --yes")
+    temporal.cli("workflow delete -n undone --workflow-id deleted")
 
     async def is_deleted():
         return (await source.count_workflows()).count == 1

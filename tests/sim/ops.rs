@@ -4,7 +4,7 @@
 //! fail until its step makes the core accept it, in every format that has it.
 
 use prost::Message;
-use proto::everstep::{batch, deployment, key, nexus, schedule, standalone};
+use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone};
 use statemachine::op::{op::Kind, Op};
 use statemachine::{Format, Rule};
 
@@ -166,6 +166,20 @@ ops! {
         SetDrainage = SetDrainage by CheckDrainage;
         CopyRouting = CopyRouting by CopyRouting;
         Reroute = Reroute by Reroute;
+        ImportDeployment = Import since Migration by Migrate;
+    }
+    Migration in migration since Migration {
+        BeginImport = BeginImport by Migrate;
+        RecordCopy = RecordCopy by Migrate;
+        FinishImport = FinishImport by Migrate;
+        UndoImport = UndoImport by Migrate;
+        Seal = Seal by Migrate;
+        Unseal = Unseal by Migrate;
+        PutRun = PutRun by Migrate;
+        RemoveRun = RemoveRun by Migrate;
+        PutSchedule = PutSchedule by Migrate;
+        RemoveSchedule = RemoveSchedule by Migrate;
+        Wake = Wake by Migrate;
     }
     Nexus in nexus since Nexus {
         CreateEndpoint = CreateEndpoint by ChangeEndpoint;

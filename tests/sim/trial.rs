@@ -42,6 +42,9 @@ impl Trial {
                 step.kind = StepKind::Upgrade;
             }
         }
+        if let Some(last) = steps.last_mut().filter(|_| settings.last_format.has(statemachine::Rule::Migration)) {
+            last.kind = StepKind::Migrate;
+        }
         Self { seed, steps, check_every: CHECK_INTERVAL }
     }
 

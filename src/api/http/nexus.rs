@@ -36,6 +36,8 @@ use crate::nexus::{self, headers, links, server};
 /// The names under which these requests are authorized. Both need the role `write`.
 const DISPATCH: &str = "/temporal.api.workflowservice.v1.WorkflowService/DispatchNexusTask";
 const COMPLETE: &str = "/temporal.api.workflowservice.v1.WorkflowService/CompleteNexusOperation";
+/// The header that tells a handler's own failures from the server's.
+const FAILURE_SOURCE: &str = "temporal-nexus-failure-source";
 /// Longest wait for a worker's reply.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -74,7 +76,12 @@ async fn operation(
         Ok(Path(names)) => dispatch(&gateway, names, &head, body, is_cancel).await,
         Err(_) => Err(bad_request("failed to parse URL path")),
     };
-    respond(&gateway, &reply.unwrap_or_else(nexus::error), &head)
+    let is_of_worker = reply.as_ref().is_ok_and(|reply| *reply != nexus::error(handlers::timeout()));
+    let mut response = respond(&gateway, &reply.unwrap_or_else(nexus::error), &head);
+    if is_of_worker && !response.status().is_success() {
+        response.headers_mut().insert(FAILURE_SOURCE, http::HeaderValue::from_static("worker"));
+    }
+    response
 }
 
 fn respond(gateway: &Gateway, reply: &Reply, head: &Parts) -> Response {
@@ -136,9 +143,14 @@ async fn resolve(gateway: &Gateway, call: &Call<()>, names: &mut Names, deadline
     Ok(endpoint::name(&found).into())
 }
 
-async fn completion(State(gateway): State<Gateway>, request: Request) -> Response {
+async fn completion(
+    State(gateway): State<Gateway>,
+    names: Result<Path<Names>, PathRejection>,
+    request: Request,
+) -> Response {
     let (head, body) = request.into_parts();
-    match try_completion(&gateway, &head, body).await {
+    let namespace = names.map(|Path(names)| names.namespace).unwrap_or_default();
+    match try_completion(&gateway, &namespace, &head, body).await {
         Ok(()) => ().into_response(),
         Err(error) => respond(&gateway, &nexus::error(error), &head),
     }
@@ -146,7 +158,7 @@ async fn completion(State(gateway): State<Gateway>, request: Request) -> Respons
 
 /// The token of an external endpoint is its server's only credential. The token of a worker's endpoint stands in the
 /// history of the handler's workflow, where readers see it, so it needs a role as well.
-async fn try_completion(gateway: &Gateway, head: &Parts, body: Body) -> Result<(), Failure> {
+async fn try_completion(gateway: &Gateway, namespace: &str, head: &Parts, body: Body) -> Result<(), Failure> {
     let frontend = &gateway.frontend;
     let token = match headers::text(&head.headers, headers::CALLBACK_TOKEN) {
         "" => headers::text(&head.headers, headers::STANDARD_CALLBACK_TOKEN),
@@ -156,9 +168,14 @@ async fn try_completion(gateway: &Gateway, head: &Parts, body: Body) -> Result<(
     if headers::is_compressed(&head.headers) {
         return Err(bad_request("the body is compressed"));
     }
+    let namespace_id = token.operation.as_ref().map_or("", |of| &of.namespace_id);
+    if !namespace.is_empty()
+        && frontend.namespaces.by_id(namespace_id).await.is_ok_and(|own| name_of(&own) != namespace)
+    {
+        return Err(bad_request("invalid callback token"));
+    }
     if !token.external {
         let call = gateway.authenticate(COMPLETE, head).await.map_err(refused)?;
-        let namespace_id = token.operation.as_ref().map_or("", |of| &of.namespace_id);
         frontend.namespace_by_id(&call, namespace_id).await.map_err(refused)?;
     }
     let (body, _reservation) = receive(gateway, body).await?;

@@ -17,10 +17,14 @@ use crate::client::MIGRATION_CLIENT;
 /// Longest wait for the end of an import, and how long before the client's deadline it ends.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 const TIME_BUFFER: Duration = Duration::from_millis(500);
+/// Longest wait of a poll, which a worker that shuts down has to sit out.
+const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Name prefixes of the RPCs that change nothing durable and need no worker.
 const HARMLESS: &[&str] = &["Count", "Describe", "Get", "List", "Scan", "RecordWorkerHeartbeat", "ShutdownWorker"];
+/// Workers' polls, which wait in [`opens`]. They get no error, because SDKs cannot shut down while they retry a poll.
+const POLLS: &[&str] = &["PollActivityTaskQueue", "PollNexusTaskQueue", "PollWorkflowTaskQueue"];
 /// RPCs with which the migration itself changes a closed namespace.
 const OF_MIGRATION: &[&str] = &["AddSearchAttributes", "PatchSchedule", "UpdateTaskQueueConfig"];
 
@@ -33,6 +37,10 @@ pub async fn pass<T>(
 ) -> Result<Namespace, ApiError> {
     let is_harmless = HARMLESS.iter().any(|prefix| method.starts_with(prefix));
     if is_harmless || (call.client_name == MIGRATION_CLIENT && OF_MIGRATION.contains(&method)) {
+        return Ok(namespace);
+    }
+    if POLLS.contains(&method) && namespace.migration.is_some_and(|migration| migration.stage() != Stage::HistoryFiles)
+    {
         return Ok(namespace);
     }
     let namespace = await_import(frontend, call, namespace).await?;
@@ -65,6 +73,18 @@ pub async fn await_import<T>(
         namespace = frontend.namespaces.by_name(name).await.map_err(|error| namespace_error(error, name))?;
     }
     Ok(namespace)
+}
+
+/// Holds a poll while its namespace is closed. Returns whether the namespace is open.
+pub async fn opens(frontend: &Frontend, namespace: &Namespace, until: Instant) -> bool {
+    let until = until.min(Instant::now() + POLL_WAIT_MAX);
+    while Instant::now() + CHECK_INTERVAL < until {
+        sleep(CHECK_INTERVAL).await;
+        if frontend.namespaces.by_id(&namespace.id).await.is_ok_and(|now| now.migration.is_none()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns whether the namespace was sealed while a poll was waiting, which must then get no task.

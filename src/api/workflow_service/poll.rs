@@ -80,6 +80,11 @@ pub async fn workflow_task_queue(
     let queue = key(&namespace, TaskType::Workflow, call.message.task_queue.as_ref());
     let sticky = call.message.task_queue.take().filter(|queue| queue.kind == TaskQueueKind::Sticky as i32);
     let (sticky, normal_queue) = (sticky.is_some(), sticky.map(|queue| queue.normal_name).unwrap_or_default());
+    let is_versioned = poller.deployment.is_some() || poller.version.as_ref().is_some_and(|it| it.use_versioning);
+    if sticky && normal_queue.is_empty() && is_versioned {
+        let text = "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.";
+        return Err(Reject::invalid_argument(text).into());
+    }
     let request = PollRequest { queue, sticky, normal_queue, poller, max_tasks_per_second: None, deadline: times.poll };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
@@ -197,6 +202,9 @@ pub(super) async fn wait<T: Answer>(
 ) -> Result<T, ApiError> {
     let begun = Instant::now();
     let _waiting = frontend.quotas.enter(namespace, T::LONG_POLL)?;
+    if namespace.migration.is_some() && !Box::pin(gate::opens(frontend, namespace, times.poll)).await {
+        return Ok(empty(frontend, begun).await);
+    }
     direct_to_version(frontend, &mut request).await?;
     loop {
         let (more_pollers, backlog);

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use proto::everstep::peer::v1::QueryTask;
+use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus;
 use proto::temporal::api::enums::v1::{
     QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkflowExecutionStatus as Status,
 };
@@ -18,7 +19,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::deployment::{route, Version};
 use statemachine::reject::code;
-use statemachine::{state, QueueKey, Reject, TaskType};
+use statemachine::{state, tables, QueueKey, Reject, TaskType};
 use tokio::time::{timeout_at, Instant};
 
 use crate::api::call::Call;
@@ -26,7 +27,7 @@ use crate::api::errors::ApiError;
 use crate::api::frontend::{name_of, Frontend, Namespace, CALL_TIMEOUT};
 use crate::api::quotas::LongPoll;
 use crate::api::validate;
-use crate::cluster::Buffered;
+use crate::cluster::{Buffered, SYSTEM_SHARD};
 use crate::matching::{QueryAnswer, QueryError, QueryRequest};
 use crate::reads;
 use crate::token::{bad_task_token, QueryRef, TokenKind};
@@ -174,10 +175,31 @@ async fn query_directly(
             let QueryAnswer { query_result, error_message, failure, .. } = answer;
             query_response(failed, query_result, error_message, failure)
         }
-        Err(error @ QueryError::NoPoller) => Err(Reject::failed_precondition(error.to_string()).into()),
+        Err(error @ QueryError::NoPoller) => {
+            let drained = version.filter(|version| is_drained(frontend, namespace, version));
+            Err(Reject::failed_precondition(drained.map_or(error.to_string(), |it| drained_text(&it.build_id))).into())
+        }
         Err(QueryError::Deadline) => Err(ApiError::DeadlineExceeded),
         Err(QueryError::Exhausted(error)) => Err(error.into()),
     }
+}
+
+fn is_drained(frontend: &Frontend, namespace: &Namespace, version: &Version) -> bool {
+    let rows = frontend.router.directory.local(SYSTEM_SHARD);
+    let found = rows.and_then(|rows| tables::deployment(&rows, &namespace.id, &version.deployment_name).ok()?);
+    let mut versions = found.into_iter().flat_map(|deployment| deployment.versions);
+    versions.any(|row| row.build_id == version.build_id && row.status() == WorkerDeploymentVersionStatus::Drained)
+}
+
+/// Returns Temporal's error for a query that only the workers of a drained version could answer.
+fn drained_text(build_id: &str) -> String {
+    format!(
+        "You are trying to query a closed Workflow that is PINNED to Worker Deployment Version {build_id}, but {build_id} \
+         is drained and has no pollers to answer the query. Immediately: You can re-deploy Workers in this Deployment \
+         Version to take those queries, or you can workflow update-options to change your workflow to AUTO_UPGRADE. For \
+         the future: In your infrastructure, consider waiting longer after the last queried timestamp as reported in \
+         Describe Deployment before you sunset Workers. Or mark this workflow as AUTO_UPGRADE."
+    )
 }
 
 fn query_response(

@@ -24,6 +24,7 @@ use crate::api::quotas::LongPoll;
 use crate::api::validate;
 use crate::cluster::Target;
 use crate::config::Limits;
+use crate::nexus::links;
 use crate::raft::ReadView;
 use crate::reads;
 
@@ -35,6 +36,7 @@ pub async fn update(
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Update)?;
     let stage = prepare(&mut call.message, &frontend.config.limits)?;
     let is_linked = check_callbacks(frontend, &mut call.message)?;
+    let request_id = call.message.request.as_ref().map(|update| update.request_id.clone()).unwrap_or_default();
     let workflow_id = validate::execution(call.message.workflow_execution.as_ref())?.workflow_id.clone();
     let end = WaitEnd::of(frontend, &call);
     let deadline = call.until(CALL_TIMEOUT);
@@ -49,7 +51,11 @@ pub async fn update(
     if let Some(rows) = is_linked.then(|| frontend.router.directory.local(shard)).flatten() {
         let (key, run) = reads::describe::resolve(&rows, &namespace.id, &workflow_id, &admitted.run_id)?;
         let update = statemachine::tables::update(&rows, key, &admitted.update_id)?.unwrap_or_default();
-        response.link = Some(crate::nexus::links::to_update(&run, &update));
+        response.link = Some(match update.accepted_event_id {
+            0 if response.outcome.is_some() => links::to_rejected_update(&run),
+            _ if request_id.is_empty() => links::to_update(&run, &update),
+            _ => links::to_update_request(&run, request_id),
+        });
     }
     Ok(response)
 }

@@ -141,9 +141,10 @@ fn of_activity(row: Execution) -> Completion {
     }
 }
 
-/// An operation has one result, so it takes the first of several.
+/// An operation has one result, so it takes the first of several, or null.
 fn succeeded(results: Option<Payloads>) -> Kind {
-    Kind::Succeeded(Success { result: results.and_then(|results| results.payloads.into_iter().next()) })
+    let first = results.and_then(|results| results.payloads.into_iter().next());
+    Kind::Succeeded(Success { result: first.or_else(|| content::from_body("", Default::default()).ok()) })
 }
 
 /// Returns a link to the event that started the workflow, or to the request that attached the callback.

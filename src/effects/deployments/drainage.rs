@@ -43,12 +43,12 @@ async fn check_all(router: &Arc<Router>, settings: &Deployments) -> Result<Durat
     }
 }
 
-/// A drained version is checked in every pass, because an override or a reset can pin a workflow to it again.
+/// Drained and inactive versions are checked in every pass, because an override or a reset can pin a workflow to them.
 fn time_until_check(row: &VersionRow, settings: &Deployments) -> Option<Duration> {
     let interval = match row.status() {
         Status::Draining if row.drainage_checked == row.routing_changed => settings.drainage_grace_period,
         Status::Draining => settings.drainage_interval,
-        Status::Drained => Duration::ZERO,
+        Status::Drained | Status::Inactive => Duration::ZERO,
         _ => return None,
     };
     Some(interval.saturating_sub(Duration::from_nanos((now() - row.drainage_checked).max(0) as u64)))
@@ -57,8 +57,8 @@ fn time_until_check(row: &VersionRow, settings: &Deployments) -> Option<Duration
 async fn check(router: &Arc<Router>, deployment: &Deployment, row: &VersionRow) -> Result<(), Interrupted> {
     let Deployment { namespace_id, name, .. } = deployment;
     let version = version::new(name, &row.build_id);
-    if row.status() == Status::Drained {
-        // Local replicas suffice to confirm a drained version, which saves a round trip to every shard's leader.
+    if row.status() != Status::Draining {
+        // Local replicas suffice to confirm an unused version, which saves a round trip to every shard's leader.
         let local = router.directory.data_shards().into_iter().filter_map(|shard| router.directory.local(shard));
         let pinned = local.map(|rows| tables::has_pinned(&rows, namespace_id, &version));
         if !pinned.collect::<Result<Vec<_>, _>>()?.contains(&true) {

@@ -30,6 +30,10 @@ pub async fn find_endpoint(
     find(&router.read(Target::System, deadline).await.map_err(unavailable)?).map_err(unavailable)
 }
 
+pub fn timeout() -> Failure {
+    handler_error("UPSTREAM_TIMEOUT", "upstream timeout")
+}
+
 /// Waits until a worker of a Nexus task queue has replied to a request. An `Err` means that the queue cannot serve
 /// requests. A timeout on a queue with workers is a reply, because only this request may be slow.
 pub async fn dispatch(
@@ -53,7 +57,6 @@ pub async fn dispatch(
     let queue = QueueKey { namespace_id: namespace_id.into(), task_type: TaskType::Nexus, name: queue.into() };
     request.scheduled_time = Some(timestamp(cluster::now()));
     request.capabilities = Some(request::Capabilities { temporal_failure_responses: true });
-    let timeout = || handler_error("UPSTREAM_TIMEOUT", "upstream timeout");
     match matching.nexus_task(&queue.for_version(version.as_ref()), request, deadline).await {
         Ok(reply) => Ok(reply),
         Err(QueryError::Deadline) => Ok(crate::nexus::error(timeout())),

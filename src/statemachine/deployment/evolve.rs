@@ -88,6 +88,11 @@ pub fn task_completed(run: &mut Run, a: &WorkflowTaskCompletedEventAttributes) {
     }
 }
 
+/// Returns whether a worker of this version has completed a workflow task of the run.
+pub fn has_used(run: &Run, worker: &Version) -> bool {
+    keyword_list(run, USED_VERSIONS).contains(&version::text(worker))
+}
+
 /// Writes the search attributes that show the run's deployment, version and behavior.
 fn write_attributes(run: &mut Run, has_worker: bool) {
     let (behavior, version) = route::declared(&run.row);

@@ -21,9 +21,14 @@ use crate::reject::Decided;
 use crate::state::Run as Row;
 use crate::{Context, TaskType};
 
-/// Returns what a child in `namespace_id` inherits from its parent.
+/// Returns what a child in `namespace_id` inherits from its parent. Only children inherit a one-time override.
 pub fn for_child(parent: &Row, namespace_id: &str) -> Option<Box<Inheritance>> {
-    of_run(parent, Upgrade::Unspecified).filter(|_| parent.namespace_id == namespace_id).map(Box::new)
+    let mut inheritance = of_run(parent, Upgrade::Unspecified).filter(|_| parent.namespace_id == namespace_id)?;
+    let given = parent.versioning.as_ref()?.versioning_override.as_ref();
+    if let Some(once) = given.filter(|given| matches!(given.r#override, Some(Override::OneTime(_)))) {
+        inheritance.pinned_override = overrides::normalized(once).ok();
+    }
+    Some(Box::new(inheritance))
 }
 
 fn of_run(run: &Row, upgrade: Upgrade) -> Option<Inheritance> {

@@ -161,7 +161,12 @@ fn change_status(row: &mut VersionRow, status: Status, now: i64) {
 pub(super) fn set_drainage(ctx: &mut Context<'_, '_>, op: &Op, set: &SetDrainage) -> Decided<()> {
     let Some(mut deployment) = Loaded::find(ctx, op)? else { return Ok(()) };
     let Some(row) = deployment.version(&set.build_id) else { return Ok(()) };
-    if row.routing_changed != set.routing_changed || !matches!(row.status(), Status::Draining | Status::Drained) {
+    let may_change = match row.status() {
+        Status::Draining | Status::Drained => true,
+        Status::Inactive => !set.is_drained,
+        _ => false,
+    };
+    if row.routing_changed != set.routing_changed || !may_change {
         return Ok(());
     }
     let status = if set.is_drained { Status::Drained } else { Status::Draining };

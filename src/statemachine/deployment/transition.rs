@@ -8,7 +8,7 @@ use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::history::v1::DeclinedTargetVersionUpgrade;
 use proto::temporal::api::workflow::v1::DeploymentVersionTransition;
 
-use super::{route, version, Version};
+use super::{evolve, route, version, Version};
 use crate::reject::Decided;
 use crate::workflow::{task, Run};
 use crate::{Context, Rule};
@@ -46,14 +46,14 @@ fn notify_of_target(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<bool> {
     let target = route::target(ctx, &run.row)?.version;
     let is_overridden = run.row.versioning.as_ref().is_some_and(|info| info.versioning_override.is_some());
     if is_overridden || route::pinned(&run.row) == target.as_ref() {
-        run.row.notified_target = None;
+        (run.row.notified_target, run.row.declined_target) = (None, None);
         return Ok(false);
     }
     if run.row.declined_target.as_ref().is_some_and(|declined| declined.deployment_version == target) {
         return Ok(false);
     }
     let notified = DeclinedTargetVersionUpgrade { deployment_version: target, ..Default::default() };
-    run.row.notified_target = Some(Box::new(notified));
+    (run.row.notified_target, run.row.declined_target) = (Some(Box::new(notified)), None);
     Ok(true)
 }
 
@@ -61,8 +61,8 @@ fn notify_of_target(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<bool> {
 pub fn is_settled_for(run: &Run, worker: Option<&Version>) -> bool {
     let (behavior, version) = route::effective(&run.row);
     // A deployment's worker that declares no behavior leaves the run unversioned, so its transitions would never end.
-    let stays = behavior == Behavior::Unspecified && !run.row.worker_deployment_name.is_empty();
-    !is_under_way(run) && (behavior == Behavior::Pinned || version == worker || stays)
+    let stays = || behavior == Behavior::Unspecified && worker.is_some_and(|worker| evolve::has_used(run, worker));
+    !is_under_way(run) && (behavior == Behavior::Pinned || version == worker || stays())
 }
 
 /// Returns whether an activity must wait for a transition before it starts on this worker. Begins the transition if the

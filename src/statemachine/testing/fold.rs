@@ -211,6 +211,7 @@ fn project_row(mut row: Row) -> Row {
         schedule_action: None,
         counted_pin: None,
         notified_target: None,
+        declined_target: None,
         imported: None,
         versioning: row
             .versioning

@@ -63,6 +63,7 @@ pub fn change(
         take(&mut wanted, given, path);
     }
     if has_deployments {
+        fill_in_pin(wanted.versioning_override.as_mut(), run)?;
         wanted.versioning_override = wanted.versioning_override.as_ref().map(overrides::normalized).transpose()?;
     }
     if wanted == before {
@@ -88,6 +89,29 @@ pub fn change(
     task::hand_out(ctx, run);
     activity::hand_out_all(ctx, run)?;
     Ok(true)
+}
+
+/// Gives a pinned override that names no version the version that the run is pinned to.
+fn fill_in_pin(wanted: Option<&mut VersioningOverride>, run: &Run) -> Result<(), Reject> {
+    let Some(versioning_override::Override::Pinned(pin)) = wanted.and_then(|wanted| wanted.r#override.as_mut()) else {
+        return Ok(());
+    };
+    if pin.version.is_none() && pin.behavior != 0 {
+        let behavior = match deployment::route::effective(&run.row) {
+            (VersioningBehavior::Pinned, version) => {
+                pin.version = version.cloned();
+                return Ok(());
+            }
+            (VersioningBehavior::AutoUpgrade, _) => "AutoUpgrade",
+            (VersioningBehavior::Unspecified, _) => "Unspecified",
+        };
+        return Err(Reject::failed_precondition(format!(
+            "must specify a specific pinned override version because workflow with id {} has behavior {behavior} and is \
+             not yet pinned to any version",
+            run.row.workflow_id
+        )));
+    }
+    Ok(())
 }
 
 /// Copies the option at the mask path `path`. Returns `false` if the path is unknown.

@@ -115,6 +115,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         Kind::Batch(op) => of_batch(sent(&mut op.kind)?),
         // The state machine checks all that it needs of these.
         Kind::Nexus(op) => sent(&mut op.kind).map(drop),
+        Kind::Migration(op) => sent(&mut op.kind).map(drop),
         Kind::Deployment(op) => {
             use deployment::v1::op::Kind::{CopyRouting, Reroute};
             require(!matches!(sent(&mut op.kind)?, CopyRouting(_) | Reroute(_)))

@@ -12,6 +12,7 @@ pub mod failures;
 pub mod faults;
 pub mod formats;
 pub mod members;
+pub mod migration;
 pub mod namespaces;
 pub mod nexus;
 pub mod operations;
@@ -203,4 +204,6 @@ kinds! {
     RestartFollower 2 Faults => faults::restart_follower,
     Reopen 2 Faults => faults::reopen,
     Elect 3 Faults => faults::elect,
+    // Never drawn at random: a trial ends with it.
+    Migrate 0 Namespaces since Migration => migration::migrate,
 }

@@ -1,0 +1,160 @@
+//! An importer, which copies what a data shard has of a namespace into a spare cluster, and then takes the import back or
+//! finishes it. The world itself does not change.
+
+use proto::everstep::deployment::v1 as deployment;
+use proto::everstep::migration::v1::{self as migration, op::Kind as Step};
+use proto::temporal::api::namespace::v1::NamespaceInfo;
+use proto::temporal::api::workflowservice::v1::DescribeScheduleResponse;
+use statemachine::op::{answer, op::Kind, EndSweep, NamespaceMetadata, Op, Proposal, TimeAndSeed};
+use statemachine::{tables, Format, Txn};
+
+use super::StepKind;
+use crate::invariants::{current_runs, no_orphans, outbox_ids, ready_rows, visible_rows};
+use crate::ops::OpName;
+use crate::shard::Shard;
+use crate::view::{RunRows, ShardView};
+use crate::world::SYSTEM;
+use crate::{require, sound, Checked, Random, World};
+
+const NAME: &str = "migration";
+
+/// The spare cluster.
+struct Target<'w> {
+    world: &'w mut World,
+    random: &'w mut Random,
+    system: Shard,
+    data: Shard,
+    namespace: NamespaceMetadata,
+    epoch: i64,
+}
+
+impl Target<'_> {
+    fn apply(&mut self, is_system: bool, kind: Kind) -> Checked<Option<answer::Kind>> {
+        let (name, seed) = (OpName::of(&kind), [self.random.word(), self.random.word()].map(u64::to_be_bytes).concat());
+        let proposal = Proposal {
+            format: Format::NEWEST.number(),
+            time_and_seed: Some(TimeAndSeed { now: self.world.now, seed: seed.clone().into() }),
+            op: Some(Op { kind: Some(kind) }),
+            op_id: seed.into(),
+            ..Default::default()
+        };
+        let shard = if is_system { &mut self.system } else { &mut self.data };
+        let (outcome, writes) = shard.apply(&proposal)?;
+        shard.kv.write(writes);
+        let answer = outcome.answer.kind.filter(|answer| !matches!(answer, answer::Kind::Reject(_)));
+        match (name, &answer) {
+            (Some(name), Some(_)) => self.world.coverage.accepted(name, Format::NEWEST, Some(StepKind::Migrate)),
+            (Some(name), None) => self.world.coverage.refused(name, Format::NEWEST),
+            (None, _) => {}
+        }
+        Ok(answer)
+    }
+
+    /// Returns `None` if the step is refused.
+    fn step(&mut self, step: Step) -> Checked<Option<answer::Kind>> {
+        use Step::{PutRun, PutSchedule, RemoveRun, RemoveSchedule, Wake};
+        let is_system = !matches!(step, PutRun(_) | RemoveRun(_) | PutSchedule(_) | RemoveSchedule(_) | Wake(_));
+        let op = migration::Op { namespace: Some(self.namespace.clone()), epoch: self.epoch, kind: Some(step) };
+        self.apply(is_system, Kind::Migration(op))
+    }
+
+    fn must(&mut self, step: Step) -> Checked<answer::Kind> {
+        let answer = self.step(step.clone())?;
+        require(answer.is_some(), NAME, || format!("{step:?} was refused"))?;
+        Ok(answer.expect("checked above"))
+    }
+
+    fn copy_run(&mut self, rows: &RunRows<'_>) -> Checked {
+        let Some(row) = rows.row.as_ref().filter(|row| row.namespace_id == self.namespace.id) else { return Ok(()) };
+        let (workflow_id, run_id) = (row.workflow_id.clone(), row.run_id.clone());
+        let events = rows.events()?;
+        let state = migration::RunState { digest: 1, has_workflow_task: row.task.is_some(), ..Default::default() };
+        let whole = migration::PutRun {
+            workflow_id: workflow_id.clone(),
+            run_id: run_id.clone(),
+            history_length: events.len() as i64,
+            events,
+            state: Some(state),
+            ..Default::default()
+        };
+        if self.step(Step::PutRun(whole))?.is_some() && self.random.percent(10) {
+            self.step(Step::RemoveRun(migration::RemoveRun { workflow_id, run_id }))?;
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, source: &ShardView<'_>) -> Checked {
+        source.by_run.values().try_for_each(|rows| self.copy_run(rows))?;
+        for row in source.schedules.values() {
+            let schedule_id = row.schedule_id.clone();
+            let described =
+                Some(Box::new(DescribeScheduleResponse { schedule: row.schedule.clone(), ..Default::default() }));
+            let put = migration::PutSchedule {
+                schedule_id: schedule_id.clone(),
+                described,
+                taken_until: self.world.now,
+                ..Default::default()
+            };
+            self.step(Step::PutSchedule(put))?;
+            if self.random.percent(30) {
+                self.step(Step::RemoveSchedule(migration::RemoveSchedule { schedule_id }))?;
+            }
+        }
+        let import =
+            deployment::op::Kind::Import(deployment::Import { info: Some(Default::default()), versions: Vec::new() });
+        let op = deployment::Op {
+            namespace_id: self.namespace.id.clone(),
+            name: "shop".into(),
+            kind: Some(import),
+            ..Default::default()
+        };
+        self.apply(true, Kind::Deployment(op))?;
+        self.must(Step::RecordCopy(migration::RecordCopy { copied_until: self.world.now }))?;
+        let copied = ShardView::read(&self.data.kv)?;
+        require(copied.ready.is_empty() && copied.outbox.is_empty(), NAME, || "a copy is not dormant".into())
+    }
+
+    fn finish(&mut self) -> Checked {
+        self.must(Step::FinishImport(migration::FinishImport { closed_since: 0, began: self.world.now }))?;
+        let mut page = migration::Wake { max: self.random.one_of([1, 3, 256]), ..Default::default() };
+        while let answer::Kind::Sweep(swept) = self.must(Step::Wake(page.clone()))? {
+            if swept.next.is_empty() {
+                break;
+            }
+            page.from = swept.next;
+        }
+        let woken = ShardView::read(&self.data.kv)?;
+        let checks =
+            [current_runs::check, no_orphans::check, outbox_ids::check, ready_rows::check, visible_rows::check];
+        checks.iter().try_for_each(|check| check(&woken))?;
+        let sweep = sound(tables::namespace(&self.system.kv, &self.namespace.id))?.and_then(|row| row.sweep);
+        let (namespace_id, number) = (self.namespace.id.clone(), sweep.unwrap_or_default().number);
+        for shard in self.world.data_shards() {
+            self.apply(
+                true,
+                Kind::EndSweep(EndSweep { namespace_id: namespace_id.clone(), number, shard: shard as u32 }),
+            )?;
+        }
+        self.must(Step::Seal(migration::Seal { cut: true }))?;
+        self.must(Step::Unseal(migration::Unseal {})).map(drop)
+    }
+}
+
+pub fn migrate(world: &mut World, random: &mut Random) -> Checked {
+    let (namespace, source) = (world.namespace(random), world.shards[world.data_shard(random)].kv.clone());
+    let mut system = Shard::new(0, Format::NEWEST);
+    let mut txn = Txn::new(&system.kv);
+    tables::put_cluster(&mut txn, &sound(tables::cluster(&world.shards[SYSTEM].kv))?.unwrap_or_default());
+    system.kv.write(txn.into_writes());
+    let info = NamespaceInfo { name: namespace.name.clone(), id: namespace.id.clone(), ..Default::default() };
+    let mut target = Target { world, random, system, data: Shard::new(0, Format::NEWEST), namespace, epoch: 0 };
+    let begun = target.must(Step::BeginImport(migration::BeginImport { info: Some(info), ..Default::default() }))?;
+    if let answer::Kind::Namespace(begun) = begun {
+        target.epoch = begun.namespace.unwrap_or_default().import_epoch;
+    }
+    target.copy(&ShardView::read(&source)?)?;
+    match target.random.percent(20) {
+        true => target.must(Step::UndoImport(migration::UndoImport {})).map(drop),
+        false => target.finish(),
+    }
+}
