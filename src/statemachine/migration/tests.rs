@@ -66,6 +66,7 @@ impl Target {
     fn new(source: &Harness) -> Self {
         let mut harness = Harness::default();
         (harness.now, harness.namespace) = (source.now, source.namespace.clone());
+        harness.kv.rows.extend(rows_of(&source.kv, Table::TimeZones).map(|(key, row)| (key.clone(), row.clone())));
         Self { harness, epoch: 1 }
     }
 

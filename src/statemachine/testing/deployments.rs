@@ -5,7 +5,7 @@
 //! worker 1 [queue=q]                  registers version 1 for both types of tasks
 //! current 1      current      ramp 2 percent=50      drain 1      delete-version 1 [skip-drainage]      purge
 //! poll-workflow version=1 [as=2]      polls version 1's queue, as a worker of that version or of another
-//! complete version=1 pinned|auto      start pin=1      options mask=versioning_override pin=1|once=1|auto-upgrade
+//! complete version=1 pinned|auto      start pin=1      options mask=versioning_override pin=1|pin-here|once=1|auto-upgrade
 //! reroute                             moves the ready tasks that wait for the wrong version
 //! versioning [wf=w]                   deployment
 //! ```
@@ -69,7 +69,11 @@ pub(super) fn worker(words: &Words<'_>) -> Option<WorkerDeploymentOptions> {
     named(words, "as").or_else(|| named(words, "version")).map(|version| WorkerDeploymentOptions {
         deployment_name: version.deployment_name,
         build_id: version.build_id,
-        worker_versioning_mode: WorkerVersioningMode::Versioned as i32,
+        worker_versioning_mode: if words.has("unversioned") {
+            WorkerVersioningMode::Unversioned
+        } else {
+            WorkerVersioningMode::Versioned
+        } as i32,
     })
 }
 
@@ -83,6 +87,9 @@ pub(super) fn behavior(words: &Words<'_>) -> Behavior {
 
 pub(super) fn versioning_override(words: &Words<'_>) -> Option<VersioningOverride> {
     let chosen = match (named(words, "pin"), named(words, "once")) {
+        (None, None) if words.has("pin-here") => {
+            Override::Pinned(PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version: None })
+        }
         (None, None) => words.has("auto-upgrade").then_some(Override::AutoUpgrade(true))?,
         (None, target_deployment_version) => Override::OneTime(OneTimeOverride { target_deployment_version }),
         (version, _) => Override::Pinned(PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version }),

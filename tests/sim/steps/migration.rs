@@ -5,7 +5,7 @@ use proto::everstep::deployment::v1 as deployment;
 use proto::everstep::migration::v1::{self as migration, op::Kind as Step};
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::workflowservice::v1::DescribeScheduleResponse;
-use statemachine::op::{answer, op::Kind, EndSweep, NamespaceMetadata, Op, Proposal, TimeAndSeed};
+use statemachine::op::{answer, op::Kind, EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed};
 use statemachine::{tables, Format, Txn};
 
 use super::StepKind;
@@ -123,6 +123,9 @@ impl Target<'_> {
             }
             page.from = swept.next;
         }
+        // Runs ask for the results of their children and messages in a deadline.
+        let tick = Kind::Tick(Tick { max: 256, ..Default::default() });
+        while matches!(self.apply(false, tick.clone())?, Some(answer::Kind::Tick(tick)) if tick.more) {}
         let woken = ShardView::read(&self.data.kv)?;
         let checks =
             [current_runs::check, no_orphans::check, outbox_ids::check, ready_rows::check, visible_rows::check];
