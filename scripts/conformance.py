@@ -35,6 +35,8 @@ Results = dict[str, str]
 def from_pytest(paths: list[str]) -> Results:
     results: Results = {}
     for case in (case for path in paths for case in ElementTree.parse(path).iter("testcase")):
+        if case.get("name") is None:
+            sys.exit("pytest has broken off; see INTERNALERROR in its log")
         file = case.get("file") or case.get("classname").replace(".", "/") + ".py"
         module = file.removesuffix(".py").replace("/", ".")
         inner = case.get("classname").removeprefix(module).strip(".")

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::Subcommand;
 
 use super::confirm::Confirm;
@@ -16,6 +17,8 @@ const COPY_RATE: u32 = 500;
 
 /// The flags of the other server, which have the same meaning for both commands.
 trait Remote: clap::Args {
+    const FLAG: &str;
+
     fn connector(&self) -> anyhow::Result<(&str, ApiConnector)>;
 }
 
@@ -47,6 +50,8 @@ macro_rules! remote {
         }
 
         impl Remote for $name {
+            const FLAG: &str = $flag;
+
             fn connector(&self) -> anyhow::Result<(&str, ApiConnector)> {
                 let tls = TlsFlags {
                     tls_ca: self.remote_tls_ca.clone(),
@@ -103,8 +108,20 @@ impl<R: Remote> Servers<R> {
         if is_own {
             return self.own.connect(rate).await;
         }
-        let (address, connector) = self.remote.connector()?;
-        Server::connect(address, &connector, &self.own.namespace, rate).await
+        let connected = async {
+            let (address, connector) = self.remote.connector()?;
+            let server = Server::connect(address, &connector, &self.own.namespace, rate).await?;
+            server.describe_namespace().await.map(|_| server)
+        };
+        // Errors name the flags of this cluster's connection, which have a prefix for the other server.
+        connected.await.map_err(|error| {
+            let (text, flag) = (format!("{error:#}"), R::FLAG);
+            let hint = if text.contains("unauthorized") { format!("; see --{flag}-api-key") } else { String::new() };
+            anyhow::anyhow!(
+                "{}{hint}",
+                text.replace("--tls", &format!("--{flag}-tls")).replace("--api-key", &format!("--{flag}-api-key"))
+            )
+        })
     }
 
     async fn source(&self, direction: Direction, default_rate: u32) -> anyhow::Result<Server> {
@@ -213,14 +230,19 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
                 "{source} will serve {:?} again. Its workflows run twice if the target serves them too.\n",
                 source.namespace
             ))?;
-            migration::reopen(&source).await.map(|()| done("The source is open, and its schedules run."))
+            migration::reopen_by_force(&source).await.map(|()| done("The source is open, and its schedules run."))
         }
         Step::Undo { servers, force: false, confirm } => {
-            let migration = servers.migration(direction, COPY_RATE).await?;
+            let advice =
+                "`undo` needs both servers; `temporal operator namespace delete` removes a copy without its source";
+            let migration = servers.migration(direction, COPY_RATE).await.context(advice)?;
             let runs = migration.check_undo().await?;
             confirm
                 .ask(&format!("This deletes the target's copy of {:?}, with {runs} runs.\n", servers.own.namespace))?;
-            migration.undo().await.map(|()| done("The copy is deleted, and the source goes on."))
+            Ok(done(match migration.undo().await? {
+                true => "The copy is deleted, and the source goes on.",
+                false => "The copy is deleted. The source stays closed, because it has another target.",
+            }))
         }
     }
 }

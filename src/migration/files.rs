@@ -24,7 +24,8 @@ use super::report::{Problem, Report};
 use super::server::Server;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::parts::{parts, State, Trial};
-use super::{events, time_of};
+use super::verify::comparable;
+use super::{events, runs, time_of};
 use crate::api::http::json;
 
 /// Maximum size of a file, after unpacking.
@@ -77,7 +78,7 @@ pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report
     let Importer { names, mut report, .. } = importer;
     settings::add_search_attributes(target, names.attributes, &mut report).await?;
     let done = format!("The runs can be read in the namespace {:?}.", target.namespace);
-    Ok(report.conclude(&done, "What is named above was refused. The rest is imported."))
+    Ok(report.conclude(&done, "What is named above was refused."))
 }
 
 fn find_files(path: &Path, depth: usize, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
@@ -118,6 +119,14 @@ impl Importer<'_> {
             return Ok(Some(reason));
         }
         let known = self.target.copies(std::slice::from_ref(run)).await?.pop().unwrap_or_default();
+        if known.history_length > 0 && !known.is_open {
+            let stored = runs::history(self.target, run, known.history_length).await?.unwrap_or_default();
+            let differs =
+                |(old, new): (HistoryEvent, &HistoryEvent)| comparable(old, run) != comparable(new.clone(), run);
+            let is_closed = history.len() >= stored.len();
+            return Ok((is_closed && stored.into_iter().zip(&history).any(differs))
+                .then(|| "an earlier file has another history for this run".into()));
+        }
         let last_known = usize::try_from(known.history_length - 1).ok().and_then(|at| history.get(at));
         if last_known.is_some_and(|event| time_of(event.event_time) != known.last_event_time) {
             // An open run's file may end with the events of a workflow task that the server never stored.

@@ -11,6 +11,7 @@
 
 mod events;
 pub mod files;
+mod owner;
 mod progress;
 mod report;
 mod runs;
@@ -24,10 +25,11 @@ mod workers;
 
 use std::sync::Arc;
 
-use anyhow::{ensure, Context};
-use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
+use anyhow::{bail, ensure, Context};
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
+use statemachine::state::migration::Stage;
 
+pub use self::owner::reopen_by_force;
 pub use self::report::Report;
 pub use self::server::Server;
 pub use self::to_everstep::FINISH_RATE;
@@ -62,6 +64,17 @@ impl Migration {
             Direction::Export => (&source, source_is_everstep),
         };
         ensure!(is_everstep, "--address: {own} is not an Everstep cluster that can import and export");
+        let stage = match source_is_everstep {
+            true => source.migration().await?.namespace.and_then(|row| row.migration).map(|it| it.stage()),
+            false => None,
+        };
+        match stage {
+            Some(Stage::HistoryFiles) => bail!("the namespace at {source} holds history files, which cannot be moved"),
+            Some(Stage::Copying | Stage::Waking) => {
+                bail!("{source} is the target of an unfinished import; are the sides swapped?")
+            }
+            Some(Stage::Sealed) | None => {}
+        }
         Ok(Arc::new(Self {
             source,
             target,
@@ -109,18 +122,17 @@ impl Migration {
     pub async fn check_undo(&self) -> anyhow::Result<i64> {
         match self.target_is_everstep {
             true => to_everstep::unfinished(self).await.map(drop)?,
-            false => to_temporal::check_undo(self).await?,
+            false => to_temporal::check_undo(self).await.map(drop)?,
         }
         self.target.count_runs("").await
     }
 
-    /// Reopens the source, and then deletes the target's copy.
-    pub async fn undo(&self) -> anyhow::Result<()> {
-        self.check_undo().await?;
-        reopen(&self.source).await?;
+    /// Reopens the source, and then deletes the target's copy. Returns false if the source stays closed, because another
+    /// target has taken over.
+    pub async fn undo(&self) -> anyhow::Result<bool> {
         match self.target_is_everstep {
-            true => to_everstep::delete_copy(self).await,
-            false => to_temporal::delete_copy(self).await,
+            true => to_everstep::undo(self).await,
+            false => to_temporal::undo(self).await,
         }
     }
 }
@@ -130,20 +142,6 @@ impl Migration {
 pub enum Direction {
     Import,
     Export,
-}
-
-/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
-async fn seal(source: &Server, cut: bool) -> anyhow::Result<i64> {
-    let sealed = source.change_migration(Kind::Seal(Seal { cut })).await?;
-    Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
-}
-
-/// Lets a source serve again after a `finish` that did not hand the namespace over.
-pub async fn reopen(source: &Server) -> anyhow::Result<()> {
-    if source.is_everstep().await? {
-        source.change_migration(Kind::Unseal(Unseal {})).await?;
-    }
-    schedules::resume_all(source, schedules::ids(source).await?).await
 }
 
 /// Returns this machine's time in nanoseconds since the epoch.

@@ -138,7 +138,13 @@ pub async fn history(
     };
     let mut events = Vec::new();
     loop {
-        let Some(page) = server.find(request.clone()).await? else { return Ok(None) };
+        let page = match server.call(request.clone()).await {
+            Err(failed) if failed.is_missing() => {
+                let lost = failed.with_status(tonic::Status::data_loss("the run exists, but its history is not found"));
+                return describe(server, run).await?.map_or(Ok(None), |_| Err(lost));
+            }
+            page => page?,
+        };
         // A batch that cannot be decoded leaves a gap, for which the run is refused.
         let raw = page.raw_history.into_iter().filter_map(|batch| History::decode(batch.data).ok());
         events.extend(page.history.into_iter().chain(raw).flat_map(|history| history.events));

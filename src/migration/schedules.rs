@@ -1,45 +1,79 @@
 //! Reads schedules, and pauses them at the source for the cut.
 //!
-//! The note of such a pause holds all that is needed to take it back: the time until which the schedule has worked, and
-//! its earlier note. So nothing is lost if the command is killed.
+//! The note of such a pause holds all that is needed to take it back: how far the schedule had got, and its earlier
+//! note. So nothing is lost if the command is killed.
 
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch, ScheduleState};
+use proto::temporal::api::schedule::v1::{
+    BackfillRequest, Schedule as Definition, ScheduleInfo, SchedulePatch, ScheduleState,
+};
 use proto::temporal::api::workflowservice::v1::{
-    DescribeScheduleRequest, DescribeScheduleResponse, ListSchedulesRequest, PatchScheduleRequest,
+    DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
+    PatchScheduleRequest, UpdateScheduleRequest,
 };
 use statemachine::schedule::import::continues_after;
-use statemachine::time::{timestamp, MILLISECOND, SECOND};
+use statemachine::time::{nanos_of_timestamp, timestamp, MILLISECOND, SECOND};
 
+use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, rfc3339};
 use crate::client::MIGRATION_CLIENT;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
+const NOTE_TIME: &str = ", and was paused at ";
 const NOTE_SEPARATOR: &str = "; earlier note: ";
 const NOTE_BYTES_MAX: usize = 1000;
-/// How far a source's scheduler may be behind. Times in this span that have started no workflow are taken again.
-const LAG_MAX: i64 = 10 * SECOND;
+/// How far the source's clock may be behind. Times in this span that have started no workflow are taken again.
+const LAG_MAX: i64 = SECOND;
 const PAGE: i32 = 1000;
 
 /// A schedule as it was before a migration paused it.
 pub struct Schedule {
     pub described: DescribeScheduleResponse,
-    /// The time until which the schedule has worked, if a migration has paused it.
-    pub paused_at: Option<i64>,
+    pub pause: Option<Pause>,
+}
+
+/// A migration's pause of a schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pause {
+    /// The schedule has started or skipped all times until then. Later ones may be in its buffer, which a paused schedule
+    /// drops when its running workflow closes.
+    pub taken_until: i64,
+    pub time: i64,
+}
+
+impl Pause {
+    pub fn note(self, earlier: &str) -> String {
+        let [taken_until, time] = [self.taken_until, self.time].map(rfc3339);
+        let note = format!("{NOTE_PREFIX}{taken_until}{NOTE_TIME}{time}{NOTE_SEPARATOR}{earlier}");
+        statemachine::text::truncate(&note, NOTE_BYTES_MAX).to_owned()
+    }
+
+    /// Also returns the earlier note.
+    fn parse(note: &str) -> Option<(Self, &str)> {
+        let (times, earlier) = note.strip_prefix(NOTE_PREFIX)?.split_once(NOTE_SEPARATOR)?;
+        let (taken_until, time) = times.split_once(NOTE_TIME)?;
+        let nanos = |time| chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt();
+        Some((Self { taken_until: nanos(taken_until)?, time: nanos(time)? }, earlier))
+    }
 }
 
 impl Schedule {
     fn new(mut described: DescribeScheduleResponse) -> Self {
         let state = described.schedule.get_or_insert_default().state.get_or_insert_default();
-        let paused = parse_note(&state.notes).filter(|_| state.paused).map(|(time, note)| (time, note.to_owned()));
-        let paused_at = paused.map(|(time, note)| {
+        let paused = Pause::parse(&state.notes).filter(|_| state.paused).map(|(time, note)| (time, note.to_owned()));
+        let pause = paused.map(|(time, note)| {
             (state.paused, state.notes) = (false, note);
             time
         });
-        Self { described, paused_at }
+        Self { described, pause }
+    }
+
+    /// Returns whether a migration or a user has paused the schedule.
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some() || self.state().paused
     }
 
     pub fn state(&self) -> ScheduleState {
@@ -52,18 +86,8 @@ impl Schedule {
 
     /// Returns a time until which the source has certainly dealt with the schedule's times.
     pub fn taken_until(&self) -> i64 {
-        self.paused_at.unwrap_or_else(|| now() - LAG_MAX)
+        self.pause.map_or_else(|| now() - LAG_MAX, |pause| pause.taken_until)
     }
-}
-
-pub fn note(taken_until: i64, earlier: &str) -> String {
-    let note = format!("{NOTE_PREFIX}{}{NOTE_SEPARATOR}{earlier}", rfc3339(taken_until));
-    statemachine::text::truncate(&note, NOTE_BYTES_MAX).to_owned()
-}
-
-fn parse_note(note: &str) -> Option<(i64, &str)> {
-    let (time, earlier) = note.strip_prefix(NOTE_PREFIX)?.split_once(NOTE_SEPARATOR)?;
-    Some((chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt()?, earlier))
 }
 
 pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
@@ -96,12 +120,18 @@ async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Fa
         .map(drop)
 }
 
+/// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
+async fn between_times() {
+    tokio::time::sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
+}
+
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let before = now() - LAG_MAX;
     match describe(server, id).await? {
-        Some(schedule) if schedule.paused_at.is_none() && !schedule.state().paused => {
-            patch(server, id, SchedulePatch { pause: note(before, &schedule.state().notes), ..Default::default() })
+        Some(schedule) if !schedule.is_paused() => {
+            let pause = Pause { taken_until: continues_after(&schedule.info(), before), time: now() };
+            patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..Default::default() })
                 .await?;
             describe(server, id).await
         }
@@ -109,19 +139,71 @@ pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed
     }
 }
 
+/// Returns a schedule's times after `after`, until `until`.
+async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<i64>, Failed> {
+    let request = ListScheduleMatchingTimesRequest {
+        namespace: server.namespace.clone(),
+        schedule_id: id.into(),
+        start_time: Some(timestamp(after + MILLISECOND)),
+        end_time: Some(timestamp(until.max(after + MILLISECOND))),
+    };
+    Ok(server.find(request).await?.unwrap_or_default().start_time.iter().map(nanos_of_timestamp).collect())
+}
+
+/// Reports the waiting actions that a target would not find again. No server describes them, so a target takes the times
+/// that follow the last action.
+pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
+    let info = schedule.info();
+    if info.buffer_size > 0 {
+        let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
+        let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();
+        let lost = info.buffer_size - found as i64;
+        if lost > 0 {
+            let reason =
+                format!("{lost} of its waiting actions were triggered, backfilled or due before its last update");
+            report.problem(Problem::new("schedule", id, reason));
+        }
+    }
+    Ok(())
+}
+
 /// Ends the pause of a migration, and backfills the times that have passed during it.
 async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
+    between_times().await;
     let Some(schedule) = describe(server, id).await? else { return Ok(()) };
-    let Some(paused_at) = schedule.paused_at else { return Ok(()) };
-    // The server still has its buffer, and the pause may be older than a schedule that an export has created.
-    let info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() };
-    let start_time = Some(timestamp(continues_after(&info, paused_at) + MILLISECOND));
-    // Times are whole seconds. None falls between the backfill's end and the unpausing if both are within one second.
-    tokio::time::sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
-    let backfill = BackfillRequest { start_time, end_time: Some(timestamp(now())), overlap_policy: 0 };
-    let unpause =
-        Some(schedule.state().notes).filter(|note| !note.is_empty()).unwrap_or_else(|| "Resumed by everstep".into());
-    patch(server, id, SchedulePatch { unpause, backfill_request: vec![backfill], ..Default::default() }).await
+    let Some(pause) = schedule.pause else { return Ok(()) };
+    let taken_until = if schedule.info().buffer_size > 0 { pause.time } else { pause.taken_until };
+    // The pause may be older than a schedule that an export has created.
+    let after = continues_after(&ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() }, taken_until);
+    let backfill = |until| {
+        let (start_time, end_time) = (Some(timestamp(after + MILLISECOND)), Some(timestamp(until)));
+        SchedulePatch {
+            backfill_request: vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }],
+            ..Default::default()
+        }
+    };
+    let mut state = schedule.state();
+    if !state.limited_actions {
+        let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
+        return patch(server, id, SchedulePatch { unpause, ..backfill(now()) }).await;
+    }
+    // A backfill neither obeys a limit of actions nor counts against it.
+    let mut missed = times(server, id, after, now()).await?;
+    missed.truncate(usize::try_from(state.remaining_actions).unwrap_or_default());
+    if let Some(last) = missed.last() {
+        patch(server, id, backfill(*last)).await?;
+    }
+    state.remaining_actions -= missed.len() as i64;
+    let definition = schedule.described.schedule.unwrap_or_default();
+    let request = UpdateScheduleRequest {
+        namespace: server.namespace.clone(),
+        schedule_id: id.into(),
+        schedule: Some(Definition { state: Some(state), ..definition }),
+        identity: MIGRATION_CLIENT.into(),
+        request_id: uuid::Uuid::new_v4().to_string(),
+        ..Default::default()
+    };
+    server.find(request).await.map(drop)
 }
 
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
@@ -135,13 +217,11 @@ mod tests {
 
     #[test]
     fn the_note_holds_the_time_and_the_earlier_note() {
+        let pause = Pause { taken_until: 1_767_225_600_123_456_789, time: 1_767_225_700_000_000_000 };
         for earlier in ["", "ask Zoë; earlier note: none\n"] {
-            assert_eq!(
-                parse_note(&note(1_767_225_600_123_456_789, earlier)),
-                Some((1_767_225_600_123_456_789, earlier))
-            );
+            assert_eq!(Pause::parse(&pause.note(earlier)), Some((pause, earlier)));
         }
-        assert_eq!(parse_note("paused by hand"), None);
-        assert!(note(1, &"é".repeat(1000)).len() <= NOTE_BYTES_MAX);
+        assert_eq!(Pause::parse("paused by hand"), None);
+        assert!(pause.note(&"é".repeat(1000)).len() <= NOTE_BYTES_MAX);
     }
 }

@@ -1,6 +1,7 @@
 //! A connection to one namespace of a server with Temporal's API. Requests keep to a rate, and are repeated while the
 //! server is unavailable or limits them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ const INTERNAL_ATTEMPTS: u32 = 4;
 /// Shortest time between two notes that the server is being waited for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
+const READS_OF_ITEMS: &[&str] = &["DescribeSchedule", "DescribeWorkflowExecution", "GetWorkflowExecutionHistory"];
 const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
@@ -68,6 +70,8 @@ rpcs! { api::workflow_service_server:
     ListWorkerDeploymentsRequest -> ListWorkerDeploymentsResponse,
     ListWorkflowExecutionsRequest -> ListWorkflowExecutionsResponse,
     PatchScheduleRequest -> PatchScheduleResponse,
+    ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
+    UpdateScheduleRequest -> UpdateScheduleResponse,
     QueryWorkflowRequest -> QueryWorkflowResponse,
     RegisterNamespaceRequest -> RegisterNamespaceResponse,
     ResetStickyTaskQueueRequest -> ResetStickyTaskQueueResponse,
@@ -126,6 +130,12 @@ impl Failed {
         use Code::{AlreadyExists, DataLoss, Internal, InvalidArgument, OutOfRange, Unimplemented};
         matches!(self.status.code(), InvalidArgument | AlreadyExists | OutOfRange | Unimplemented | Internal | DataLoss)
             || is_too_large(&self.status)
+            || (READS_OF_ITEMS.contains(&self.method)
+                && matches!(self.status.code(), Code::FailedPrecondition | Code::PermissionDenied))
+    }
+
+    pub fn with_status(self, status: Status) -> Self {
+        Self { status, ..self }
     }
 }
 
@@ -139,6 +149,8 @@ pub struct Server {
     channel: ApiChannel,
     pacer: Pacer,
     last_note: Mutex<Instant>,
+    /// The optional RPCs that this caller may not use.
+    denied: Mutex<BTreeSet<&'static str>>,
 }
 
 impl fmt::Display for Server {
@@ -170,6 +182,7 @@ impl Server {
             channel,
             pacer,
             last_note: Mutex::new(Instant::now()),
+            denied: Mutex::default(),
         })
     }
 
@@ -245,9 +258,16 @@ impl Server {
     /// Like [`Self::call`], but returns `None` if the server does not offer the RPC.
     pub async fn call_if_offered<R: Rpc>(&self, message: R) -> Result<Option<R::Response>, Failed> {
         match self.call(message).await {
-            Err(failed) if failed.is_not_offered() => Ok(None),
+            Err(failed) if failed.is_not_offered() => {
+                self.denied.lock().extend((failed.status.code() == Code::PermissionDenied).then_some(failed.method));
+                Ok(None)
+            }
             answer => answer.map(Some),
         }
+    }
+
+    pub fn denied(&self) -> BTreeSet<&'static str> {
+        self.denied.lock().clone()
     }
 
     /// Describes the namespace. The request is not repeated, so that a wrong address or a missing TLS flag fails at once.
@@ -264,6 +284,9 @@ impl Server {
         };
         match answer {
             Err(failed) if failed.status.code() == Code::NotFound => Ok(None),
+            Err(failed) if failed.status.code() == Code::Unimplemented => {
+                Err(anyhow!("{self} does not serve Temporal's API"))
+            }
             Err(failed) if std::error::Error::source(&failed.status).is_some() => {
                 Err(anyhow!("{failed}; check the address, and whether the server needs TLS or a client certificate"))
             }
@@ -314,6 +337,12 @@ impl Server {
 
     // ---- Everstep only ----
 
+    pub async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {
+        let request =
+            own::GetCopiesRequest { namespace: self.namespace.clone(), runs: vec![run.clone()], with_signals: true };
+        Ok(self.call(request).await?.signal_request_ids)
+    }
+
     pub async fn migration(&self) -> Result<own::GetMigrationResponse, Failed> {
         self.call(own::GetMigrationRequest { namespace: self.namespace.clone() }).await
     }
@@ -343,7 +372,13 @@ impl Server {
         let mut copies = Vec::new();
         for runs in runs.chunks(LIST_PAGE as usize) {
             copies.extend(
-                self.call(own::GetCopiesRequest { namespace: self.namespace.clone(), runs: runs.to_vec() }).await?.runs,
+                self.call(own::GetCopiesRequest {
+                    namespace: self.namespace.clone(),
+                    runs: runs.to_vec(),
+                    with_signals: false,
+                })
+                .await?
+                .runs,
             );
         }
         Ok(copies)

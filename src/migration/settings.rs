@@ -321,5 +321,18 @@ pub async fn report_unmoved(source: &Server, report: &mut Report) -> anyhow::Res
     {
         report.problem(Problem::new("batch operation", &batch.job_id, "it is running, and cannot be moved"));
     }
+    report_denied(source, report);
     Ok(())
+}
+
+/// Reports what could not be looked at, because the source denies the request to this caller.
+pub fn report_denied(source: &Server, report: &mut Report) {
+    for method in source.denied() {
+        match method {
+            "ListSearchAttributes" => {
+                report.note(format!("{source} does not list search attributes, so only those in use move"))
+            }
+            _ => report.problem(Problem::new("request", method, "it is denied, so what it would show stays behind")),
+        }
+    }
 }

@@ -19,6 +19,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, Schedule};
+use super::server::Failed;
 use super::{events, now, settings, time_of, to_temporal, Migration};
 
 /// How far the migration has come.
@@ -48,7 +49,12 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let mut progress = Progress::new("compared", source.count_runs(query).await?);
     let mut verdicts = runs::in_parallel(runs::listed(source, query), |info| {
         let (migration, run) = (migration.clone(), runs::execution(&info));
-        async move { Ok((compare_run(&migration, phase, &run).await?, run)) }
+        async move {
+            match compare_run(&migration, phase, &run).await {
+                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), run)),
+                verdict => Ok((verdict?, run)),
+            }
+        }
     });
     report.count("equal_runs", 0);
     while let Some((verdict, run)) = verdicts.try_next().await? {
@@ -69,6 +75,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         }
     }
     compare_the_rest(migration, phase, &mut report).await?;
+    settings::report_denied(source, &mut report);
     Ok(report.conclude("The target has what the source has.", "The two sides differ in what is named above."))
 }
 
@@ -90,7 +97,7 @@ async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
     Ok(if is_copying { Phase::Copying } else { Phase::Finished(namespace.import_cut) })
 }
 
-async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecution) -> anyhow::Result<Verdict> {
+async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecution) -> Result<Verdict, Failed> {
     let (source, target) = (&migration.source, &migration.target);
     let Some(original) = runs::describe(source, run).await? else { return Ok(Verdict::Skipped) };
     let _memory = migration.memory.reserve(&original).await;
@@ -139,7 +146,7 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
 }
 
 /// Removes from an event what a server chooses for itself.
-fn comparable(mut event: HistoryEvent, run: &WorkflowExecution) -> HistoryEvent {
+pub fn comparable(mut event: HistoryEvent, run: &WorkflowExecution) -> HistoryEvent {
     fill_in(&mut event, "", &run.workflow_id, &run.run_id);
     (event.version, event.task_id) = (0, 0);
     events::namespace_id(&mut event).into_iter().for_each(String::clear);
@@ -147,6 +154,8 @@ fn comparable(mut event: HistoryEvent, run: &WorkflowExecution) -> HistoryEvent 
     if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes {
         let points = started.prev_auto_reset_points.iter_mut().flat_map(|all| &mut all.points);
         points.for_each(|point| point.expire_time = None);
+        // An export names the run that a reset has made of the parent.
+        started.parent_workflow_execution.iter_mut().for_each(|parent| parent.run_id.clear());
     }
     for value in events::search_attributes(&mut event).into_iter().flat_map(|all| all.indexed_fields.values_mut()) {
         value.metadata.remove("type");
@@ -201,6 +210,13 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
             None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
                 report.problem(Problem::new("schedule", &id, "it differs"))
+            }
+            Some(_) if phase != Phase::Copying && !original.is_paused() => {
+                report.problem(Problem::new("schedule", &id, "it is running at the source too"));
+            }
+            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info().update_time) > cut) =>
+            {
+                report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
             Some(_) => report.count("schedules", 1),
         }

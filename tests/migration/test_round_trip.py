@@ -112,13 +112,7 @@ async def fill(application):
     accepted = WorkflowUpdateStage.ACCEPTED
     await client.get_workflow_handle("update").start_update(Waiting.await_release, id="u", wait_for_stage=accepted)
     await client.get_workflow_handle("reset").query("__stack_trace")
-    reset = ResetWorkflowExecutionRequest(
-        namespace="default",
-        workflow_execution=WorkflowExecution(workflow_id="reset"),
-        workflow_task_finish_event_id=4,
-        request_id="r",
-    )
-    await client.workflow_service.reset_workflow_execution(reset)
+    await reset(client, "reset", 4)
     schedule = Schedule(
         action=ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue=QUEUE),
         spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=TICK)]),
@@ -158,10 +152,25 @@ async def check_what_only_everstep_keeps(application):
     assert [run.id async for run in application.client.list_workflows("Owner = 'timer'")] == ["timer"]
 
 
+async def reset(client, workflow_id, event_id):
+    request = ResetWorkflowExecutionRequest(
+        namespace="default",
+        workflow_execution=WorkflowExecution(workflow_id=workflow_id),
+        workflow_task_finish_event_id=event_id,
+        request_id="r",
+    )
+    await client.workflow_service.reset_workflow_execution(request)
+
+
 async def move_back(application, temporal, cluster):
     commands = Commands(cluster, temporal, "default")
+    parent = await application.client.get_workflow_handle("child").fetch_history()
+    await reset(application.client, "child", parent.events[-1].event_id)
     assert "namespace delete" in await commands.run("export check", code=1)
     temporal.cli("operator namespace delete --namespace default --yes")
+    cluster.cli("workflow pause --workflow-id update")
+    assert [problem["id"] for problem in (await commands.run("export check", code=1))["problems"]] == ["update"]
+    cluster.cli("workflow unpause --workflow-id update")
     await commands.run("export check")
     await with_kills(commands, cluster, "export copy", within=(0.2, 1))
     await application.order()

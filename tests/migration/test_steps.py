@@ -7,13 +7,16 @@ from datetime import timedelta
 
 import nexusrpc
 import pytest
-from servers import EVERSTEP, Commands, Everstep, Temporal, eventually
+from servers import COMMANDS, EVERSTEP, Commands, Everstep, Temporal, eventually
 from temporalio import workflow
+from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import (
     Client,
     Schedule,
     ScheduleActionStartWorkflow,
     ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
+    SchedulePolicy,
     ScheduleSpec,
     ScheduleState,
     WorkflowExecutionStatus,
@@ -76,7 +79,7 @@ class Caller:
 
 
 @synchronous
-async def test_a_copy_is_closed_is_verified_and_can_be_undone(temporal, cluster, _):
+async def test_a_copy_is_closed_is_verified_and_can_be_undone(temporal, cluster, folder):
     source, commands = await Client.connect(temporal.address, namespace="undone"), Commands(cluster, temporal, "undone")
     async with World().worker(source):
         await start_waiting(source, "signal", "deleted")
@@ -94,7 +97,9 @@ async def test_a_copy_is_closed_is_verified_and_can_be_undone(temporal, cluster,
         return (await source.count_workflows()).count == 1
 
     await eventually(is_deleted)
-    problems = {problem["id"]: problem["reason"] for problem in (await commands.run("import verify", code=1))["problems"]}
+    problems = {
+        problem["id"]: problem["reason"] for problem in (await commands.run("import verify", code=1))["problems"]
+    }
     assert "lacks event" in problems["signal"] and problems["deleted"] == "only the target has it"
     assert (await commands.run("import copy"))["counts"]["runs_deleted_at_the_source"] == 1
     await commands.run("import verify")
@@ -105,6 +110,8 @@ async def test_a_copy_is_closed_is_verified_and_can_be_undone(temporal, cluster,
     await commands.run("import copy")
     await commands.run("import finish")
     assert "export" in await commands.run("import undo", "--yes", code=1)
+    with Everstep(folder / "second") as second:
+        assert "another target" in await Commands(second, temporal, "undone").run("import finish", code=1)
     await source.get_workflow_handle("signal").signal(Waiting.release)
     assert "lacks event" in (await commands.run("import verify", code=1))["problems"][0]["reason"]
 
@@ -118,6 +125,11 @@ async def test_what_cannot_move_is_named_and_stops_the_finish(temporal, cluster,
     action = ScheduleActionStartWorkflow(Waiting.run, "signal", id="hourly", task_queue=QUEUE)
     schedule = await source.create_schedule("hourly", Schedule(action, hourly, state=ScheduleState(note="ask Zoë")))
     await schedule.trigger()
+    every_second = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(seconds=1))])
+    overlapping = SchedulePolicy(overlap=ScheduleOverlapPolicy.ALLOW_ALL)
+    one_action = ScheduleState(limited_actions=True, remaining_actions=1)
+    action = ScheduleActionStartWorkflow(Waiting.run, "signal", id="once", task_queue=QUEUE)
+    once = await source.create_schedule("once", Schedule(action, every_second, overlapping, one_action))
     runner = UnsandboxedWorkflowRunner()
     async with Worker(source, task_queue=QUEUE, workflows=[Caller, Waiting], workflow_runner=runner):
         caller = await source.start_workflow(Caller.run, id="caller", task_queue=QUEUE)
@@ -132,6 +144,7 @@ async def test_what_cannot_move_is_named_and_stops_the_finish(temporal, cluster,
         assert (problem["id"], problem["reason"]) == ("caller", "it waits for a Nexus operation")
     state = (await schedule.describe()).schedule.state
     assert (state.paused, state.note) == (False, "ask Zoë")
+    assert (await once.describe()).info.num_actions == 1
 
     await commands.run("import finish", "--leave-refused")
     assert (await schedule.describe()).schedule.state.paused
@@ -139,6 +152,9 @@ async def test_what_cannot_move_is_named_and_stops_the_finish(temporal, cluster,
     moved = await target.get_schedule_handle("hourly").describe()
     assert (moved.schedule.state.paused, moved.schedule.state.note) == (False, "ask Zoë")
     assert "payments" in cluster.cli("operator nexus endpoint list")
+    await once.unpause()
+    problems = (await commands.run("import verify", code=1))["problems"]
+    assert {"kind": "schedule", "id": "once", "reason": "it is running at the source too"} in problems
     (running,) = moved.info.running_actions
     async with World().worker(target):
         await target.get_workflow_handle(running.workflow_id).signal(Waiting.release)
@@ -186,7 +202,7 @@ async def test_an_export_to_temporal_says_what_temporal_needs(temporal, cluster,
     commands = Commands(cluster, temporal, "leaving")
     assert "enableGlobalNamespace" in (await commands.run("export check", code=1))["problems"][0]["reason"]
     assert "enableGlobalNamespace" in await commands.run("export finish", code=1)
-    await commands.run("export undo", "--yes")
+    assert "enableGlobalNamespace" in await commands.run("export copy", code=1)
     cluster.cli("workflow start -n leaving --type Open --task-queue q")
 
 
@@ -234,11 +250,36 @@ async def test_history_files_can_be_read_and_searched(temporal, cluster, folder)
         shown = temporal.cli(f"workflow show -n saved --workflow-id {name} --output json")
         (folder / f"histories/{name}.json").write_text(shown, encoding)
     (folder / "histories/cut.json").write_text(shown[: len(shown) // 2])
-    command = [EVERSTEP, "import", "files", "histories", "-n", "saved", "--address", cluster.address, "-o", "json"]
+    (line,) = (line for line in COMMANDS if line.startswith("everstep import files "))
+    command = [EVERSTEP, *line.split()[1:], "--address", cluster.address, "-o", "json"]
     for _ in range(2):
         report = json.loads(subprocess.run(command, cwd=folder, capture_output=True, check=False).stdout)
-        assert report["counts"]["runs"] == 2 and [problem["id"] for problem in report["problems"]] == ["histories/cut.json"]
+        assert report["counts"]["runs"] == 2 and [problem["id"] for problem in report["problems"]] == [
+            "histories/cut.json"
+        ]
     target = await Client.connect(cluster.address, namespace="saved")
     assert [run.id async for run in target.list_workflows("Owner = 'closed'")] == ["closed"]
     assert await target.get_workflow_handle("closed").result() == "closed"
     assert "history files" in (await refusal(target.get_workflow_handle("open").terminate())).message
+
+
+@synchronous
+async def test_a_namespace_has_one_successor_and_keeps_the_ids_of_its_signals(_, cluster, folder):
+    with Everstep(folder / "source", "--namespace", "one") as source, Everstep(folder / "rehearsal") as rehearsal:
+        tried, real = Commands(source, rehearsal, "one"), Commands(source, cluster, "one")
+        source.cli("workflow start -n one --type Open --task-queue q --workflow-id w")
+        signal = SignalWorkflowExecutionRequest(namespace="one", signal_name="pay", request_id="first")
+        signal.workflow_execution.workflow_id = "w"
+        await (await Client.connect(source.address)).workflow_service.signal_workflow_execution(signal)
+        await tried.run("export copy")
+        await real.run("export finish")
+        target = await Client.connect(cluster.address, namespace="one")
+        await target.workflow_service.signal_workflow_execution(signal)
+        assert (await target.get_workflow_handle("w").describe()).history_length == 3
+
+        for step in ("export check", "export finish"):
+            assert "another target" in await tried.run(step, code=1)
+        assert "stays closed" in (await tried.run("export undo", "--yes"))["result"]
+        await real.run("export finish")
+        await real.run("export undo", "--force", "--yes")
+        assert "both may be serving" in await real.run("export finish", code=1)

@@ -1,6 +1,5 @@
 """Workflows with every kind of state that a migration must carry over."""
 
-import asyncio
 import collections
 from datetime import timedelta
 

@@ -173,6 +173,7 @@ ops! {
         RecordCopy = RecordCopy by Migrate;
         FinishImport = FinishImport by Migrate;
         UndoImport = UndoImport by Migrate;
+        Claim = Claim by Migrate;
         Seal = Seal by Migrate;
         Unseal = Unseal by Migrate;
         PutRun = PutRun by Migrate;

@@ -67,6 +67,7 @@ fn step(op: Option<&Op>) -> Option<&'static str> {
         Kind::RecordCopy(_) => Some("RecordCopy"),
         Kind::FinishImport(_) => Some("FinishImport"),
         Kind::UndoImport(_) => Some("UndoImport"),
+        Kind::Claim(_) => Some("Claim"),
         Kind::Seal(_) => Some("Seal"),
         Kind::Unseal(_) => Some("Unseal"),
         Kind::PutRun(_) | Kind::RemoveRun(_) | Kind::PutSchedule(_) | Kind::RemoveSchedule(_) | Kind::Wake(_) => None,
@@ -122,10 +123,15 @@ async fn copies(frontend: &Frontend, call: Call<GetCopiesRequest>) -> Result<Get
         directory.data_shards().into_iter().zip(frontend.read_all(deadline).await?).collect();
     let shard_of = |workflow_id: &str| directory.shard_of(Target::Workflow { namespace_id: &id, workflow_id });
     let runs: Vec<_> = request.runs.iter().map(|run| (shard_of(&run.workflow_id), run.clone())).collect();
+    let with_signals = request.with_signals;
     let read = move |_: &dyn Fn() -> bool| {
         let rows = |shard| shards.get(shard).ok_or(ApiError::Internal("a workflow has no shard"));
         let copied = runs.iter().map(|(shard, run)| Ok(migration::copied(rows(shard)?, &id, run)?));
-        Ok(GetCopiesResponse { runs: copied.collect::<Result<_, ApiError>>()? })
+        let signal_request_ids = match runs.first().filter(|_| with_signals) {
+            Some((shard, run)) => migration::signal_request_ids(rows(shard)?, &id, run)?,
+            None => Vec::new(),
+        };
+        Ok(GetCopiesResponse { runs: copied.collect::<Result<_, ApiError>>()?, signal_request_ids })
     };
     frontend.searches.run(deadline, read).await?
 }

@@ -195,8 +195,8 @@ fn ends_run(command: &Command) -> bool {
     )
 }
 
-/// Returns the metadata of the other namespaces that the commands target, leaving out unknown namespaces. In each of
-/// them, the worker needs the role for the RPC that is equivalent to the command.
+/// Returns the metadata of the other namespaces that the commands target, leaving out those that are unknown or
+/// closed for a migration. In each of them, the worker needs the role for the RPC that is equivalent to the command.
 async fn other_namespaces(
     frontend: &Frontend,
     call: &Call<RespondWorkflowTaskCompletedRequest>,
@@ -212,6 +212,7 @@ async fn other_namespaces(
     let mut found = Vec::new();
     for name in names {
         match frontend.namespaces.by_name(name).await {
+            Ok(namespace) if namespace.migration.is_some() => {}
             Ok(namespace) => found.push(namespace_metadata(&namespace)),
             Err(NamespaceError::NotFound) => {}
             Err(NamespaceError::Route(error)) => return Err(error.into()),

@@ -18,13 +18,15 @@ use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
-use super::{begin, copier, is_final, namespace, standing, with_copies, Standing, CLOSED_LAG_MAX};
+use super::{
+    begin, claim, copier, is_final, namespace, require_movable, standing, with_copies, Standing, CLOSED_LAG_MAX,
+};
 use crate::migration::progress::Progress;
 use crate::migration::report::{Problem, Report};
 use crate::migration::server::Server;
 use crate::migration::settings::{self, Names};
 use crate::migration::workers::{Queues, Watch};
-use crate::migration::{now, reopen, rfc3339, runs, seal, Concessions, Migration};
+use crate::migration::{now, owner, rfc3339, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -36,23 +38,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAKING_NOTE_INTERVAL: u32 = 25;
 
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
-    let (began, started, mut report) = (now(), Instant::now(), Report::default());
-    let (standing, limits) = standing(migration).await?;
-    if !matches!(standing, Standing::Finished) {
-        let namespace = begin(migration).await?;
-        let (epoch, copied_until) = (namespace.import_epoch, namespace.migration.unwrap_or_default().copied_until);
-        // Nothing can use a sealed source, but requests that were under way may end after `began`.
-        let quiet_since = if migration.source_is_everstep { began + SEALING_TIME.as_nanos() as i64 } else { began };
-        let copier = copier(migration, limits, Some(epoch), Some(quiet_since));
-        let prepared = prepare(&copier, copied_until, concessions, &mut report).await;
-        if !matches!(prepared, Ok(true)) {
-            give_up(migration).await;
-            prepared?;
-            let advice = "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused.";
-            return Ok(report.conclude("", advice));
+    let (started, mut report) = (Instant::now(), Report::default());
+    let (source, target) = (&migration.source, &migration.target);
+    let epoch = match standing(migration).await?.0 {
+        Standing::Finished(epoch) => epoch,
+        _ => match hand_over(migration, concessions, &mut report).await? {
+            Some(epoch) => epoch,
+            None => {
+                let advice = "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused.";
+                return Ok(report.conclude("", advice));
+            }
+        },
+    };
+    match owner::successor(source, migration.source_is_everstep).await? {
+        Some(successor) if successor == epoch => {}
+        None if !migration.source_is_everstep => {
+            if let Err(failed) = owner::record_successor(source, epoch).await {
+                report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"));
+            }
         }
-        let closed_since = began - CLOSED_LAG_MAX;
-        migration.target.change_import(epoch, Kind::FinishImport(FinishImport { closed_since, began })).await?;
+        _ => bail!(
+            "{target} has finished an import of the namespace, but {source} is not sealed for it: both may be serving"
+        ),
     }
     let problems_before = report.problem_count;
     settings::copy_endpoints(migration, &mut report).await?;
@@ -63,14 +70,38 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     Ok(Report { ok: is_ok, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
 }
 
-/// Lets the source go on, unless another `finish` has handed the namespace over meanwhile.
-async fn give_up(migration: &Migration) {
-    let reopened = async { super::unfinished(migration).await.map(|_| reopen(&migration.source))?.await };
-    if let Err(error) = reopened.await {
-        eprintln!(
-            "The source may still be sealed or have paused schedules, until you run `finish` or `undo`: {error:#}"
-        );
+/// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
+async fn hand_over(
+    migration: &Arc<Migration>,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<Option<i64>> {
+    let (began, target, limits) = (now(), &migration.target, require_movable(migration).await?);
+    let namespace = begin(migration).await?;
+    let (epoch, copied_until) = (namespace.import_epoch, namespace.migration.unwrap_or_default().copied_until);
+    let own = claim(target, epoch, 0).await?;
+    // Nothing can use a sealed source, but requests that were under way may end after `began`.
+    let quiet_since = if migration.source_is_everstep { now() + SEALING_TIME.as_nanos() as i64 } else { began };
+    let prepared =
+        prepare(&copier(migration, limits, Some(epoch), Some(quiet_since)), copied_until, concessions, report).await;
+    if !matches!(prepared, Ok(true)) {
+        // The claim fails if another command has taken over, which then decides about the source.
+        let reopened = async { claim(target, epoch, own).await.map(|_| owner::reopen(migration, epoch))?.await };
+        if let Err(error) = reopened.await {
+            eprintln!(
+                "The source may still be sealed or have paused schedules, until you run `finish` or `undo`: {error:#}"
+            );
+        }
+        return prepared.map(|_| None);
     }
+    let successor = owner::successor(&migration.source, migration.source_is_everstep).await?;
+    ensure!(
+        successor == migration.source_is_everstep.then_some(epoch),
+        "the source was reopened or handed over meanwhile"
+    );
+    let finish = FinishImport { closed_since: began - CLOSED_LAG_MAX, began, claim: own };
+    target.change_import(epoch, Kind::FinishImport(finish)).await?;
+    Ok(Some(epoch))
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
@@ -91,7 +122,7 @@ async fn prepare(
         watch.require_none(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
-        seal(source, false).await?;
+        owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
         sleep(SEALING_TIME).await;
     }
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
@@ -99,7 +130,7 @@ async fn prepare(
     let open = source.open_runs_query().await?;
     let closed = format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", rfc3339(copied_until));
     let progress = Progress::new("read", source.count_runs(open).await?);
-    let mut pass = Pass { copier, report, progress, found: Found::default() };
+    let mut pass = Pass { copier, report, progress, counted: HashSet::new(), found: Found::default() };
     let seen = RefCell::new(HashSet::new());
     for (server, query) in [(source, open), (target, target.open_runs_query().await?), (source, &closed)] {
         pass.read_list(server, query, &seen).await?;
@@ -121,6 +152,12 @@ async fn prepare(
     namespace::copy_deployments(copier, &mut names, report).await?;
     settings::copy_queue_settings(migration, &names, report).await?;
     settings::report_unmoved(source, report).await?;
+    let extra = target.count_runs("").await? - source.count_runs("").await?;
+    if extra > 0 {
+        report.note(format!(
+            "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
+        ));
+    }
     Ok(report.problem_count == refused_closed || concessions.leave_refused)
 }
 
@@ -146,6 +183,8 @@ struct Pass<'p> {
     copier: &'p Arc<Copier>,
     report: &'p mut Report,
     progress: Progress,
+    /// The runs that the progress includes.
+    counted: HashSet<Option<[u8; 16]>>,
     found: Found,
 }
 
@@ -192,7 +231,9 @@ impl Pass<'_> {
             async move { Ok((copier.run(&run, copy).await?, run)) }
         });
         while let Some((outcome, run)) = outcomes.next().await.transpose()? {
-            self.progress.advance();
+            if self.counted.insert(id_bytes(&run.run_id)) {
+                self.progress.advance();
+            }
             let found = &mut self.found;
             match outcome {
                 Outcome::Read(read) if read.is_in_use => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{bail, Context};
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{op::Kind, BeginImport, CopiedRun, RecordCopy, UndoImport};
+use proto::everstep::migration::v1::{op::Kind, BeginImport, Claim, CopiedRun, RecordCopy, UndoImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
@@ -24,7 +24,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::server::Server;
 use super::settings::{self, Names};
-use super::{now, runs, Migration};
+use super::{now, owner, runs, Migration};
 
 /// How long after a run has closed the source's lists may still lack it.
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
@@ -37,7 +37,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(12);
 enum Standing {
     NotBegun,
     Copying(Box<state::Namespace>),
-    Finished,
+    /// With the import's epoch.
+    Finished(i64),
 }
 
 async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
@@ -54,7 +55,7 @@ async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
     match stage {
         _ if is_ours && namespace.import_epoch == source_epoch => bail!("the source and the target are the same cluster"),
         Some(Stage::Copying) if is_ours => Ok((Standing::Copying(namespace.into()), limits)),
-        Some(Stage::Waking) | None if is_ours => Ok((Standing::Finished, limits)),
+        Some(Stage::Waking) | None if is_ours => Ok((Standing::Finished(namespace.import_epoch), limits)),
         _ => bail!("{target} has another namespace with the name {:?}; remove it first with `temporal operator namespace delete`", target.namespace),
     }
 }
@@ -66,7 +67,7 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
         Standing::NotBegun => {
             bail!("{} has no import of the namespace {:?}", migration.target, migration.target.namespace)
         }
-        Standing::Finished => bail!("{}", finished(migration)),
+        Standing::Finished(_) => bail!("{}", finished(migration)),
     }
 }
 
@@ -74,9 +75,30 @@ fn finished(migration: &Migration) -> String {
     format!("the import is finished, and {} owns the namespace; `everstep export` moves it away", migration.target)
 }
 
-pub(super) async fn delete_copy(migration: &Migration) -> anyhow::Result<()> {
+/// Fails if this target or another has taken over. Returns the target's limits.
+async fn require_movable(migration: &Migration) -> anyhow::Result<Limits> {
+    let (standing, limits) = standing(migration).await?;
+    let own = match standing {
+        Standing::NotBegun => None,
+        Standing::Copying(namespace) => Some(namespace.import_epoch),
+        Standing::Finished(_) => bail!("{}", finished(migration)),
+    };
+    owner::require_no_other(migration, own).await.map(|()| limits)
+}
+
+/// Takes the right to finish the import from all other commands, or only from the claim `only_from`.
+async fn claim(target: &Server, epoch: i64, only_from: u64) -> anyhow::Result<u64> {
+    let claim = rand::random::<u64>().max(1);
+    target.change_import(epoch, Kind::Claim(Claim { claim, only_from })).await?;
+    Ok(claim)
+}
+
+pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let epoch = unfinished(migration).await?.import_epoch;
-    Ok(migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await.map(drop)?)
+    claim(&migration.target, epoch, 0).await?;
+    let is_open = owner::reopen(migration, epoch).await?;
+    migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
+    Ok(is_open)
 }
 
 fn copier(migration: &Arc<Migration>, limits: Limits, epoch: Option<i64>, quiet_since: Option<i64>) -> Arc<Copier> {
@@ -90,17 +112,15 @@ fn copier(migration: &Arc<Migration>, limits: Limits, epoch: Option<i64>, quiet_
 
 /// Creates the target's namespace, or brings its settings up to date.
 async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
-    let (info, config) = (migration.namespace.namespace_info.clone(), migration.namespace.config.clone());
+    let (mut info, config) = (migration.namespace.namespace_info.clone(), migration.namespace.config.clone());
+    info.get_or_insert_default().data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
     let begun =
         migration.target.change_import(0, Kind::BeginImport(BeginImport { info, config, history_files: false })).await;
     begun.context("cannot create the namespace")
 }
 
 pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let (standing, limits) = standing(migration).await?;
-    if let Standing::Finished = standing {
-        bail!("{}", finished(migration));
-    }
+    let limits = require_movable(migration).await?;
     let (copier, mut report) = (copier(migration, limits, None, None), Report::default());
     let (mut names, describing) = copy_runs(&copier, "checked", &mut report).await?;
     namespace::copy_schedules(&copier, &mut report).await?;
@@ -118,10 +138,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
 }
 
 pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let (standing, limits) = standing(migration).await?;
-    if let Standing::Finished = standing {
-        bail!("{}", finished(migration));
-    }
+    let limits = require_movable(migration).await?;
     let (began, epoch) = (now(), begin(migration).await?.import_epoch);
     let (copier, mut report) = (copier(migration, limits, Some(epoch), None), Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;

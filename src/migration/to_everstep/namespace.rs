@@ -32,8 +32,11 @@ pub async fn copy_schedules(copier: &Copier, report: &mut Report) -> anyhow::Res
         match copied {
             Ok(Some(schedule)) => {
                 report.count("schedules", 1);
-                if schedule.paused_at.is_some() && copier.quiet_since.is_none() {
+                if schedule.pause.is_some() && copier.quiet_since.is_none() {
                     report.note("an interrupted `finish` has paused the source's schedules: run `finish` or `undo`");
+                }
+                if copier.epoch.is_none() || copier.quiet_since.is_some() {
+                    schedules::report_buffer(&copier.migration.source, id, &schedule, report).await?;
                 }
                 let info = schedule.info();
                 started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));

@@ -165,12 +165,13 @@ impl Copier {
         }
         let new = &history[known.history_length as usize..];
         self.note_events(new, &mut read);
-        let is_recent_signal = |event: &HistoryEvent| {
+        let is_needed = |event: &HistoryEvent| {
+            let may_be_retried = time_of(event.event_time) > now() - RETRY_TIME_MAX;
             event.event_type() == EventType::WorkflowExecutionSignaled
-                && time_of(event.event_time) > now() - RETRY_TIME_MAX
+                && (may_be_retried || (migration.source_is_everstep && run.is_open()))
         };
-        if self.epoch.is_some() && !migration.source_is_everstep && new.iter().any(is_recent_signal) {
-            state.add_signals(self.signal_request_ids(&run.execution).await);
+        if self.epoch.is_some() && new.iter().any(is_needed) {
+            state.add_signals(self.signal_request_ids(&run.execution).await?);
         }
         self.send_parts(&run.execution, new, &state).await?;
         Ok(Some(Read { has_changed: true, ..read }))
@@ -194,11 +195,14 @@ impl Copier {
 
     /// Returns the request ids of a run's signals, so that a signal which its client sends again after the cut counts once.
     /// Temporal tells them only through its AdminService, which it may not offer.
-    async fn signal_request_ids(&self, run: &WorkflowExecution) -> Vec<String> {
+    async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {
         let source = &self.migration.source;
+        if self.migration.source_is_everstep {
+            return source.signal_request_ids(run).await;
+        }
         let request = DescribeMutableStateRequest { namespace: source.namespace.clone(), execution: Some(run.clone()) };
         let state =
             source.call_once(request, ADMIN_TIMEOUT).await.ok().and_then(|described| described.database_mutable_state);
-        state.unwrap_or_default().signal_requested_ids
+        Ok(state.unwrap_or_default().signal_requested_ids)
     }
 }

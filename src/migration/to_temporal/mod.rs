@@ -13,7 +13,6 @@ use std::time::Duration;
 use anyhow::{bail, ensure, Context};
 use futures::TryStreamExt;
 use proto::temporal::api::enums::v1::TaskQueueType;
-use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1 as api;
 use statemachine::schedule::import::continues_after;
@@ -24,16 +23,18 @@ use tonic::Code;
 use self::run::{Exported, Target};
 use super::progress::Progress;
 use super::report::{Problem, Report};
+use super::schedules::Pause;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
-use super::{now, reopen, rfc3339, runs, schedules, seal, Concessions, Migration};
+use super::{now, owner, rfc3339, runs, schedules, Concessions, Migration};
 use crate::client::MIGRATION_CLIENT;
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
-/// copied, and the cut, from which on Temporal may have open runs.
+/// copied, the cut, from which on Temporal may have open runs, and the end of `finish`.
 const SOURCE_KEY: &str = "everstep-source";
 const COPIED_KEY: &str = "everstep-copied-until";
 const CUT_KEY: &str = "everstep-cut";
+const FINISHED_KEY: &str = "everstep-finished";
 /// The most by which the clocks of the source and of this machine may differ.
 const CLOCK_MARGIN: i64 = 60 * SECOND;
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
@@ -46,6 +47,15 @@ pub(super) struct Created {
     target: Target,
     copied_until: i64,
     pub cut: Option<i64>,
+    is_finished: bool,
+}
+
+impl Created {
+    /// Returns the number under which the source knows this copy.
+    fn successor(&self) -> i64 {
+        let hash = blake3::hash(self.target.namespace_id.as_bytes());
+        hash.as_bytes().first_chunk().map_or(1, |first| i64::from_be_bytes(*first) | 1)
+    }
 }
 
 /// Returns the target's namespace if it exists. Fails if something else has created it.
@@ -60,19 +70,23 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
     );
     let time = |key| info.data.get(key).and_then(|time| time.parse().ok());
     let (copied_until, cut) = (time(COPIED_KEY).unwrap_or_default(), time(CUT_KEY));
+    let is_finished = time(FINISHED_KEY).is_some();
     Ok(Some(Created {
         target: Target { namespace_id: info.id, failover_version: described.failover_version },
         copied_until,
         cut,
+        is_finished,
     }))
 }
 
 /// Creates the target's namespace unless it exists, and registers the search attributes.
 async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Created> {
-    let (target, is_new) = (&migration.target, find(migration).await?.is_none());
-    if is_new {
+    let (target, found) = (&migration.target, find(migration).await?);
+    owner::require_no_other(migration, found.as_ref().map(Created::successor)).await?;
+    survey::obstacle_of_target(target).await.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
+    if found.is_none() {
         let mut info = migration.namespace.namespace_info.clone().unwrap_or_default();
-        info.data.retain(|key, _| ![COPIED_KEY, CUT_KEY].contains(&key.as_str()));
+        info.data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
         info.data.insert(SOURCE_KEY.into(), info.id);
         let request = api::RegisterNamespaceRequest {
             namespace: target.namespace.clone(),
@@ -102,19 +116,13 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
 }
 
 async fn record(migration: &Migration, key: &str, time: i64) -> anyhow::Result<()> {
-    let update_info = Some(UpdateNamespaceInfo { data: [(key.into(), time.to_string())].into(), ..Default::default() });
-    let request = api::UpdateNamespaceRequest {
-        namespace: migration.target.namespace.clone(),
-        update_info,
-        ..Default::default()
-    };
-    Ok(migration.target.call(request).await.map(drop)?)
+    Ok(owner::put_data(&migration.target, key, time.to_string()).await?)
 }
 
 pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    find(migration).await?;
+    owner::require_no_other(migration, find(migration).await?.as_ref().map(Created::successor)).await?;
     let mut report = Report::default();
-    survey::check_target(migration, &mut report).await?;
+    survey::obstacle_of_target(&migration.target).await.into_iter().for_each(|obstacle| report.problem(obstacle));
     survey::open_runs(migration, &mut report).await?.add_notes(&mut report);
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
     survey::the_rest(migration, &mut report).await?;
@@ -132,7 +140,7 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     export_runs(migration, &created.target, &query, i64::MAX, &mut report).await?;
     record(migration, COPIED_KEY, until).await?;
     Ok(report.conclude(
-        "The closed runs are copied. `finish` moves the rest.",
+        "The runs that closed more than a minute ago are copied. `finish` moves the rest.",
         "What is named above was refused. The other closed runs are copied.",
     ))
 }
@@ -165,9 +173,9 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     let (cut, mut names) = match created.cut {
         Some(cut) => (cut, survey::open_runs(migration, &mut Report::default()).await?.names),
         None => {
-            let prepared = prepare(migration, concessions, &mut report).await;
+            let prepared = prepare(migration, created.successor(), concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
-                reopen(&migration.source).await?;
+                owner::reopen(migration, created.successor()).await?;
             }
             let Some(prepared) = prepared? else {
                 return Ok(report.conclude("", "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused."));
@@ -180,6 +188,14 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
         sealed.is_some_and(|sealed| sealed.cut_time == cut),
         "the source has been reopened since the cut; delete the target's namespace, and start again"
     );
+    let done = format!(
+        "{} serves the namespace {:?} now. Point workers and clients there.",
+        migration.target, migration.target.namespace
+    );
+    // Another pass would bring back what Temporal has deleted since.
+    if created.is_finished {
+        return Ok(Report::default().conclude(done, ""));
+    }
     report = Report { notes: report.notes, ..Default::default() };
     let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
     // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
@@ -202,32 +218,28 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     settings::copy_endpoints(migration, &mut report).await?;
     export_schedules(migration, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
-    let done = format!(
-        "{} serves the namespace {:?} now. Point workers and clients there.",
-        migration.target, migration.target.namespace
-    );
-    let report =
-        report.conclude(&done, format!("{done} What is named above has stayed behind; `finish` tries it again."));
-    Ok(Report { ok: report.ok || concessions.leave_refused, ..report })
+    if report.problem_count > 0 && !concessions.leave_refused {
+        let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
+        return Ok(report.conclude("", advice));
+    }
+    record(migration, FINISHED_KEY, now()).await?;
+    Ok(Report { ok: true, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
 }
 
 /// Brings the source to rest and fixes the cut. Returns `None` if something would stay behind that the operator has not
 /// given up.
 async fn prepare(
     migration: &Arc<Migration>,
+    successor: i64,
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<(i64, Names)>> {
     let (source, target) = (&migration.source, &migration.target);
-    survey::check_target(migration, report).await?;
-    ensure!(
-        report.problem_count == 0 || concessions.leave_refused,
-        "{}",
-        report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
-    );
-    seal(source, false).await?;
+    owner::seal(source, successor, false).await?;
     for id in schedules::ids(source).await? {
-        schedules::pause(source, &id).await?;
+        if let Some(schedule) = schedules::pause(source, &id).await? {
+            schedules::report_buffer(source, &id, &schedule, report).await?;
+        }
     }
     sleep(SEALING_TIME).await;
     let survey = survey::settled_runs(migration, report).await?;
@@ -252,7 +264,7 @@ async fn prepare(
         return Ok(None);
     }
     sleep(SEALING_TIME).await;
-    let cut = seal(source, true).await?;
+    let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
     Ok(Some((cut, survey.names)))
 }
@@ -305,9 +317,9 @@ async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow:
     for id in schedules::ids(&migration.source).await? {
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
         let mut definition = schedule.described.schedule.clone().unwrap_or_default();
-        if let Some((paused_at, state)) = schedule.paused_at.zip(definition.state.as_mut()) {
-            (state.paused, state.notes) =
-                (true, schedules::note(continues_after(&schedule.info(), paused_at), &state.notes));
+        if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut()) {
+            let pause = Pause { taken_until: continues_after(&schedule.info(), pause.taken_until), ..pause };
+            (state.paused, state.notes) = (true, pause.note(&state.notes));
         }
         let request = api::CreateScheduleRequest {
             namespace: target.namespace.clone(),
@@ -331,7 +343,7 @@ async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow:
     schedules::resume_all(target, created).await
 }
 
-pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<()> {
+pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<Created> {
     let target = &migration.target;
     let created = find(migration)
         .await?
@@ -340,10 +352,16 @@ pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<()> {
         created.cut.is_none(),
         "`finish` has handed open workflows to {target}; run it to its end, or see `undo --force`"
     );
-    Ok(())
+    Ok(created)
 }
 
-pub(super) async fn delete_copy(migration: &Migration) -> anyhow::Result<()> {
-    let request = DeleteNamespaceRequest { namespace: migration.target.namespace.clone(), ..Default::default() };
-    Ok(migration.target.call(request).await.map(drop)?)
+pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
+    let (source, own) = (&migration.source, check_undo(migration).await?.successor());
+    let is_open = owner::reopen(migration, own).await?;
+    ensure!(
+        owner::successor(source, true).await? != Some(own),
+        "`finish` has made the cut; run it to its end, or see `undo --force`"
+    );
+    migration.target.call(DeleteNamespaceRequest { namespace: source.namespace.clone(), ..Default::default() }).await?;
+    Ok(is_open)
 }

@@ -2,16 +2,20 @@
 
 use prost::Message;
 use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
-use proto::temporal::api::enums::v1::{EncodingType, EventType};
-use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::temporal::api::enums::v1::{EncodingType, EventType, WorkflowExecutionStatus};
+use proto::temporal::api::history::v1::{
+    history_event::Attributes, History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started,
+};
 use proto::temporal::server::api::adminservice::v1::{versions::Item, ImportWorkflowExecutionRequest, Versions};
 
-use crate::migration::server::Failed;
+use crate::migration::server::{Failed, Server};
 use crate::migration::to_everstep::parts::groups;
 use crate::migration::{events, runs, time_of, Migration};
 
 /// Maximum size of the batches in one request, unless one alone is larger.
 const REQUEST_BYTES: usize = 1 << 20;
+/// Maximum number of resets of a parent that are followed.
+const RESETS_MAX: usize = 100;
 
 /// The target's namespace.
 #[derive(Clone)]
@@ -39,7 +43,7 @@ pub async fn export(
             return Ok(Exported::Skipped);
         }
         let Some(described) = runs::describe(&migration.source, run).await? else { return Ok(Exported::Skipped) };
-        if let Some(reason) = described.obstacle(migration.namespace_id()) {
+        if let Some(reason) = obstacle(migration, &described) {
             return Ok(Exported::Refused(reason.into()));
         }
         let _memory = migration.memory.reserve(&described).await;
@@ -50,6 +54,11 @@ pub async fn export(
         history.truncate(length);
         if history.is_empty() || time_of(described.info.start_time) > cut {
             return Ok(Exported::Skipped);
+        }
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
+            history[0].attributes.as_mut().filter(|_| is_open)
+        {
+            follow_resets(&migration.source, run, started).await?;
         }
         adapt(&mut history, migration.namespace_id(), target, is_open);
         send(migration, run, &history).await.map(|()| Exported::Now)
@@ -62,6 +71,35 @@ pub async fn export(
         }
         exported => Ok(exported?),
     }
+}
+
+/// Returns why an open run cannot go on at Temporal.
+pub fn obstacle(migration: &Migration, run: &runs::Described) -> Option<&'static str> {
+    let is_paused = run.info.status() == WorkflowExecutionStatus::Paused;
+    run.obstacle(migration.namespace_id())
+        .or(is_paused.then_some("Temporal cannot import a paused workflow; unpause it"))
+}
+
+/// Names the run that waits for a child as its parent. Temporal would not find that run if the parent has been reset,
+/// because no event links a run to its reset.
+async fn follow_resets(source: &Server, child: &WorkflowExecution, started: &mut Started) -> Result<(), Failed> {
+    let Some(parent) = started.parent_workflow_execution.as_mut() else { return Ok(()) };
+    let mut run = parent.clone();
+    for _ in 0..RESETS_MAX {
+        let Some(described) = runs::describe(source, &run).await? else { break };
+        let reset_run_id = described.rest.workflow_extended_info.unwrap_or_default().reset_run_id;
+        if reset_run_id.is_empty() {
+            let mut awaited = described.rest.pending_children.iter();
+            if awaited
+                .any(|it| it.workflow_id == child.workflow_id && it.initiated_id == started.parent_initiated_event_id)
+            {
+                *parent = run;
+            }
+            break;
+        }
+        run.run_id = reset_run_id;
+    }
+    Ok(())
 }
 
 fn adapt(history: &mut [HistoryEvent], namespace_id: &str, target: &Target, is_open: bool) {

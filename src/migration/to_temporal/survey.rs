@@ -12,6 +12,7 @@ use tonic::Code;
 
 use crate::migration::report::{Problem, Report};
 use crate::migration::runs::{self, Described};
+use crate::migration::server::Server;
 use crate::migration::settings::{self, Names};
 use crate::migration::{schedules, Migration};
 
@@ -65,8 +66,7 @@ impl Survey {
 }
 
 /// Asks Temporal to import a run without events, which it refuses in one way if it could import real ones.
-pub async fn check_target(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
-    let target = &migration.target;
+pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
     let execution =
         Some(WorkflowExecution { workflow_id: "everstep-check".into(), run_id: uuid::Uuid::new_v4().to_string() });
     let request = ImportWorkflowExecutionRequest {
@@ -75,18 +75,13 @@ pub async fn check_target(migration: &Migration, report: &mut Report) -> anyhow:
         version_history: Some(Versions::default()),
         ..Default::default()
     };
-    match target.call_once(request, REQUEST_TIMEOUT).await {
-        Err(failed) if failed.status.code() != Code::InvalidArgument => {
-            let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
-            report.problem(Problem::new(
-                "server",
-                &target.to_string(),
-                format!("{needs}: {}", failed.status.message()),
-            ));
-        }
-        _ => {}
-    }
-    Ok(())
+    let failed = target
+        .call_once(request, REQUEST_TIMEOUT)
+        .await
+        .err()
+        .filter(|failed| failed.status.code() != Code::InvalidArgument)?;
+    let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
+    Some(Problem::new("server", &target.to_string(), format!("{needs}: {}", failed.status.message())))
 }
 
 /// Describes the open runs, and reports those that cannot go on at Temporal.
@@ -105,7 +100,7 @@ pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyho
     while let Some((run, awaits_replies)) = described.try_next().await? {
         let Some(run) = run.filter(Described::is_open) else { continue };
         report.count("open_runs", 1);
-        match run.obstacle(migration.namespace_id()) {
+        match super::run::obstacle(migration, &run) {
             Some(reason) => report.problem(Problem::of_run(&run.execution, reason)),
             None => survey.add(&run, awaits_replies),
         }

@@ -1,4 +1,4 @@
-//! Moves namespaces into and out of this cluster ([ADR 15](../../../docs/internals/adr/0014-migration.md)).
+//! Moves namespaces into and out of this cluster ([ADR 14](../../../docs/internals/adr/0014-migration.md)).
 //!
 //! ```text
 //!   system shard   BeginImport ─► COPYING ── FinishImport ─► WAKING ── the sweep ends ─► open ◄─ Seal, Unseal ─► SEALED
@@ -20,7 +20,7 @@ mod wake;
 use proto::everstep::migration::v1::{op::Kind, Op};
 
 pub use self::check::fill_in;
-pub use self::run::copied;
+pub use self::run::{copied, signal_request_ids};
 use crate::op::{answer, Done, Proposal, TimeAndSeed};
 use crate::op_metadata::Purpose;
 use crate::reject::{Decided, Stop};
@@ -37,7 +37,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<
         Kind::FinishImport(finish) => namespace::finish(ctx, op, finish),
         Kind::UndoImport(_) => once(ctx, |ctx| namespace::undo(ctx, op)),
         Kind::Seal(seal) => once(ctx, |ctx| namespace::seal(ctx, op, seal)),
-        Kind::Unseal(_) => once(ctx, |ctx| namespace::unseal(ctx, op)),
+        Kind::Unseal(unseal) => once(ctx, |ctx| namespace::unseal(ctx, op, unseal)),
+        Kind::Claim(claim) => once(ctx, |ctx| namespace::claim(ctx, op, claim)),
         Kind::PutRun(put) => admit_copy(ctx, op).and_then(|()| run::put(ctx, metadata, put)).map(done),
         Kind::RemoveRun(remove) => admit_copy(ctx, op).and_then(|()| run::remove(ctx, metadata, remove)).map(done),
         Kind::PutSchedule(put) => {
@@ -54,6 +55,7 @@ pub fn purpose(op: &Op) -> Purpose {
     match op.kind {
         Some(Kind::BeginImport(_) | Kind::PutRun(_) | Kind::PutSchedule(_)) => Purpose::New,
         Some(Kind::RecordCopy(_) | Kind::FinishImport(_) | Kind::Wake(_)) | None => Purpose::Running,
+        Some(Kind::Claim(_)) => Purpose::Upkeep,
         Some(Kind::UndoImport(_) | Kind::Seal(_) | Kind::Unseal(_) | Kind::RemoveRun(_) | Kind::RemoveSchedule(_)) => {
             Purpose::Upkeep
         }

@@ -1,6 +1,6 @@
 //! The stages of a namespace's migration, on the system shard.
 
-use proto::everstep::migration::v1::{BeginImport, FinishImport, RecordCopy, Seal};
+use proto::everstep::migration::v1::{BeginImport, Claim, FinishImport, RecordCopy, Seal, Unseal};
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 
@@ -90,6 +90,21 @@ pub(super) fn record_copy(
     Ok(store(ctx, row))
 }
 
+pub(super) fn claim(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, claim: &Claim) -> Decided<answer::Kind> {
+    let mut row = find(ctx, op)?;
+    let migration = row.migration.as_mut().filter(|migration| migration.stage() == Stage::Copying);
+    let migration = migration.ok_or_else(|| not_importing(&op.namespace.name))?;
+    if claim.only_from != 0 && ![claim.only_from, claim.claim].contains(&migration.claim) {
+        return Err(overtaken().into());
+    }
+    migration.claim = claim.claim;
+    Ok(store(ctx, row))
+}
+
+fn overtaken() -> Reject {
+    Reject::failed_precondition("another `finish` or an `undo` has begun meanwhile")
+}
+
 pub(super) fn finish(
     ctx: &mut Context<'_, '_>,
     op: checked::Migration<'_>,
@@ -97,6 +112,9 @@ pub(super) fn finish(
 ) -> Decided<answer::Kind> {
     let mut row = find(ctx, op)?;
     match stage(&row) {
+        Some(Stage::Copying) if row.migration.is_some_and(|it| it.claim != finish.claim) => {
+            return Err(overtaken().into())
+        }
         Some(Stage::Copying) if row.sweep.is_some() => {
             return Err(Reject::new(code::UNAVAILABLE, "the namespace's new retention is being applied").into());
         }
@@ -121,9 +139,16 @@ pub(super) fn undo(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Dec
 
 pub(super) fn seal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, seal: &Seal) -> Decided<answer::Kind> {
     let mut row = find(ctx, op)?;
-    let migration = row.migration.get_or_insert(Migration { stage: Stage::Sealed as i32, ..Default::default() });
+    let migration = row.migration.get_or_insert(Migration {
+        stage: Stage::Sealed as i32,
+        successor: seal.successor,
+        ..Default::default()
+    });
     if migration.stage() != Stage::Sealed {
         return Err(Reject::failed_precondition("a namespace whose import is not finished cannot be exported").into());
+    }
+    if migration.successor != seal.successor {
+        return Err(Reject::failed_precondition("the namespace is sealed for an export to another server").into());
     }
     if seal.cut && migration.cut_time == 0 {
         migration.cut_time = ctx.now;
@@ -131,8 +156,10 @@ pub(super) fn seal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, seal: 
     Ok(store(ctx, row))
 }
 
-pub(super) fn unseal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
+pub(super) fn unseal(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, unseal: &Unseal) -> Decided<answer::Kind> {
     let mut row = find(ctx, op)?;
-    row.migration.take_if(|migration| migration.stage() == Stage::Sealed);
+    let may_open =
+        |sealed: &Migration| unseal.successor == 0 || (sealed.successor, sealed.cut_time) == (unseal.successor, 0);
+    row.migration.take_if(|migration| migration.stage() == Stage::Sealed && may_open(migration));
     Ok(store(ctx, row))
 }

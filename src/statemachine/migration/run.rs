@@ -236,3 +236,13 @@ pub fn copied(kv: &dyn Kv, namespace_id: &str, execution: &WorkflowExecution) ->
         awaits_replies: run.is_open() && run.row.pending_signals + run.row.pending_cancels > 0,
     })
 }
+
+/// Returns the request ids of a run's signals, which its events do not hold.
+pub fn signal_request_ids(
+    kv: &dyn Kv,
+    namespace_id: &str,
+    execution: &WorkflowExecution,
+) -> Result<Vec<String>, Fault> {
+    let run = run::find(kv, namespace_id, &execution.workflow_id, &execution.run_id)?;
+    run.map_or(Ok(Vec::new()), |run| tables::signals_seen(kv, run.key))
+}

@@ -315,6 +315,6 @@ fn of_migration(op: &migration::Op) -> Option<Subject> {
         Kind::PutSchedule(put) => named(SubjectKind::Schedule, &op.namespace, &put.schedule_id),
         Kind::RemoveSchedule(remove) => named(SubjectKind::Schedule, &op.namespace, &remove.schedule_id),
         Kind::BeginImport(_) | Kind::RecordCopy(_) | Kind::FinishImport(_) | Kind::UndoImport(_) => None,
-        Kind::Seal(_) | Kind::Unseal(_) | Kind::Wake(_) => None,
+        Kind::Claim(_) | Kind::Seal(_) | Kind::Unseal(_) | Kind::Wake(_) => None,
     }
 }

@@ -62,7 +62,7 @@ pub fn take(ctx: &mut Context<'_, '_>, schedule: &mut Schedule) -> Result<Search
         }
         if time.due <= schedule.row.taken_until {
             // The server from which the schedule was imported has dealt with this time.
-        } else if ctx.now - time.due > window {
+        } else if ctx.now - time.due.max(schedule.row.woken) > window {
             schedule.row.missed_catchup_window += 1;
             schedule.count(ctx, ScheduleEvent::MissedCatchupWindow);
         } else {

@@ -128,7 +128,7 @@ pub fn wake(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     let Some(mut schedule) = Schedule::stored(ctx.txn, key)?.filter(|schedule| schedule.row.dormant) else {
         return Ok(());
     };
-    schedule.row.dormant = false;
+    (schedule.row.dormant, schedule.row.woken) = (false, ctx.now);
     // Jitter may delay an earlier nominal time until after `taken_until`.
     let jitter = nanos_or_zero(schedule.spec().jitter.as_ref()).max(0);
     schedule.set_handled(schedule.row.taken_until.saturating_sub(jitter).max(schedule.row.create_time));

@@ -106,6 +106,7 @@ impl Target<'_> {
             namespace_id: self.namespace.id.clone(),
             name: "shop".into(),
             kind: Some(import),
+            limits: Some(deployment::Limits { deployments: 1, versions: 1, queues_per_version: 1 }),
             ..Default::default()
         };
         self.apply(true, Kind::Deployment(op))?;
@@ -115,7 +116,11 @@ impl Target<'_> {
     }
 
     fn finish(&mut self) -> Checked {
-        self.must(Step::FinishImport(migration::FinishImport { closed_since: 0, began: self.world.now }))?;
+        let finish = |claim| Step::FinishImport(migration::FinishImport { closed_since: 0, began: 1, claim });
+        self.must(Step::Claim(migration::Claim { claim: 1, only_from: 0 }))?;
+        self.must(Step::Claim(migration::Claim { claim: 2, only_from: 1 }))?;
+        require(self.step(finish(1))?.is_none(), NAME, || "an overtaken command has finished the import".into())?;
+        self.must(finish(2))?;
         let mut page = migration::Wake { max: self.random.one_of([1, 3, 256]), ..Default::default() };
         while let answer::Kind::Sweep(swept) = self.must(Step::Wake(page.clone()))? {
             if swept.next.is_empty() {
@@ -124,7 +129,7 @@ impl Target<'_> {
             page.from = swept.next;
         }
         // Runs ask for the results of their children and messages in a deadline.
-        let tick = Kind::Tick(Tick { max: 256, ..Default::default() });
+        let tick = Kind::Tick(Tick { max: 256 });
         while matches!(self.apply(false, tick.clone())?, Some(answer::Kind::Tick(tick)) if tick.more) {}
         let woken = ShardView::read(&self.data.kv)?;
         let checks =
@@ -138,8 +143,10 @@ impl Target<'_> {
                 Kind::EndSweep(EndSweep { namespace_id: namespace_id.clone(), number, shard: shard as u32 }),
             )?;
         }
-        self.must(Step::Seal(migration::Seal { cut: true }))?;
-        self.must(Step::Unseal(migration::Unseal {})).map(drop)
+        self.must(Step::Seal(migration::Seal { cut: true, successor: 1 }))?;
+        let second = self.step(Step::Seal(migration::Seal { cut: true, successor: 2 }))?;
+        require(second.is_none(), NAME, || "a namespace was sealed for two successors".into())?;
+        self.must(Step::Unseal(migration::Unseal { successor: 0 })).map(drop)
     }
 }
 

@@ -1,0 +1,80 @@
+//! Sees to it that a namespace is handed to one target only.
+//!
+//! The source records its *successor*, a number that identifies one copy: an Everstep cluster in its seal, and Temporal in
+//! the namespace's data. Only that copy's `undo` reopens the source.
+
+use anyhow::{ensure, Context};
+use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
+use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
+use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
+use statemachine::state::migration::Stage;
+
+use super::server::{Failed, Server};
+use super::{schedules, Migration};
+
+/// Prefix of the keys that migrations write into the data of Temporal's namespaces.
+pub const KEY_PREFIX: &str = "everstep-";
+const SUCCESSOR_KEY: &str = "everstep-successor";
+
+/// Returns the successor that the source has recorded.
+pub async fn successor(source: &Server, is_everstep: bool) -> anyhow::Result<Option<i64>> {
+    if is_everstep {
+        let migration = source.migration().await?.namespace.and_then(|namespace| namespace.migration);
+        return Ok(migration.filter(|migration| migration.stage() == Stage::Sealed).map(|sealed| sealed.successor));
+    }
+    let info = source.describe_namespace().await?.and_then(|described| described.namespace_info);
+    Ok(info.and_then(|info| info.data.get(SUCCESSOR_KEY)?.parse().ok()))
+}
+
+/// Fails if the source has a successor other than the copy `own`.
+pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow::Result<()> {
+    let source = &migration.source;
+    ensure!(
+        successor(source, migration.source_is_everstep).await?.is_none_or(|successor| Some(successor) == own),
+        "{source} has handed the namespace {:?} to another target, or has begun to. Move it on from there, or `undo` that \
+         migration; if that target is lost, use `undo --force`",
+        source.namespace
+    );
+    Ok(())
+}
+
+/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
+pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<i64> {
+    let sealed = source.change_migration(Kind::Seal(Seal { cut, successor })).await?;
+    Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
+}
+
+/// Records the successor of a Temporal namespace, after the hand-over.
+pub async fn record_successor(source: &Server, successor: i64) -> Result<(), Failed> {
+    put_data(source, SUCCESSOR_KEY, successor.to_string()).await
+}
+
+pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), Failed> {
+    let update_info = Some(UpdateNamespaceInfo { data: [(key.into(), value)].into(), ..Default::default() });
+    let request = UpdateNamespaceRequest { namespace: server.namespace.clone(), update_info, ..Default::default() };
+    server.call(request).await.map(drop)
+}
+
+/// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. Returns false,
+/// and changes nothing, if the source has been handed over.
+pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
+    let source = &migration.source;
+    if migration.source_is_everstep {
+        source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
+    }
+    let is_open = successor(source, migration.source_is_everstep).await?.is_none();
+    if is_open {
+        schedules::resume_all(source, schedules::ids(source).await?).await?;
+    }
+    Ok(is_open)
+}
+
+/// Lets a source serve again, whoever has taken over.
+pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
+    if source.is_everstep().await? {
+        source.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
+    } else if successor(source, false).await?.is_some() {
+        put_data(source, SUCCESSOR_KEY, String::new()).await.context("cannot forget the successor")?;
+    }
+    schedules::resume_all(source, schedules::ids(source).await?).await
+}
