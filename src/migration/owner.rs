@@ -22,8 +22,21 @@ pub async fn successor(source: &Server, is_everstep: bool) -> anyhow::Result<Opt
         let migration = source.migration().await?.namespace.and_then(|namespace| namespace.migration);
         return Ok(migration.filter(|migration| migration.stage() == Stage::Sealed).map(|sealed| sealed.successor));
     }
+    Ok(mark(source).await?.and_then(|mark| mark.parse().ok()))
+}
+
+/// Returns the successor in the data of Temporal's namespace. It is empty once the namespace has been reopened.
+async fn mark(source: &Server) -> anyhow::Result<Option<String>> {
     let info = source.describe_namespace().await?.and_then(|described| described.namespace_info);
-    Ok(info.and_then(|info| info.data.get(SUCCESSOR_KEY)?.parse().ok()))
+    Ok(info.and_then(|mut info| info.data.remove(SUCCESSOR_KEY)))
+}
+
+/// Returns whether the copy `own` is the source's successor, or the source has not let anybody record one.
+pub async fn may_take_over(migration: &Migration, own: i64) -> anyhow::Result<bool> {
+    Ok(match migration.source_is_everstep {
+        true => successor(&migration.source, true).await? == Some(own),
+        false => mark(&migration.source).await?.is_none_or(|mark| mark == own.to_string()),
+    })
 }
 
 /// Fails if the source has a successor other than the copy `own`.
@@ -44,7 +57,8 @@ pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
 
-/// Records the successor of a Temporal namespace, after the hand-over.
+/// Records the successor of a Temporal namespace. Temporal cannot compare and set, so the importer reads it back after its
+/// last pass, which takes seconds.
 pub async fn record_successor(source: &Server, successor: i64) -> Result<(), Failed> {
     put_data(source, SUCCESSOR_KEY, successor.to_string()).await
 }
@@ -61,6 +75,8 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
     let source = &migration.source;
     if migration.source_is_everstep {
         source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
+    } else if successor(source, false).await? == Some(own) {
+        put_data(source, SUCCESSOR_KEY, String::new()).await?;
     }
     let is_open = successor(source, migration.source_is_everstep).await?.is_none();
     if is_open {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::{
     BackfillRequest, Schedule as Definition, ScheduleInfo, SchedulePatch, ScheduleState,
 };
@@ -14,11 +15,11 @@ use proto::temporal::api::workflowservice::v1::{
     PatchScheduleRequest, UpdateScheduleRequest,
 };
 use statemachine::schedule::import::continues_after;
-use statemachine::time::{nanos_of_timestamp, timestamp, MILLISECOND, SECOND};
+use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
-use super::{now, rfc3339};
+use super::{now, rfc3339, time_of};
 use crate::client::MIGRATION_CLIENT;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
@@ -27,6 +28,8 @@ const NOTE_SEPARATOR: &str = "; earlier note: ";
 const NOTE_BYTES_MAX: usize = 1000;
 /// How far the source's clock may be behind. Times in this span that have started no workflow are taken again.
 const LAG_MAX: i64 = SECOND;
+/// How long a server takes to work off a short backfill.
+const BACKFILL_TIME: Duration = Duration::from_millis(500);
 const PAGE: i32 = 1000;
 
 /// A schedule as it was before a migration paused it.
@@ -84,6 +87,26 @@ impl Schedule {
         self.described.info.clone().unwrap_or_default()
     }
 
+    fn jitter(&self) -> i64 {
+        nanos_or_zero(self.described.schedule.as_ref().and_then(|schedule| schedule.spec.as_ref()?.jitter.as_ref()))
+    }
+
+    /// Returns how many times the overlap policy lets wait.
+    fn waiting_times_max(&self) -> usize {
+        match self
+            .described
+            .schedule
+            .as_ref()
+            .and_then(|schedule| schedule.policies)
+            .unwrap_or_default()
+            .overlap_policy()
+        {
+            Policy::Unspecified | Policy::Skip => 0,
+            Policy::BufferOne | Policy::CancelOther | Policy::TerminateOther => 1,
+            Policy::BufferAll | Policy::AllowAll => usize::MAX,
+        }
+    }
+
     /// Returns a time until which the source has certainly dealt with the schedule's times.
     pub fn taken_until(&self) -> i64 {
         self.pause.map_or_else(|| now() - LAG_MAX, |pause| pause.taken_until)
@@ -127,9 +150,14 @@ async fn between_times() {
 
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
-    let before = now() - LAG_MAX;
+    let mut before = now() - LAG_MAX;
     match describe(server, id).await? {
         Some(schedule) if !schedule.is_paused() => {
+            if schedule.jitter() > 0 {
+                // A backfill begins by nominal times, so it must begin before that of a time which jitter still delays.
+                let earliest = before.saturating_sub(schedule.jitter()).max(0);
+                before = times(server, id, earliest, before).await?.pop().unwrap_or(earliest);
+            }
             let pause = Pause { taken_until: continues_after(&schedule.info(), before), time: now() };
             patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..Default::default() })
                 .await?;
@@ -157,7 +185,7 @@ pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, repor
     if info.buffer_size > 0 {
         let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
         let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();
-        let lost = info.buffer_size - found as i64;
+        let lost = info.buffer_size - found.min(schedule.waiting_times_max()) as i64;
         if lost > 0 {
             let reason =
                 format!("{lost} of its waiting actions were triggered, backfilled or due before its last update");
@@ -182,18 +210,28 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
             ..Default::default()
         }
     };
-    let mut state = schedule.state();
+    let (mut state, mut until) = (schedule.state(), now());
+    if schedule.jitter() > 0 && time_of(schedule.info().create_time) > pause.time {
+        // A new schedule does not take a nominal time from before its creation, even if jitter delays it until later.
+        let latest = until.saturating_add(schedule.jitter());
+        let (all, own) = (times(server, id, after, latest).await?, times(server, id, until, latest).await?);
+        until = all.into_iter().find(|time| *time > until && !own.contains(time)).unwrap_or(until);
+    }
     if !state.limited_actions {
         let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
-        return patch(server, id, SchedulePatch { unpause, ..backfill(now()) }).await;
+        return patch(server, id, SchedulePatch { unpause, ..backfill(until) }).await;
     }
     // A backfill neither obeys a limit of actions nor counts against it.
-    let mut missed = times(server, id, after, now()).await?;
+    let mut missed = times(server, id, after, until).await?;
     missed.truncate(usize::try_from(state.remaining_actions).unwrap_or_default());
     if let Some(last) = missed.last() {
         patch(server, id, backfill(*last)).await?;
+        tokio::time::sleep(BACKFILL_TIME).await;
+        // The overlap policy may have skipped some.
+        let actions = |schedule: &Schedule| schedule.info().action_count + schedule.info().buffer_size;
+        let used = describe(server, id).await?.map_or(0, |later| actions(&later) - actions(&schedule));
+        state.remaining_actions -= used.clamp(0, missed.len() as i64);
     }
-    state.remaining_actions -= missed.len() as i64;
     let definition = schedule.described.schedule.unwrap_or_default();
     let request = UpdateScheduleRequest {
         namespace: server.namespace.clone(),

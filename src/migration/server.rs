@@ -72,6 +72,7 @@ rpcs! { api::workflow_service_server:
     PatchScheduleRequest -> PatchScheduleResponse,
     ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
     UpdateScheduleRequest -> UpdateScheduleResponse,
+    PollActivityTaskQueueRequest -> PollActivityTaskQueueResponse,
     QueryWorkflowRequest -> QueryWorkflowResponse,
     RegisterNamespaceRequest -> RegisterNamespaceResponse,
     ResetStickyTaskQueueRequest -> ResetStickyTaskQueueResponse,

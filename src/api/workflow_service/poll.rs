@@ -77,14 +77,10 @@ pub async fn workflow_task_queue(
         binary_checksum,
         worker_instance_key: call.message.worker_instance_key.clone(),
     };
+    check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Workflow, call.message.task_queue.as_ref());
     let sticky = call.message.task_queue.take().filter(|queue| queue.kind == TaskQueueKind::Sticky as i32);
     let (sticky, normal_queue) = (sticky.is_some(), sticky.map(|queue| queue.normal_name).unwrap_or_default());
-    let is_versioned = poller.deployment.is_some() || poller.version.as_ref().is_some_and(|it| it.use_versioning);
-    if sticky && normal_queue.is_empty() && is_versioned {
-        let text = "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.";
-        return Err(Reject::invalid_argument(text).into());
-    }
     let request = PollRequest { queue, sticky, normal_queue, poller, max_tasks_per_second: None, deadline: times.poll };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
@@ -107,6 +103,7 @@ pub async fn activity_task_queue(
         binary_checksum: String::new(),
         worker_instance_key: call.message.worker_instance_key.clone(),
     };
+    check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Activity, call.message.task_queue.as_ref());
     let rate = call.message.task_queue_metadata.as_ref().and_then(|metadata| metadata.max_tasks_per_second);
     let request = PollRequest {
@@ -118,6 +115,17 @@ pub async fn activity_task_queue(
         deadline: times.poll,
     };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
+}
+
+/// Refuses a versioned worker's poll of a sticky queue that does not say which task queue it belongs to.
+fn check_normal_name(queue: Option<&TaskQueue>, poller: &Poller) -> Result<(), Reject> {
+    let is_versioned = poller.deployment.is_some() || poller.version.as_ref().is_some_and(|it| it.use_versioning);
+    if is_versioned && queue.is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky && queue.normal_name.is_empty())
+    {
+        let text = "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.";
+        return Err(Reject::invalid_argument(text));
+    }
+    Ok(())
 }
 
 /// Response to a poll, for each type of task.

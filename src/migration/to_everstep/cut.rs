@@ -18,9 +18,7 @@ use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
-use super::{
-    begin, claim, copier, is_final, namespace, require_movable, standing, with_copies, Standing, CLOSED_LAG_MAX,
-};
+use super::{begin, claim, copier, is_final, namespace, require_movable, standing, with_copies, Standing};
 use crate::migration::progress::Progress;
 use crate::migration::report::{Problem, Report};
 use crate::migration::server::Server;
@@ -34,6 +32,9 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 pub const SEALING_TIME: Duration = Duration::from_secs(2);
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
+/// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
+/// An earlier one must not, because an operator may have reset its child since.
+const MESSAGE_TIME: i64 = 15 * statemachine::time::SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAKING_NOTE_INTERVAL: u32 = 25;
 
@@ -50,17 +51,10 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
             }
         },
     };
-    match owner::successor(source, migration.source_is_everstep).await? {
-        Some(successor) if successor == epoch => {}
-        None if !migration.source_is_everstep => {
-            if let Err(failed) = owner::record_successor(source, epoch).await {
-                report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"));
-            }
-        }
-        _ => bail!(
-            "{target} has finished an import of the namespace, but {source} is not sealed for it: both may be serving"
-        ),
-    }
+    ensure!(
+        owner::may_take_over(migration, epoch).await?,
+        "{target} has finished an import of the namespace, but {source} was reopened or has another target: both may be serving"
+    );
     let problems_before = report.problem_count;
     settings::copy_endpoints(migration, &mut report).await?;
     await_waking(&migration.target).await?;
@@ -94,12 +88,8 @@ async fn hand_over(
         }
         return prepared.map(|_| None);
     }
-    let successor = owner::successor(&migration.source, migration.source_is_everstep).await?;
-    ensure!(
-        successor == migration.source_is_everstep.then_some(epoch),
-        "the source was reopened or handed over meanwhile"
-    );
-    let finish = FinishImport { closed_since: began - CLOSED_LAG_MAX, began, claim: own };
+    ensure!(owner::may_take_over(migration, epoch).await?, "the source was reopened or got another target meanwhile");
+    let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: own };
     target.change_import(epoch, Kind::FinishImport(finish)).await?;
     Ok(Some(epoch))
 }
@@ -116,6 +106,12 @@ async fn prepare(
     let mut watch = (!migration.source_is_everstep).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default()));
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
+        match owner::record_successor(source, copier.epoch.unwrap_or_default()).await {
+            Err(failed) if failed.is_not_offered() => {
+                report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
+            }
+            recorded => recorded?,
+        }
         let mut queues = Queues::default();
         let copies = runs::listed(target, target.open_runs_query().await?);
         copies.map_ok(|run| queues.add(TaskQueueType::Workflow, &run.task_queue)).try_collect::<()>().await?;

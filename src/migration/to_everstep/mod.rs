@@ -164,12 +164,20 @@ fn with_copies<'s>(
     query: &'s str,
     mut is_wanted: impl FnMut(&WorkflowExecution) -> bool + 's,
 ) -> impl Stream<Item = anyhow::Result<(WorkflowExecution, CopiedRun)>> + 's {
-    let pages = server
-        .list_runs(query)
-        .map_ok(move |page| page.iter().map(runs::execution).filter(&mut is_wanted).collect::<Vec<_>>());
-    let pages =
-        pages.and_then(|runs| async { Ok(futures::stream::iter(copier.copies(&runs).await?.into_iter().zip(runs))) });
-    pages.map_err(anyhow::Error::new).map_ok(|page| page.map(|(copy, run)| Ok((run, copy)))).try_flatten()
+    let pages = server.list_runs(query).map_ok(move |page| {
+        page.iter().map(|info| (runs::execution(info), runs::is_open(info))).filter(|(run, _)| is_wanted(run)).unzip()
+    });
+    let pages = pages.and_then(move |(runs, are_open): (Vec<_>, Vec<_>)| async move {
+        let mut copies = copier.copies(&runs).await?;
+        // A restore of the source can open a run again, whose copy must then be read anew.
+        copies
+            .iter_mut()
+            .zip(are_open)
+            .filter(|(copy, is_open)| *is_open && !copy.is_open)
+            .for_each(|(copy, _)| copy.digest = 0);
+        Ok(futures::stream::iter(runs.into_iter().zip(copies)).map(Ok))
+    });
+    pages.map_err(anyhow::Error::new).try_flatten()
 }
 
 /// A closed run never changes, so its copy is read only once.

@@ -4,16 +4,21 @@
 //! the namespace, fixes one moment as the *cut*, and exports every run as it was then. What the source does after the cut
 //! follows from timers, and Temporal does the same.
 
+mod deployments;
 mod run;
 mod survey;
 
+use std::collections::HashSet;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
-use futures::TryStreamExt;
+use futures::{Stream, StreamExt, TryStreamExt};
+use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 use statemachine::schedule::import::continues_after;
 use statemachine::time::SECOND;
@@ -152,9 +157,55 @@ async fn export_runs(
     cut: i64,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let mut progress = Progress::new("exported", migration.source.count_runs(query).await?);
-    let mut outcomes = runs::in_parallel(runs::listed(&migration.source, query), |info| {
-        let (migration, target, run) = (migration.clone(), target.clone(), runs::execution(&info));
+    let progress = Progress::new("exported", migration.source.count_runs(query).await?);
+    let listed = runs::listed(&migration.source, query).map_ok(|info| runs::execution(&info));
+    export_each(migration, target, listed, cut, progress, report).await
+}
+
+/// Exports the open runs that have open children, from the roots down. A child that timed out at Temporal before its
+/// parent had arrived would never be reported.
+async fn export_parents(
+    migration: &Arc<Migration>,
+    target: &Target,
+    cut: i64,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let open = migration.source.open_runs_query().await?;
+    let parent_of =
+        |info: &WorkflowExecutionInfo| info.parent_execution.as_ref().map(|parent| parent.workflow_id.clone());
+    let ids: HashSet<_> =
+        runs::listed(&migration.source, open).try_filter_map(|info| ready(Ok(parent_of(&info)))).try_collect().await?;
+    let parents = runs::listed(&migration.source, open)
+        .try_filter(|info| ready(ids.contains(&runs::execution(info).workflow_id)));
+    let mut left: Vec<_> = parents.map_ok(|info| (runs::execution(&info), parent_of(&info))).try_collect().await?;
+    while !left.is_empty() {
+        let waiting: HashSet<_> = left.iter().map(|(run, _)| run.workflow_id.clone()).collect();
+        let (mut roots, mut rest): (Vec<_>, _) =
+            left.into_iter().partition(|(_, parent)| parent.as_ref().is_none_or(|id| !waiting.contains(id)));
+        if roots.is_empty() {
+            // Reused workflow ids can form a cycle.
+            roots = std::mem::take(&mut rest);
+        }
+        let (progress, mut own) = (Progress::new("exported", roots.len() as i64), Report::default());
+        export_each(migration, target, futures::stream::iter(roots).map(|(run, _)| Ok(run)), cut, progress, &mut own)
+            .await?;
+        // The pass over all open runs reports those that are refused.
+        report.count("exported_runs", own.counted("exported_runs"));
+        left = rest;
+    }
+    Ok(())
+}
+
+async fn export_each(
+    migration: &Arc<Migration>,
+    target: &Target,
+    all: impl Stream<Item = anyhow::Result<WorkflowExecution>>,
+    cut: i64,
+    mut progress: Progress,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut outcomes = runs::in_parallel(all, |run| {
+        let (migration, target) = (migration.clone(), target.clone());
         async move { Ok((run::export(&migration, &target, &run, cut).await?, run)) }
     });
     while let Some((outcome, run)) = outcomes.try_next().await? {
@@ -209,11 +260,12 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     )
     .await?;
     sleep(SEALING_TIME).await;
+    export_parents(migration, &created.target, cut, &mut report).await?;
     let open = migration.source.open_runs_query().await?.to_owned();
     for query in [open, format!("CloseTime > '{at}'"), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
         export_runs(migration, &created.target, &query, cut, &mut report).await?;
     }
-    export_deployments(migration, &mut names, &mut report).await?;
+    deployments::export(migration, &mut names, &mut report).await?;
     settings::copy_queue_settings(migration, &names, &mut report).await?;
     settings::copy_endpoints(migration, &mut report).await?;
     export_schedules(migration, &mut report).await?;
@@ -235,6 +287,7 @@ async fn prepare(
     report: &mut Report,
 ) -> anyhow::Result<Option<(i64, Names)>> {
     let (source, target) = (&migration.source, &migration.target);
+    deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
     for id in schedules::ids(source).await? {
         if let Some(schedule) = schedules::pause(source, &id).await? {
@@ -252,7 +305,8 @@ async fn prepare(
     settings::report_unmoved(source, report).await?;
     for name in &survey.names.queues {
         for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
-            if let Some(poller) = settings::describe_queue(target, name, kind).await?.pollers.first() {
+            let pollers = settings::describe_queue(target, name, kind).await?.pollers;
+            if let Some(poller) = pollers.iter().find(|poller| poller.identity != MIGRATION_CLIENT) {
                 bail!(
                     "the worker {:?} polls {target} already, and would run workflows whose relatives are not there yet",
                     poller.identity
@@ -267,48 +321,6 @@ async fn prepare(
     let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
     Ok(Some((cut, survey.names)))
-}
-
-/// Sets each deployment's current and ramping version. Temporal registers the other versions when their workers poll.
-async fn export_deployments(migration: &Migration, names: &mut Names, report: &mut Report) -> anyhow::Result<()> {
-    let target = &migration.target;
-    for name in settings::deployment_names(&migration.source).await? {
-        let described = settings::deployment(&migration.source, &name).await?;
-        described
-            .versions
-            .iter()
-            .flat_map(|version| &version.task_queue_infos)
-            .for_each(|queue| names.add_queue(&queue.name));
-        let config = described.info.and_then(|info| info.routing_config).unwrap_or_default();
-        let mut refusals = Vec::new();
-        if let Some(current) = config.current_deployment_version {
-            let request = api::SetWorkerDeploymentCurrentVersionRequest {
-                namespace: target.namespace.clone(),
-                deployment_name: name.clone(),
-                build_id: current.build_id,
-                identity: MIGRATION_CLIENT.into(),
-                ignore_missing_task_queues: true,
-                allow_no_pollers: true,
-                ..Default::default()
-            };
-            refusals.extend(refusal(target.call(request).await)?);
-        }
-        if config.ramping_deployment_version.is_some() || config.ramping_version_percentage > 0.0 {
-            let request = api::SetWorkerDeploymentRampingVersionRequest {
-                namespace: target.namespace.clone(),
-                deployment_name: name.clone(),
-                build_id: config.ramping_deployment_version.unwrap_or_default().build_id,
-                percentage: config.ramping_version_percentage,
-                identity: MIGRATION_CLIENT.into(),
-                ignore_missing_task_queues: true,
-                allow_no_pollers: true,
-                ..Default::default()
-            };
-            refusals.extend(refusal(target.call(request).await)?);
-        }
-        refusals.into_iter().for_each(|reason| report.problem(Problem::new("worker deployment", &name, reason)));
-    }
-    Ok(())
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.

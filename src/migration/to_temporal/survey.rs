@@ -136,9 +136,7 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
     }
     report.count("worker_deployments", settings::deployment_names(source).await?.len());
     if report.counted("worker_deployments") > 0 {
-        report.note(
-            "worker deployments keep only their current and ramping version; other versions appear when they poll",
-        );
+        report.note("versions of worker deployments lose their metadata and their state of drainage");
     }
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
     settings::endpoints(source, report).await?;

@@ -21,7 +21,7 @@ pub fn is_under_way(run: &Run) -> bool {
 fn begin(run: &mut Run, to: Option<&Version>, revision: i64) {
     let info = run.row.versioning.get_or_insert_default();
     info.version_transition = Some(DeploymentVersionTransition {
-        version: to.map(version::dotted).unwrap_or_default(),
+        version: to.map_or_else(|| version::UNVERSIONED.into(), version::dotted),
         deployment_version: to.cloned(),
     });
     info.revision_number = revision;

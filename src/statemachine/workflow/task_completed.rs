@@ -264,8 +264,10 @@ fn record_completion(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request
     if let Some(options) = request.deployment_options.as_ref().filter(|_| ctx.has(Rule::WorkerDeployments)) {
         completed.worker_deployment_name.clone_from(&options.deployment_name);
         completed.deployment_version = worker_version(ctx, request);
-        completed.versioning_behavior =
-            if completed.deployment_version.is_some() { request.versioning_behavior } else { 0 };
+        // SDKs declare no behavior when they complete a task while evicting the run, which must not unpin it.
+        let earlier = run.row.versioning.as_ref().map_or(0, |info| info.behavior);
+        let declared = if request.versioning_behavior == 0 { earlier } else { request.versioning_behavior };
+        completed.versioning_behavior = if completed.deployment_version.is_some() { declared } else { 0 };
     }
     problems::clear(ctx, run);
     let routing = |run: &Run| (route::pinned(&run.row).cloned(), transition::is_under_way(run));
