@@ -177,7 +177,6 @@ pub(super) struct ImportArgs {
 }
 
 #[derive(Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "one exists")]
 enum ImportCommand {
     #[command(flatten)]
     Step(Step<Source>),

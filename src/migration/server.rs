@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
@@ -30,6 +31,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request is repeated, and the longest pause between two attempts.
 const PATIENCE: Duration = Duration::from_secs(120);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// How long broken connections are put up with until a server has answered once, because a flag may be wrong.
+const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 /// Attempts for an internal error, which may be caused by the request.
 const INTERNAL_ATTEMPTS: u32 = 4;
 /// Shortest time between two notes that the server is being waited for.
@@ -150,6 +153,7 @@ pub struct Server {
     channel: ApiChannel,
     pacer: Pacer,
     last_note: Mutex<Instant>,
+    has_answered: AtomicBool,
     /// The optional RPCs that this caller may not use.
     denied: Mutex<BTreeSet<&'static str>>,
 }
@@ -183,6 +187,7 @@ impl Server {
             channel,
             pacer,
             last_note: Mutex::new(Instant::now()),
+            has_answered: AtomicBool::new(false),
             denied: Mutex::default(),
         })
     }
@@ -218,7 +223,10 @@ impl Server {
         let (began, mut backoff) = (Instant::now(), Duration::from_millis(50));
         for attempt in 1.. {
             let failed = match self.call_once(message.clone(), REQUEST_TIMEOUT).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    self.has_answered.store(true, Relaxed);
+                    return Ok(response);
+                }
                 Err(failed) => failed,
             };
             let may_pass = match failed.status.code() {
@@ -228,7 +236,8 @@ impl Server {
                 Internal => attempt < INTERNAL_ATTEMPTS,
                 _ => false,
             };
-            if !may_pass || began.elapsed() >= PATIENCE {
+            let is_reached = self.has_answered.load(Relaxed) || std::error::Error::source(&failed.status).is_none();
+            if !may_pass || began.elapsed() >= if is_reached { PATIENCE } else { FIRST_PATIENCE } {
                 return Err(failed);
             }
             if attempt > 3 {
@@ -271,19 +280,10 @@ impl Server {
         self.denied.lock().clone()
     }
 
-    /// Describes the namespace. The request is not repeated, so that a wrong address or a missing TLS flag fails at once.
+    /// Describes the namespace. As a command's first request, it explains what may be wrong with the connection.
     pub async fn describe_namespace(&self) -> anyhow::Result<Option<api::DescribeNamespaceResponse>> {
         let request = api::DescribeNamespaceRequest { namespace: self.namespace.clone(), ..Default::default() };
-        let answer = match self.call_once(request.clone(), REQUEST_TIMEOUT).await {
-            Err(failed)
-                if matches!(failed.status.code(), Code::Unavailable | Code::ResourceExhausted)
-                    && std::error::Error::source(&failed.status).is_none() =>
-            {
-                self.call(request).await
-            }
-            answer => answer,
-        };
-        match answer {
+        match self.call(request).await {
             Err(failed) if failed.status.code() == Code::NotFound => Ok(None),
             Err(failed) if failed.status.code() == Code::Unimplemented => {
                 Err(anyhow!("{self} does not serve Temporal's API"))

@@ -132,9 +132,7 @@ fn is_at_rest(source: &Harness) -> bool {
 #[test]
 fn every_state_of_every_script_goes_on_after_an_import() {
     let mut compared = 0;
-    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts")).expect("the scripts") {
-        let path = entry.expect("a script").path();
-        let text = std::fs::read_to_string(&path).expect("a script");
+    for (path, text) in crate::testing::scripts_test::scripts() {
         // Older formats have histories that this one cannot write.
         let is_plain = !text.contains("\nformat ") && !text.contains("\nlimit");
         script::run_in(Harness::default(), if is_plain { &text } else { "" }, |source| {

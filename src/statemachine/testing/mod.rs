@@ -27,6 +27,6 @@ mod standalone;
 mod updates;
 
 #[cfg(test)]
-mod scripts_test;
+pub(crate) mod scripts_test;
 
 pub use harness::Harness;

@@ -2,22 +2,25 @@
 //! code.
 
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 
 use super::harness::Mode;
+
+/// Returns the path and the text of each script.
+pub fn scripts() -> Vec<(PathBuf, String)> {
+    let folder = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts")).expect("testscripts");
+    let mut paths: Vec<_> = folder.map(|entry| entry.expect("entry").path()).collect();
+    paths.sort();
+    assert!(!paths.is_empty(), "there are scripts");
+    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("a script"))).collect()
+}
 
 #[expect(clippy::disallowed_methods, reason = "the switch of this test")]
 #[test]
 fn every_script_gets_its_expected_answers() {
-    let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts"));
     let bless = option_env!("BLESS").is_some() || std::env::var_os("BLESS").is_some();
     let mut failed = Vec::new();
-    let mut names: Vec<_> =
-        fs::read_dir(folder).expect("testscripts").map(|entry| entry.expect("entry").path()).collect();
-    names.sort();
-    assert!(!names.is_empty(), "there are scripts");
-    for path in names {
-        let text = fs::read_to_string(&path).expect("a script");
+    for (path, text) in scripts() {
         if bless {
             fs::write(&path, super::script::run(&text, Mode::Plain)).expect("a writable script");
             continue;
