@@ -23,7 +23,7 @@ const ADDED: &[(&str, &[&str])] = &[
             "switch_format",
         ],
     ),
-    ("0.3.0", &["deployment", "nexus", "release", "resync", "schedule.ask", "time_zones"]),
+    ("0.3.0", &["deployment", "migration", "nexus", "release", "resync", "schedule.ask", "time_zones"]),
 ];
 
 /// Kinds that no release writes to a log.
