@@ -15,7 +15,7 @@ use statemachine::nexus::standalone::NO_EVENT;
 use statemachine::tables::{self, NexusKey, RunKey};
 use statemachine::{Fault, Kv};
 
-use crate::nexus::{headers, links};
+use crate::nexus::{content, headers, links};
 
 /// A request that is due. A start request still lacks its callback.
 pub(super) struct Due {
@@ -46,7 +46,8 @@ impl Due {
                     service,
                     operation,
                     request_id,
-                    payload,
+                    // Temporal sends every request through HTTP, which turns a missing input into null.
+                    payload: payload.or_else(|| content::from_body("", Default::default()).ok()),
                     links,
                     ..Default::default()
                 })

@@ -111,10 +111,6 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -
         cron::check_in(ctx, &sent.cron_schedule)?
             .map_err(|why| bad(format!("invalid CronSchedule on {COMMAND}: {why}. {which}")))?;
     }
-    if let Some(given) = sent.versioning_override.as_ref().filter(|_| ctx.has(crate::Rule::WorkerDeployments)) {
-        crate::deployment::overrides::normalized(given)
-            .map_err(|why| bad(format!("Invalid VersioningOverride on {COMMAND}: {}. {which}", why.message())))?;
-    }
     check_priority(sent.priority.as_ref()).map_err(bad)
 }
 
