@@ -110,8 +110,7 @@ impl<R: Remote> Servers<R> {
         }
         let connected = async {
             let (address, connector) = self.remote.connector()?;
-            let server = Server::connect(address, &connector, &self.own.namespace, rate).await?;
-            server.describe_namespace().await.map(|_| server)
+            Server::connect(address, &connector, &self.own.namespace, rate).await
         };
         // Errors name the flags of this cluster's connection, which have a prefix for the other server.
         connected.await.map_err(|error| {

@@ -59,7 +59,7 @@ pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report
     let mut files = Vec::new();
     paths.iter().try_for_each(|path| find_files(path, 0, &mut files))?;
     ensure!(!files.is_empty(), "there are no files to import");
-    ensure!(target.is_everstep().await?, "--address: {target} is not an Everstep cluster that can import");
+    ensure!(target.is_everstep(), "--address: {target} is not an Everstep cluster that can import");
     let config =
         Some(NamespaceConfig { workflow_execution_retention_ttl: Some(duration(TIMEOUT_MAX)), ..Default::default() });
     let begun =

@@ -18,6 +18,7 @@ mod runs;
 mod schedules;
 mod server;
 mod settings;
+mod standalone;
 mod to_everstep;
 mod to_temporal;
 mod verify;
@@ -48,23 +49,17 @@ pub struct Migration {
     source: Server,
     target: Server,
     namespace: DescribeNamespaceResponse,
-    source_is_everstep: bool,
-    target_is_everstep: bool,
     memory: runs::Memory,
 }
 
 impl Migration {
-    /// Finds out what the servers are.
+    /// Fails if the servers or the source's namespace are not fit for this direction.
     pub async fn new(source: Server, target: Server, direction: Direction) -> anyhow::Result<Arc<Self>> {
         let namespace = source.describe_namespace().await?;
         let namespace = namespace.with_context(|| format!("{source} has no namespace {:?}", source.namespace))?;
-        let (source_is_everstep, target_is_everstep) = (source.is_everstep().await?, target.is_everstep().await?);
-        let (own, is_everstep) = match direction {
-            Direction::Import => (&target, target_is_everstep),
-            Direction::Export => (&source, source_is_everstep),
-        };
-        ensure!(is_everstep, "--address: {own} is not an Everstep cluster that can import and export");
-        let stage = match source_is_everstep {
+        let own = if direction == Direction::Import { &target } else { &source };
+        ensure!(own.is_everstep(), "--address: {own} is not an Everstep cluster that can import and export");
+        let stage = match source.is_everstep() {
             true => source.migration().await?.namespace.and_then(|row| row.migration).map(|it| it.stage()),
             false => None,
         };
@@ -75,14 +70,7 @@ impl Migration {
             }
             Some(Stage::Sealed) | None => {}
         }
-        Ok(Arc::new(Self {
-            source,
-            target,
-            namespace,
-            source_is_everstep,
-            target_is_everstep,
-            memory: Default::default(),
-        }))
+        Ok(Arc::new(Self { source, target, namespace, memory: Default::default() }))
     }
 
     fn namespace_id(&self) -> &str {
@@ -91,7 +79,7 @@ impl Migration {
 
     /// Reads the source, and reports what would be moved and what would be refused.
     pub async fn check(self: &Arc<Self>) -> anyhow::Result<Report> {
-        match self.target_is_everstep {
+        match self.target.is_everstep() {
             true => to_everstep::check(self).await,
             false => to_temporal::check(self).await,
         }
@@ -99,7 +87,7 @@ impl Migration {
 
     /// Copies what can be copied while the source serves.
     pub async fn copy(self: &Arc<Self>) -> anyhow::Result<Report> {
-        match self.target_is_everstep {
+        match self.target.is_everstep() {
             true => to_everstep::copy(self).await,
             false => to_temporal::copy(self).await,
         }
@@ -107,7 +95,7 @@ impl Migration {
 
     /// Copies the rest, and hands the namespace over to the target.
     pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
-        match self.target_is_everstep {
+        match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,
             false => to_temporal::finish(self, concessions).await,
         }
@@ -120,7 +108,7 @@ impl Migration {
 
     /// Returns the number of runs that [`Self::undo`] would delete. Fails if the migration cannot be undone.
     pub async fn check_undo(&self) -> anyhow::Result<i64> {
-        match self.target_is_everstep {
+        match self.target.is_everstep() {
             true => to_everstep::unfinished(self).await.map(drop)?,
             false => to_temporal::check_undo(self).await.map(drop)?,
         }
@@ -130,7 +118,7 @@ impl Migration {
     /// Reopens the source, and then deletes the target's copy. Returns false if the source stays closed, because another
     /// target has taken over.
     pub async fn undo(&self) -> anyhow::Result<bool> {
-        match self.target_is_everstep {
+        match self.target.is_everstep() {
             true => to_everstep::undo(self).await,
             false => to_temporal::undo(self).await,
         }

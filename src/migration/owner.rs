@@ -17,8 +17,8 @@ pub const KEY_PREFIX: &str = "everstep-";
 const SUCCESSOR_KEY: &str = "everstep-successor";
 
 /// Returns the successor that the source has recorded.
-pub async fn successor(source: &Server, is_everstep: bool) -> anyhow::Result<Option<i64>> {
-    if is_everstep {
+pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
+    if source.is_everstep() {
         let migration = source.migration().await?.namespace.and_then(|namespace| namespace.migration);
         return Ok(migration.filter(|migration| migration.stage() == Stage::Sealed).map(|sealed| sealed.successor));
     }
@@ -33,8 +33,8 @@ async fn mark(source: &Server) -> anyhow::Result<Option<String>> {
 
 /// Returns whether the copy `own` is the source's successor, or the source has not let anybody record one.
 pub async fn may_take_over(migration: &Migration, own: i64) -> anyhow::Result<bool> {
-    Ok(match migration.source_is_everstep {
-        true => successor(&migration.source, true).await? == Some(own),
+    Ok(match migration.source.is_everstep() {
+        true => successor(&migration.source).await? == Some(own),
         false => mark(&migration.source).await?.is_none_or(|mark| mark == own.to_string()),
     })
 }
@@ -43,7 +43,7 @@ pub async fn may_take_over(migration: &Migration, own: i64) -> anyhow::Result<bo
 pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow::Result<()> {
     let source = &migration.source;
     ensure!(
-        successor(source, migration.source_is_everstep).await?.is_none_or(|successor| Some(successor) == own),
+        successor(source).await?.is_none_or(|successor| Some(successor) == own),
         "{source} has handed the namespace {:?} to another target, or has begun to. Move it on from there, or `undo` that \
          migration; if that target is lost, use `undo --force`",
         source.namespace
@@ -73,12 +73,12 @@ pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), F
 /// and changes nothing, if the source has been handed over.
 pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
     let source = &migration.source;
-    if migration.source_is_everstep {
+    if migration.source.is_everstep() {
         source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
-    } else if successor(source, false).await? == Some(own) {
+    } else if successor(source).await? == Some(own) {
         put_data(source, SUCCESSOR_KEY, String::new()).await?;
     }
-    let is_open = successor(source, migration.source_is_everstep).await?.is_none();
+    let is_open = successor(source).await?.is_none();
     if is_open {
         schedules::resume_all(source, schedules::ids(source).await?).await?;
     }
@@ -87,9 +87,9 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
 
 /// Lets a source serve again, whoever has taken over.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
-    if source.is_everstep().await? {
+    if source.is_everstep() {
         source.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
-    } else if successor(source, false).await?.is_some() {
+    } else if successor(source).await?.is_some() {
         put_data(source, SUCCESSOR_KEY, String::new()).await.context("cannot forget the successor")?;
     }
     schedules::resume_all(source, schedules::ids(source).await?).await

@@ -24,6 +24,11 @@ impl Progress {
         Self { noun: "files", ..Self::new("read", total as i64) }
     }
 
+    /// For a pass whose lists cannot all be counted beforehand.
+    pub fn without_total(verb: &'static str, noun: &'static str) -> Self {
+        Self { noun, ..Self::new(verb, 0) }
+    }
+
     /// Counts a run or a file.
     pub fn advance(&mut self) {
         self.done += 1;
@@ -37,6 +42,9 @@ impl Progress {
         // The source may have got more runs since they were counted.
         let (verb, done, total) = (self.verb, self.done, self.total.max(self.done));
         let rate = done as f64 / elapsed.as_secs_f64();
+        if self.total == 0 {
+            return format!("{verb} {done} {}, {rate:.0} a second", self.noun);
+        }
         let left = ((total - done) as f64 / rate).ceil();
         let left = if left < 120.0 { format!("{left} s") } else { format!("{} min", (left / 60.0).round()) };
         format!("{verb} {done} of {total} {}, {rate:.0} a second, about {left} left", self.noun)

@@ -5,7 +5,7 @@ use std::future::Future;
 use futures::{Stream, StreamExt, TryStreamExt};
 use prost::Message;
 use proto::temporal::api::common::v1::callback::Variant;
-use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CallbackState, PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use proto::temporal::api::workflow::v1::{CallbackInfo, WorkflowExecutionInfo};
@@ -70,6 +70,14 @@ pub fn is_done(callback: &CallbackInfo) -> bool {
     matches!(callback.state(), CallbackState::Succeeded | CallbackState::Failed)
 }
 
+/// Returns whether a callback completes a Nexus operation inside its own server.
+pub fn calls_source(callback: Option<&Callback>) -> bool {
+    match callback.and_then(|callback| callback.variant.as_ref()) {
+        Some(Variant::Nexus(nexus)) => nexus.url.starts_with(statemachine::callback::OWN_SCHEME),
+        _ => true,
+    }
+}
+
 /// A run's description.
 pub struct Described {
     pub execution: WorkflowExecution,
@@ -92,16 +100,14 @@ impl Described {
     /// Returns why an open run cannot go on at another server, as far as its description tells.
     #[expect(deprecated, reason = "runs of the old worker versioning are recognised by this field")]
     pub fn obstacle(&self, namespace_id: &str) -> Option<&'static str> {
-        let calls_source =
-            |callback: &CallbackInfo| match callback.callback.as_ref().and_then(|callback| callback.variant.as_ref()) {
-                Some(Variant::Nexus(nexus)) => nexus.url.starts_with(statemachine::callback::OWN_SCHEME),
-                _ => true,
-            };
         let parent = &self.info.parent_namespace_id;
         let obstacles = [
             (!self.rest.pending_nexus_operations.is_empty(), "it waits for a Nexus operation"),
             (
-                self.rest.callbacks.iter().any(|callback| !is_done(callback) && calls_source(callback)),
+                self.rest
+                    .callbacks
+                    .iter()
+                    .any(|callback| !is_done(callback) && calls_source(callback.callback.as_ref())),
                 "a Nexus operation waits for it",
             ),
             (!parent.is_empty() && parent != namespace_id, "its parent is in another namespace"),

@@ -38,7 +38,14 @@ const INTERNAL_ATTEMPTS: u32 = 4;
 /// Shortest time between two notes that the server is being waited for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
-const READS_OF_ITEMS: &[&str] = &["DescribeSchedule", "DescribeWorkflowExecution", "GetWorkflowExecutionHistory"];
+const READS_OF_ITEMS: &[&str] = &[
+    "DescribeActivityExecution",
+    "DescribeBatchOperation",
+    "DescribeNexusOperationExecution",
+    "DescribeSchedule",
+    "DescribeWorkflowExecution",
+    "GetWorkflowExecutionHistory",
+];
 const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
@@ -57,31 +64,36 @@ macro_rules! rpcs {
 }
 
 rpcs! { api::workflow_service_server:
-    CountActivityExecutionsRequest -> CountActivityExecutionsResponse,
-    CountNexusOperationExecutionsRequest -> CountNexusOperationExecutionsResponse,
     CountWorkflowExecutionsRequest -> CountWorkflowExecutionsResponse,
     CreateScheduleRequest -> CreateScheduleResponse,
+    DescribeActivityExecutionRequest -> DescribeActivityExecutionResponse,
+    DescribeBatchOperationRequest -> DescribeBatchOperationResponse,
     DescribeNamespaceRequest -> DescribeNamespaceResponse,
+    DescribeNexusOperationExecutionRequest -> DescribeNexusOperationExecutionResponse,
     DescribeScheduleRequest -> DescribeScheduleResponse,
     DescribeTaskQueueRequest -> DescribeTaskQueueResponse,
     DescribeWorkerDeploymentRequest -> DescribeWorkerDeploymentResponse,
     DescribeWorkerDeploymentVersionRequest -> DescribeWorkerDeploymentVersionResponse,
     DescribeWorkflowExecutionRequest -> DescribeWorkflowExecutionResponse,
     GetWorkflowExecutionHistoryRequest -> GetWorkflowExecutionHistoryResponse,
+    ListActivityExecutionsRequest -> ListActivityExecutionsResponse,
     ListBatchOperationsRequest -> ListBatchOperationsResponse,
+    ListNexusOperationExecutionsRequest -> ListNexusOperationExecutionsResponse,
+    ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
     ListSchedulesRequest -> ListSchedulesResponse,
     ListWorkerDeploymentsRequest -> ListWorkerDeploymentsResponse,
     ListWorkflowExecutionsRequest -> ListWorkflowExecutionsResponse,
     PatchScheduleRequest -> PatchScheduleResponse,
-    ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
-    UpdateScheduleRequest -> UpdateScheduleResponse,
     PollActivityTaskQueueRequest -> PollActivityTaskQueueResponse,
     QueryWorkflowRequest -> QueryWorkflowResponse,
     RegisterNamespaceRequest -> RegisterNamespaceResponse,
+    RequestCancelWorkflowExecutionRequest -> RequestCancelWorkflowExecutionResponse,
     ResetStickyTaskQueueRequest -> ResetStickyTaskQueueResponse,
     SetWorkerDeploymentCurrentVersionRequest -> SetWorkerDeploymentCurrentVersionResponse,
     SetWorkerDeploymentRampingVersionRequest -> SetWorkerDeploymentRampingVersionResponse,
+    TerminateWorkflowExecutionRequest -> TerminateWorkflowExecutionResponse,
     UpdateNamespaceRequest -> UpdateNamespaceResponse,
+    UpdateScheduleRequest -> UpdateScheduleResponse,
     UpdateTaskQueueConfigRequest -> UpdateTaskQueueConfigResponse,
 }
 rpcs! { operator::operator_service_server:
@@ -99,6 +111,7 @@ rpcs! { own::migration_service_server:
     ChangeMigrationRequest -> ChangeMigrationResponse,
     GetCopiesRequest -> GetCopiesResponse,
     GetMigrationRequest -> GetMigrationResponse,
+    GetStandaloneRequest -> GetStandaloneResponse,
     ImportRequest -> ImportResponse,
 }
 
@@ -154,6 +167,7 @@ pub struct Server {
     pacer: Pacer,
     last_note: Mutex<Instant>,
     has_answered: AtomicBool,
+    is_everstep: bool,
     /// The optional RPCs that this caller may not use.
     denied: Mutex<BTreeSet<&'static str>>,
 }
@@ -165,7 +179,7 @@ impl fmt::Display for Server {
 }
 
 impl Server {
-    /// Connects to `HOST:PORT`. `rate` limits the requests per second.
+    /// Connects to `HOST:PORT`, and finds out what the server is. `rate` limits the requests per second.
     pub async fn connect(
         address: &str,
         connector: &ApiConnector,
@@ -181,15 +195,18 @@ impl Server {
             .and_then(|channel| Ok(channel?))
             .map_err(|error| anyhow!("cannot connect to {address}: {}", error.root_cause()))?;
         let pacer = rate.map_or_else(Pacer::unlimited, |rate| Pacer::per_second(rate.into()));
-        Ok(Self {
+        let server = Self {
             address: address.into(),
             namespace: namespace.into(),
             channel,
             pacer,
             last_note: Mutex::new(Instant::now()),
             has_answered: AtomicBool::new(false),
+            is_everstep: false,
             denied: Mutex::default(),
-        })
+        };
+        server.describe_namespace().await?;
+        Ok(Self { is_everstep: server.offers_migrations().await?, ..server })
     }
 
     /// Sends a request once.
@@ -295,8 +312,11 @@ impl Server {
         }
     }
 
-    pub async fn is_everstep(&self) -> anyhow::Result<bool> {
-        self.describe_namespace().await?;
+    pub fn is_everstep(&self) -> bool {
+        self.is_everstep
+    }
+
+    async fn offers_migrations(&self) -> anyhow::Result<bool> {
         match self.migration().await {
             Ok(_) => Ok(true),
             Err(failed) if failed.status.code() == Code::Unimplemented => Ok(false),

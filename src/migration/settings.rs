@@ -1,5 +1,5 @@
 //! Copies what belongs to a namespace as a whole and has public RPCs: search attributes, settings of task queues, and Nexus
-//! endpoints. Also reads worker deployments, and finds what no migration moves.
+//! endpoints. Also reads worker deployments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use proto::everstep::deployment::v1::Import;
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
-use proto::temporal::api::enums::v1::{BatchOperationState, IndexedValueType, TaskQueueType};
+use proto::temporal::api::enums::v1::{IndexedValueType, TaskQueueType};
 use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueue};
@@ -281,48 +281,6 @@ pub async fn deployment(server: &Server, name: &str) -> Result<Import, Failed> {
         import.versions.push(info);
     }
     Ok(import)
-}
-
-/// Reports the source's standalone activities, standalone Nexus operations and batch operations, which are not moved.
-/// Running ones are problems.
-pub async fn report_unmoved(source: &Server, report: &mut Report) -> anyhow::Result<()> {
-    let namespace = || source.namespace.clone();
-    for (query, is_running) in [("ExecutionStatus = 'Running'", true), ("ExecutionStatus != 'Running'", false)] {
-        let activities = source
-            .call_if_offered(api::CountActivityExecutionsRequest { namespace: namespace(), query: query.into() })
-            .await?;
-        let operations = source
-            .call_if_offered(api::CountNexusOperationExecutionsRequest { namespace: namespace(), query: query.into() })
-            .await?;
-        let counts = [
-            ("standalone activities", activities.map_or(0, |counted| counted.count)),
-            ("standalone Nexus operations", operations.map_or(0, |counted| counted.count)),
-        ];
-        for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-            match is_running {
-                true => report.problem(Problem::new(
-                    "namespace",
-                    &source.namespace,
-                    format!("{count} {what} are running, and cannot be moved"),
-                )),
-                false => report.note(format!("{count} closed {what} stay behind")),
-            }
-        }
-    }
-    let batches = source
-        .call_if_offered(api::ListBatchOperationsRequest {
-            namespace: namespace(),
-            page_size: 100,
-            ..Default::default()
-        })
-        .await?;
-    for batch in
-        batches.unwrap_or_default().operation_info.iter().filter(|batch| batch.state() == BatchOperationState::Running)
-    {
-        report.problem(Problem::new("batch operation", &batch.job_id, "it is running, and cannot be moved"));
-    }
-    report_denied(source, report);
-    Ok(())
 }
 
 /// Reports what could not be looked at, because the source denies the request to this caller.

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures::TryStreamExt;
+use proto::everstep::migration::v1::StandaloneRef;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::history::v1::{history_event::Attributes, HistoryEvent};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use statemachine::migration::fill_in;
+use statemachine::migration::{fill_in, standalone::identify};
 use statemachine::state::migration::Stage;
 use statemachine::time::nanos_or_zero;
 
@@ -20,7 +21,7 @@ use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, Schedule};
 use super::server::Failed;
-use super::{events, now, settings, time_of, to_temporal, Migration};
+use super::{events, now, settings, standalone, time_of, to_temporal, Migration};
 
 /// How far the migration has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,6 +76,11 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         }
     }
     compare_the_rest(migration, phase, &mut report).await?;
+    if target.is_everstep() {
+        compare_standalone(migration, phase, &mut report).await?;
+    } else if phase != Phase::CopyingClosed {
+        standalone::report_unmoved(source, &mut report).await?;
+    }
     settings::report_denied(source, &mut report);
     Ok(report.conclude("The target has what the source has.", "The two sides differ in what is named above."))
 }
@@ -82,7 +88,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
 async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
     let target = &migration.target;
     let missing = || format!("{target} has no copy of the namespace {:?}", target.namespace);
-    if !migration.target_is_everstep {
+    if !migration.target.is_everstep() {
         return Ok(to_temporal::find(migration)
             .await?
             .with_context(missing)?
@@ -113,10 +119,7 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
         Phase::CopyingClosed => history.len(),
         Phase::Cut(cut) => events::length_at(&history, cut),
     };
-    let retention = nanos_or_zero(
-        migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref()),
-    );
-    let has_expired = !original.is_open() && time_of(original.info.close_time).saturating_add(retention) <= now();
+    let has_expired = has_expired(migration, time_of(original.info.close_time));
     let later = history.get(moved..).unwrap_or_default();
     let is_handed_over = matches!(phase, Phase::Finished(_) | Phase::Cut(_));
     let Some(copy) = copy else {
@@ -140,9 +143,52 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
     }
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
-        .then(|| difference(&original, &copy, migration.target_is_everstep))
+        .then(|| difference(&original, &copy, migration.target.is_everstep()))
         .flatten()
         .map_or(Verdict::Equal, |what| Verdict::Differs(format!("its {what} differs"))))
+}
+
+fn has_expired(migration: &Migration, close_time: i64) -> bool {
+    let retention = migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
+    close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
+}
+
+async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+    for kind in standalone::KINDS {
+        let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
+            match compare_one_standalone(migration, phase, &named).await {
+                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), named)),
+                verdict => Ok((verdict?, named)),
+            }
+        });
+        let mut verdicts = std::pin::pin!(verdicts.try_buffer_unordered(standalone::CONCURRENCY));
+        while let Some((verdict, named)) = verdicts.try_next().await? {
+            match verdict {
+                Verdict::Equal => report.count(standalone::names(kind).1, 1),
+                Verdict::Skipped => {}
+                Verdict::Differs(how) => report.problem(standalone::problem(&named, how)),
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &StandaloneRef) -> Result<Verdict, Failed> {
+    let Some(original) = standalone::read(&migration.source, named).await? else { return Ok(Verdict::Skipped) };
+    let close_time = identify(&original).map_or(0, |(_, time)| time);
+    let Some(copy) = standalone::read(&migration.target, named).await? else {
+        let lacking = || Verdict::Differs("the target does not have it".into());
+        return Ok(if has_expired(migration, close_time) { Verdict::Skipped } else { lacking() });
+    };
+    Ok(match phase {
+        _ if standalone::essence(&original) == standalone::essence(&copy) => Verdict::Equal,
+        // The requests that an Everstep source had admitted end after the last pass has begun.
+        Phase::Finished(cut) if !migration.source.is_everstep() && standalone::last_use(&original) > cut => {
+            Verdict::Differs("it was used at the source after the hand-over".into())
+        }
+        Phase::Finished(cut) if close_time == 0 || close_time > cut => Verdict::Equal,
+        _ => Verdict::Differs("it differs".into()),
+    })
 }
 
 /// Removes from an event what a server chooses for itself.
@@ -228,7 +274,9 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
             )
         };
         match (routing(source).await?, routing(target).await?) {
-            (Some(original), None) if migration.target_is_everstep || original.current_deployment_version.is_some() => {
+            (Some(original), None)
+                if migration.target.is_everstep() || original.current_deployment_version.is_some() =>
+            {
                 report.problem(Problem::new("worker deployment", &name, "the target does not have it"));
             }
             (Some(original), Some(copy)) if phase == Phase::Copying && original != copy => {

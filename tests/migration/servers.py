@@ -91,7 +91,12 @@ class Everstep(Server):
     def __init__(self, folder, *flags, nodes=1):
         super().__init__(folder)
         ports = ["--port", self.port, "--ui-port", free_port(), "--http-port", free_port()]
-        self.start(EVERSTEP, "dev", "--nodes", nodes, "--db", folder / "db", *ports, *flags)
+        self.command = [EVERSTEP, "dev", "--nodes", nodes, "--db", folder / "db", *ports, *flags]
+        self.restart()
+
+    def restart(self):
+        (self.folder / "log").write_text("")
+        self.start(*self.command)
         self.await_log("Ready")
 
     async def kill_leader(self):

@@ -175,6 +175,12 @@ async def move_back(application, temporal, cluster):
     await with_kills(commands, cluster, "export copy", within=(0.2, 1))
     await application.order()
     await application.stopped.aclose()
+
+    async def activities_have_ended():
+        """A task that was lost with a killed leader or a stopping worker counts as running until it times out."""
+        return (await commands.run("export check"))["counts"]["running_activities"] == 0
+
+    await eventually(activities_have_ended)
     await with_kills(commands, cluster, "export finish", within=(1, 9))
     await commands.run("export verify")
     await application.point_at(temporal)

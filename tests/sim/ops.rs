@@ -180,6 +180,8 @@ ops! {
         RemoveRun = RemoveRun by Migrate;
         PutSchedule = PutSchedule by Migrate;
         RemoveSchedule = RemoveSchedule by Migrate;
+        PutStandalone = PutStandalone by Migrate;
+        RemoveStandalone = RemoveStandalone by Migrate;
         Wake = Wake by Migrate;
     }
     Nexus in nexus since Nexus {

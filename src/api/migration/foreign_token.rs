@@ -22,20 +22,40 @@ struct TemporalToken {
     scheduled_event_id: i64,
     #[prost(int32, tag = "5")]
     attempt: i32,
+    /// Set for a standalone activity.
+    #[prost(message, optional, tag = "14")]
+    component: Option<Component>,
 }
 
-/// Returns the attempt of a workflow's activity that a token names.
-pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
-    let TemporalToken { namespace_id, workflow_id, run_id, scheduled_event_id, attempt } =
-        match token::unverified_body(TokenKind::ActivityTask, token) {
-            Some(body) => {
-                let TaskRef { namespace_id, workflow_id, run_id, scheduled_event_id, attempt, .. } =
-                    TaskRef::decode(body).ok().filter(|task| !task.standalone)?;
-                TemporalToken { namespace_id, workflow_id, run_id, scheduled_event_id, attempt }
+#[derive(Clone, PartialEq, Message)]
+struct Component {
+    #[prost(string, tag = "2")]
+    activity_id: String,
+    #[prost(string, tag = "3")]
+    run_id: String,
+}
+
+impl From<TemporalToken> for TaskRef {
+    fn from(token: TemporalToken) -> Self {
+        let TemporalToken { namespace_id, workflow_id, run_id, scheduled_event_id, attempt, component } = token;
+        let task = Self { namespace_id, attempt, ..Default::default() };
+        match component {
+            Some(Component { activity_id, run_id }) => {
+                Self { workflow_id: activity_id, run_id, standalone: true, ..task }
             }
-            None => TemporalToken::decode(token).ok()?,
+            None => Self { workflow_id, run_id, scheduled_event_id, ..task },
+        }
+    }
+}
+
+/// Returns the attempt of an activity that a token names.
+pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
+    let TaskRef { namespace_id, workflow_id, run_id, scheduled_event_id, attempt, standalone, .. } =
+        match token::unverified_body(TokenKind::ActivityTask, token) {
+            Some(body) => TaskRef::decode(body).ok()?,
+            None => TemporalToken::decode(token).ok()?.into(),
         };
-    let is_whole = scheduled_event_id > 0
+    let is_whole = (if standalone { scheduled_event_id == 0 } else { scheduled_event_id > 0 })
         && crate::api::validate::required("WorkflowId", &workflow_id).is_ok()
         && [&namespace_id, &run_id].iter().all(|id| statemachine::tables::id_bytes(id).is_some());
     let task_type = TaskType::Activity as i32;
@@ -46,6 +66,7 @@ pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
         task_type,
         scheduled_event_id,
         attempt,
+        standalone,
         ..Default::default()
     })
 }
@@ -60,7 +81,8 @@ mod tests {
     #[test]
     fn tokens_of_temporal_and_of_another_cluster_name_the_same_attempt() {
         let (namespace_id, workflow_id, run_id) = (ID.to_owned(), "w".to_owned(), ID.to_owned());
-        let of_temporal = TemporalToken { namespace_id, workflow_id, run_id, scheduled_event_id: 5, attempt: 3 };
+        let of_temporal =
+            TemporalToken { namespace_id, workflow_id, run_id, scheduled_event_id: 5, attempt: 3, component: None };
         let task = activity_task(&of_temporal.encode_to_vec()).expect("an attempt");
         assert_eq!((task.workflow_id.as_str(), task.scheduled_event_id, task.attempt), ("w", 5, 3));
         let sent = TaskRef { stamp: 9, started_time: 7, ..task.clone() };

@@ -6,13 +6,14 @@ pub(super) mod gate;
 
 use std::sync::Arc;
 
-use proto::everstep::migration::v1::{op::Kind, Op, PutRun};
+use proto::everstep::migration::v1::{op::Kind, standalone, Op};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
     ChangeMigrationRequest, ChangeMigrationResponse, GetCopiesRequest, GetCopiesResponse, GetMigrationRequest,
-    GetMigrationResponse, ImportRequest, ImportResponse,
+    GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
 };
+use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
 use statemachine::state::{self, migration::Stage};
@@ -55,6 +56,13 @@ impl migration_service_server::MigrationService for MigrationService {
         answer(None, copies(&self.0, Call::new(request)).await)
     }
 
+    async fn get_standalone(
+        &self,
+        request: Request<GetStandaloneRequest>,
+    ) -> Result<Response<GetStandaloneResponse>, Status> {
+        answer(None, standalone(&self.0, Call::new(request)).await)
+    }
+
     async fn import(&self, request: Request<ImportRequest>) -> Result<Response<ImportResponse>, Status> {
         answer(None, import(&self.0, Call::new(request)).await.map(|()| ImportResponse {}))
     }
@@ -71,6 +79,7 @@ fn step(op: Option<&Op>) -> Option<&'static str> {
         Kind::Seal(_) => Some("Seal"),
         Kind::Unseal(_) => Some("Unseal"),
         Kind::PutRun(_) | Kind::RemoveRun(_) | Kind::PutSchedule(_) | Kind::RemoveSchedule(_) | Kind::Wake(_) => None,
+        Kind::PutStandalone(_) | Kind::RemoveStandalone(_) => None,
     }
 }
 
@@ -136,6 +145,16 @@ async fn copies(frontend: &Frontend, call: Call<GetCopiesRequest>) -> Result<Get
     frontend.searches.run(deadline, read).await?
 }
 
+async fn standalone(frontend: &Frontend, call: Call<GetStandaloneRequest>) -> Result<GetStandaloneResponse, ApiError> {
+    let (request, named) = (&call.message, call.message.named.clone().unwrap_or_default());
+    let namespace = find(frontend, &call, &request.namespace).await?;
+    let id = namespace.ok_or_else(|| Reject::namespace_not_found(&request.namespace))?.id;
+    let shard = frontend.read(&id, &named.id, call.until(CALL_TIMEOUT)).await?;
+    let rows = migration::standalone::rows(&shard, &id, &named)?;
+    let close_time = rows.as_ref().and_then(migration::standalone::identify).map_or(0, |(_, time)| time);
+    Ok(GetStandaloneResponse { close_time, rows: rows.filter(|_| request.with_rows) })
+}
+
 async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), ApiError> {
     let (name, deadline) = (call.message.namespace.clone(), call.until(CALL_TIMEOUT));
     authorize(frontend, &call, &name)?;
@@ -156,7 +175,9 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
     let (id, kind) =
         match call.message.item.ok_or_else(|| Reject::invalid_argument("the request has nothing to import"))? {
             Item::Run(put) => {
-                check_callbacks(frontend, &put)?;
+                let all = put.state.iter().flat_map(|state| &state.callbacks);
+                let is_done = |state| matches!(state, CallbackState::Succeeded | CallbackState::Failed);
+                check_callbacks(frontend, all.filter(|info| !is_done(info.state())).map(|info| &info.callback))?;
                 (put.workflow_id.clone(), Kind::PutRun(put))
             }
             Item::RemovedRun(remove) => (remove.workflow_id.clone(), Kind::RemoveRun(remove)),
@@ -165,6 +186,14 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
                 (put.schedule_id.clone(), Kind::PutSchedule(put))
             }
             Item::RemovedSchedule(remove) => (remove.schedule_id.clone(), Kind::RemoveSchedule(remove)),
+            Item::Standalone(put) => {
+                if let Some(standalone::Kind::Activity(rows)) = &put.kind {
+                    let waiting = rows.callbacks.iter().filter(|row| row.state() == CallbackState::Standby);
+                    check_callbacks(frontend, waiting.map(|row| &row.callback))?;
+                }
+                (migration::standalone::identify(&put).unwrap_or_default().0.id, Kind::PutStandalone(put))
+            }
+            Item::RemovedStandalone(named) => (named.id.clone(), Kind::RemoveStandalone(named)),
             Item::Deployment(imported) => return deployment::import(frontend, &namespace.id, imported, deadline).await,
         };
     validate::required("Id", &id)?;
@@ -174,11 +203,7 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
 }
 
 /// Refuses a run that has yet to call an address which this cluster may not call.
-fn check_callbacks(frontend: &Frontend, put: &PutRun) -> Result<(), Reject> {
-    let all = put.state.iter().flat_map(|state| &state.callbacks);
-    let waiting = all.filter(|info| !matches!(info.state(), CallbackState::Succeeded | CallbackState::Failed));
+fn check_callbacks<'c>(frontend: &Frontend, waiting: impl Iterator<Item = &'c Option<Callback>>) -> Result<(), Reject> {
     let allowed = &frontend.config.callbacks.allowed_addresses;
-    waiting
-        .filter_map(|info| info.callback.clone())
-        .try_for_each(|callback| validate::callback::callbacks(&mut [callback], allowed))
+    waiting.flatten().try_for_each(|callback| validate::callback::callbacks(&mut [callback.clone()], allowed))
 }

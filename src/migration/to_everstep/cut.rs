@@ -14,11 +14,14 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::{op::Kind, CopiedRun, FinishImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
+use statemachine::limits::Limits;
 use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
-use super::{begin, claim, copier, is_final, namespace, require_movable, standing, with_copies, Standing};
+use super::{
+    begin, claim, copier, is_final, namespace, require_movable, rewind, standalone, standing, with_copies, Standing,
+};
 use crate::migration::progress::Progress;
 use crate::migration::report::{Problem, Report};
 use crate::migration::server::Server;
@@ -33,7 +36,6 @@ pub const SEALING_TIME: Duration = Duration::from_secs(2);
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
 /// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
-/// An earlier one must not, because an operator may have reset its child since.
 const MESSAGE_TIME: i64 = 15 * statemachine::time::SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAKING_NOTE_INTERVAL: u32 = 25;
@@ -41,9 +43,9 @@ const WAKING_NOTE_INTERVAL: u32 = 25;
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
     let (source, target) = (&migration.source, &migration.target);
-    let epoch = match standing(migration).await?.0 {
-        Standing::Finished(epoch) => epoch,
-        _ => match hand_over(migration, concessions, &mut report).await? {
+    let epoch = match standing(migration).await? {
+        (Standing::Finished(epoch), _) => epoch,
+        unfinished => match hand_over(migration, unfinished, concessions, &mut report).await? {
             Some(epoch) => epoch,
             None => {
                 let advice = "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused.";
@@ -67,15 +69,17 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
 async fn hand_over(
     migration: &Arc<Migration>,
+    (standing, limits): (Standing, Limits),
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
-    let (began, target, limits) = (now(), &migration.target, require_movable(migration).await?);
+    let (began, target) = (now(), &migration.target);
+    require_movable(migration, standing).await?;
     let namespace = begin(migration).await?;
     let (epoch, copied_until) = (namespace.import_epoch, namespace.migration.unwrap_or_default().copied_until);
     let own = claim(target, epoch, 0).await?;
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
-    let quiet_since = if migration.source_is_everstep { now() + SEALING_TIME.as_nanos() as i64 } else { began };
+    let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
     let prepared =
         prepare(&copier(migration, limits, Some(epoch), Some(quiet_since)), copied_until, concessions, report).await;
     if !matches!(prepared, Ok(true)) {
@@ -103,9 +107,11 @@ async fn prepare(
 ) -> anyhow::Result<bool> {
     let migration = &copier.migration;
     let (source, target) = (&migration.source, &migration.target);
-    let mut watch = (!migration.source_is_everstep).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default()));
+    let mut watch =
+        (!migration.source.is_everstep()).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default()));
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
+        rewind::remove_lost(copier, report).await?;
         match owner::record_successor(source, copier.epoch.unwrap_or_default()).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
@@ -119,7 +125,8 @@ async fn prepare(
         sleep_until(quiet_until).await;
     } else {
         owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
-        sleep(SEALING_TIME).await;
+        let (rewound, ()) = tokio::join!(rewind::remove_lost(copier, report), sleep(SEALING_TIME));
+        rewound?;
     }
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
     let scheduled = namespace::copy_schedules(copier, report).await?;
@@ -140,21 +147,24 @@ async fn prepare(
         pass.read_list(source, query, &seen).await?;
     }
     pass.settle(&seen).await?;
-    let Found { mut names, queues, refused_closed, .. } = pass.found;
+    let Found { mut names, mut queues, refused_closed, .. } = pass.found;
+    let standalone = standalone::copy_latest(copier, copied_until, report).await?;
+    names.merge(standalone.names);
+    queues.merge(standalone.queues);
     if let Some(watch) = &mut watch {
         watch.require_none(&queues).await?;
     }
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
     settings::copy_queue_settings(migration, &names, report).await?;
-    settings::report_unmoved(source, report).await?;
+    settings::report_denied(source, report);
     let extra = target.count_runs("").await? - source.count_runs("").await?;
     if extra > 0 {
         report.note(format!(
             "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
         ));
     }
-    Ok(report.problem_count == refused_closed || concessions.leave_refused)
+    Ok(report.problem_count == refused_closed + standalone.refused_closed || concessions.leave_refused)
 }
 
 /// The ids of the runs that the pass has met.

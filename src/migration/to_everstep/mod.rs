@@ -3,7 +3,9 @@
 mod cut;
 mod namespace;
 pub(super) mod parts;
+mod rewind;
 mod run;
+mod standalone;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +50,7 @@ async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
     let Some(namespace) = answer.namespace else { return Ok((Standing::NotBegun, limits)) };
     let stage = namespace.migration.map(|migration| migration.stage());
     let is_ours = namespace.id == migration.namespace_id() && namespace.import_epoch != 0;
-    let source_epoch = match migration.source_is_everstep {
+    let source_epoch = match migration.source.is_everstep() {
         true => migration.source.migration().await?.namespace.map_or(0, |namespace| namespace.import_epoch),
         false => 0,
     };
@@ -75,15 +77,14 @@ fn finished(migration: &Migration) -> String {
     format!("the import is finished, and {} owns the namespace; `everstep export` moves it away", migration.target)
 }
 
-/// Fails if this target or another has taken over. Returns the target's limits.
-async fn require_movable(migration: &Migration) -> anyhow::Result<Limits> {
-    let (standing, limits) = standing(migration).await?;
+/// Fails if this target or another has taken over.
+async fn require_movable(migration: &Migration, standing: Standing) -> anyhow::Result<()> {
     let own = match standing {
         Standing::NotBegun => None,
         Standing::Copying(namespace) => Some(namespace.import_epoch),
         Standing::Finished(_) => bail!("{}", finished(migration)),
     };
-    owner::require_no_other(migration, own).await.map(|()| limits)
+    owner::require_no_other(migration, own).await
 }
 
 /// Takes the right to finish the import from all other commands, or only from the claim `only_from`.
@@ -120,15 +121,17 @@ async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
 }
 
 pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let limits = require_movable(migration).await?;
+    let (standing, limits) = standing(migration).await?;
+    require_movable(migration, standing).await?;
     let (copier, mut report) = (copier(migration, limits, None, None), Report::default());
     let (mut names, describing) = copy_runs(&copier, "checked", &mut report).await?;
+    names.merge(standalone::copy_all(&copier, &mut report).await?.names);
     namespace::copy_schedules(&copier, &mut report).await?;
     namespace::copy_deployments(&copier, &mut names, &mut report).await?;
     let attributes = settings::search_attributes(&migration.source).await?.unwrap_or(names.attributes);
     report.count("search_attributes", attributes.len());
     settings::endpoints(&migration.source, &mut report).await?;
-    settings::report_unmoved(&migration.source, &mut report).await?;
+    settings::report_denied(&migration.source, &mut report);
     report.counts.remove("changed_runs");
     let (open, all) = (report.counted("open_runs"), report.counted("open_runs") + report.counted("closed_runs"));
     let each =
@@ -138,16 +141,20 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
 }
 
 pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let limits = require_movable(migration).await?;
+    let (standing, limits) = standing(migration).await?;
+    require_movable(migration, standing).await?;
     let (began, epoch) = (now(), begin(migration).await?.import_epoch);
     let (copier, mut report) = (copier(migration, limits, Some(epoch), None), Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;
+    rewind::remove_lost(&copier, &mut report).await?;
     let (mut names, _) = copy_runs(&copier, "copied", &mut report).await?;
     remove_deleted(&copier, &mut report).await?;
+    names.merge(standalone::copy_all(&copier, &mut report).await?.names);
     settings::copy_search_attributes(migration, &names, &mut report).await?;
     namespace::copy_schedules(&copier, &mut report).await?;
     namespace::copy_deployments(&copier, &mut names, &mut report).await?;
     settings::copy_queue_settings(migration, &names, &mut report).await?;
+    settings::report_denied(&migration.source, &mut report);
     migration
         .target
         .change_import(epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
@@ -164,17 +171,10 @@ fn with_copies<'s>(
     query: &'s str,
     mut is_wanted: impl FnMut(&WorkflowExecution) -> bool + 's,
 ) -> impl Stream<Item = anyhow::Result<(WorkflowExecution, CopiedRun)>> + 's {
-    let pages = server.list_runs(query).map_ok(move |page| {
-        page.iter().map(|info| (runs::execution(info), runs::is_open(info))).filter(|(run, _)| is_wanted(run)).unzip()
-    });
-    let pages = pages.and_then(move |(runs, are_open): (Vec<_>, Vec<_>)| async move {
-        let mut copies = copier.copies(&runs).await?;
-        // A restore of the source can open a run again, whose copy must then be read anew.
-        copies
-            .iter_mut()
-            .zip(are_open)
-            .filter(|(copy, is_open)| *is_open && !copy.is_open)
-            .for_each(|(copy, _)| copy.digest = 0);
+    let pages =
+        server.list_runs(query).map_ok(move |page| page.iter().map(runs::execution).filter(&mut is_wanted).collect());
+    let pages = pages.and_then(move |runs: Vec<_>| async move {
+        let copies = copier.copies(&runs).await?;
         Ok(futures::stream::iter(runs.into_iter().zip(copies)).map(Ok))
     });
     pages.map_err(anyhow::Error::new).try_flatten()

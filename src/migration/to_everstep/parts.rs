@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op, PutRun, RunState};
+use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op, PutRun, RunState, Standalone};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -12,6 +12,7 @@ use statemachine::limits::Limits;
 use statemachine::migration::{copied, dry_run};
 use statemachine::op::NamespaceMetadata;
 use statemachine::reject::Stop;
+use statemachine::MemoryKv;
 
 use crate::migration::now;
 use crate::migration::runs::{is_done, Described};
@@ -152,9 +153,18 @@ impl Trial {
 
     /// Returns the copy that a whole history gives, or the reason why the target would refuse it.
     pub fn run(&self, run: &WorkflowExecution, events: &[HistoryEvent], state: &State) -> Result<CopiedRun, String> {
-        let op = |put| Op { namespace: Some(self.namespace.clone()), epoch: 1, kind: Some(Kind::PutRun(put)) };
-        let rows = dry_run(parts(run, events, state).map(op), &self.limits, now());
-        rows.and_then(|rows| Ok(copied(&rows, &self.namespace.id, run)?)).map_err(|stop| match stop {
+        let rows = self.apply(parts(run, events, state).map(Kind::PutRun))?;
+        copied(&rows, &self.namespace.id, run).map_err(|fault| fault.to_string())
+    }
+
+    /// Returns the reason why the target would refuse a copy.
+    pub fn standalone(&self, copy: &Standalone) -> Result<(), String> {
+        self.apply([Kind::PutStandalone(copy.clone())]).map(drop)
+    }
+
+    fn apply(&self, all: impl IntoIterator<Item = Kind>) -> Result<MemoryKv, String> {
+        let op = |kind| Op { namespace: Some(self.namespace.clone()), epoch: 1, kind: Some(kind) };
+        dry_run(all.into_iter().map(op), &self.limits, now()).map_err(|stop| match stop {
             Stop::Reject(reject) => reject.message().to_owned(),
             Stop::Fault(fault) => fault.to_string(),
         })

@@ -168,7 +168,7 @@ impl Copier {
         let is_needed = |event: &HistoryEvent| {
             let may_be_retried = time_of(event.event_time) > now() - RETRY_TIME_MAX;
             event.event_type() == EventType::WorkflowExecutionSignaled
-                && (may_be_retried || (migration.source_is_everstep && run.is_open()))
+                && (may_be_retried || (migration.source.is_everstep() && run.is_open()))
         };
         if self.epoch.is_some() && new.iter().any(is_needed) {
             state.add_signals(self.signal_request_ids(&run.execution).await?);
@@ -197,7 +197,7 @@ impl Copier {
     /// Temporal tells them only through its AdminService, which it may not offer.
     async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {
         let source = &self.migration.source;
-        if self.migration.source_is_everstep {
+        if self.migration.source.is_everstep() {
             return source.signal_request_ids(run).await;
         }
         let request = DescribeMutableStateRequest { namespace: source.namespace.clone(), execution: Some(run.clone()) };

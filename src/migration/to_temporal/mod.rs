@@ -5,6 +5,7 @@
 //! follows from timers, and Temporal does the same.
 
 mod deployments;
+mod orphans;
 mod run;
 mod survey;
 
@@ -31,7 +32,7 @@ use super::report::{Problem, Report};
 use super::schedules::Pause;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
-use super::{now, owner, rfc3339, runs, schedules, Concessions, Migration};
+use super::{now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
 use crate::client::MIGRATION_CLIENT;
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
@@ -163,13 +164,13 @@ async fn export_runs(
 }
 
 /// Exports the open runs that have open children, from the roots down. A child that timed out at Temporal before its
-/// parent had arrived would never be reported.
+/// parent had arrived would never be reported. Returns those parents.
 async fn export_parents(
     migration: &Arc<Migration>,
     target: &Target,
     cut: i64,
     report: &mut Report,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<WorkflowExecution>> {
     let open = migration.source.open_runs_query().await?;
     let parent_of =
         |info: &WorkflowExecutionInfo| info.parent_execution.as_ref().map(|parent| parent.workflow_id.clone());
@@ -178,6 +179,7 @@ async fn export_parents(
     let parents = runs::listed(&migration.source, open)
         .try_filter(|info| ready(ids.contains(&runs::execution(info).workflow_id)));
     let mut left: Vec<_> = parents.map_ok(|info| (runs::execution(&info), parent_of(&info))).try_collect().await?;
+    let all = left.iter().map(|(run, _)| run.clone()).collect();
     while !left.is_empty() {
         let waiting: HashSet<_> = left.iter().map(|(run, _)| run.workflow_id.clone()).collect();
         let (mut roots, mut rest): (Vec<_>, _) =
@@ -193,7 +195,7 @@ async fn export_parents(
         report.count("exported_runs", own.counted("exported_runs"));
         left = rest;
     }
-    Ok(())
+    Ok(all)
 }
 
 async fn export_each(
@@ -260,11 +262,15 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     )
     .await?;
     sleep(SEALING_TIME).await;
-    export_parents(migration, &created.target, cut, &mut report).await?;
+    let parents = export_parents(migration, &created.target, cut, &mut report).await?;
     let open = migration.source.open_runs_query().await?.to_owned();
-    for query in [open, format!("CloseTime > '{at}'"), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
+    let closed_since = format!("CloseTime > '{at}'");
+    for query in [open, closed_since.clone(), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
         export_runs(migration, &created.target, &query, cut, &mut report).await?;
     }
+    // A parent that has timed out at Temporal has done so at the source too, or is about to.
+    let timed_out = runs::listed(&migration.source, &closed_since).map_ok(|info| runs::execution(&info));
+    orphans::end_all(migration, futures::stream::iter(parents).map(Ok).chain(timed_out), cut).await?;
     deployments::export(migration, &mut names, &mut report).await?;
     settings::copy_queue_settings(migration, &names, &mut report).await?;
     settings::copy_endpoints(migration, &mut report).await?;
@@ -296,13 +302,15 @@ async fn prepare(
     }
     sleep(SEALING_TIME).await;
     let survey = survey::settled_runs(migration, report).await?;
-    ensure!(
-        survey.running_activities == 0 || concessions.restart_activities,
-        "{} activities are running, and would start again on Temporal: let them end, or pass --restart-activities",
-        survey.running_activities
-    );
+    if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
+        bail!(
+            "{} activities are running, such as {first}, and would start again on Temporal: let them end or time out, or pass \
+             --restart-activities",
+            survey.running_activities
+        );
+    }
     survey.add_notes(report);
-    settings::report_unmoved(source, report).await?;
+    standalone::report_unmoved(source, report).await?;
     for name in &survey.names.queues {
         for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
             let pollers = settings::describe_queue(target, name, kind).await?.pollers;
@@ -371,7 +379,7 @@ pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (source, own) = (&migration.source, check_undo(migration).await?.successor());
     let is_open = owner::reopen(migration, own).await?;
     ensure!(
-        owner::successor(source, true).await? != Some(own),
+        owner::successor(source).await? != Some(own),
         "`finish` has made the cut; run it to its end, or see `undo --force`"
     );
     migration.target.call(DeleteNamespaceRequest { namespace: source.namespace.clone(), ..Default::default() }).await?;

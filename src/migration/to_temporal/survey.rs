@@ -14,7 +14,7 @@ use crate::migration::report::{Problem, Report};
 use crate::migration::runs::{self, Described};
 use crate::migration::server::Server;
 use crate::migration::settings::{self, Names};
-use crate::migration::{schedules, Migration};
+use crate::migration::{schedules, standalone, Migration};
 
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
@@ -28,6 +28,8 @@ const SYSTEM_NAMESPACE: &str = "temporal-system";
 pub struct Survey {
     pub names: Names,
     pub running_activities: usize,
+    /// One of them, in words.
+    pub first_running: Option<String>,
     /// Activities with attempts, heartbeat details or a pause.
     activities_with_state: usize,
     /// A run with a running workflow task, or with a message under way.
@@ -38,7 +40,11 @@ impl Survey {
     fn add(&mut self, run: &Described, awaits_replies: bool) {
         self.names.add_queue(&run.info.task_queue);
         for activity in &run.rest.pending_activities {
-            self.running_activities += usize::from(activity.last_started_time.is_some());
+            if activity.last_started_time.is_some() {
+                self.running_activities += 1;
+                let (id, workflow_id) = (&activity.activity_id, &run.execution.workflow_id);
+                self.first_running.get_or_insert_with(|| format!("{id:?} of the workflow {workflow_id:?}"));
+            }
             self.activities_with_state +=
                 usize::from(activity.attempt > 1 || activity.heartbeat_details.is_some() || activity.paused);
             let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
@@ -50,9 +56,10 @@ impl Survey {
     }
 
     pub fn add_notes(&self, report: &mut Report) {
-        if self.running_activities > 0 {
+        report.count("running_activities", self.running_activities);
+        if let Some(first) = &self.first_running {
             report.note(format!(
-                "{} running activities start again on Temporal, and their task tokens are void",
+                "{} running activities, such as {first}, start again on Temporal, and their task tokens are void",
                 self.running_activities
             ));
         }
@@ -140,5 +147,5 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
     }
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
     settings::endpoints(source, report).await?;
-    settings::report_unmoved(source, report).await
+    standalone::report_unmoved(source, report).await
 }

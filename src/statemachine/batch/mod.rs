@@ -11,6 +11,7 @@
 //! result, and the counts are right even for targets that no longer match the query after the operation.
 
 mod advance;
+pub(crate) mod import;
 mod start;
 mod stop;
 

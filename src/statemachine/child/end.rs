@@ -18,6 +18,8 @@ use crate::workflow::{close, request_cancel, Run};
 use crate::{external, outbox, Context, Rule};
 
 const REASON: &str = "by parent close policy";
+/// Maximum number of a child's earlier runs among which a reset is sought.
+const PREDECESSORS_MAX: usize = 16;
 
 /// Reports the result of a chain's last run to its parent, if it has a parent.
 pub fn report_to_parent(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
@@ -82,6 +84,8 @@ pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decid
         ParentClosePolicy::RequestCancel => true,
         ParentClosePolicy::Terminate | ParentClosePolicy::Unspecified => false,
     };
+    let has_closed_at_source =
+        run.row.imported.as_ref().is_some_and(|copy| copy.history_length + 1 == run.row.next_event_id);
     let end = EndChild {
         child: Some(ChildRef {
             namespace_id: child.namespace_id.clone(),
@@ -92,6 +96,7 @@ pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decid
         parent: Some(external::sender(run, child.initiated_event_id)),
         cancel,
         orphan: false,
+        unless_reset_since: if has_closed_at_source { run.row.close_time } else { 0 },
     };
     outbox::send(ctx, &child.namespace_id, &child.workflow_id, Kind::EndChild(end))?;
     Ok(())
@@ -107,6 +112,21 @@ pub(super) fn was_ended_as_orphan(ctx: &Context<'_, '_>, run: &Run) -> Decided<b
         if terminated.reason == REASON && terminated.identity == close::SERVER_IDENTITY))
 }
 
+/// Returns whether a reset after `time` has created a run or one of its predecessors.
+fn was_reset_since(ctx: &Context<'_, '_>, latest: &Run, time: i64) -> Decided<bool> {
+    let mut row = latest.row.clone();
+    for _ in 0..PREDECESSORS_MAX {
+        if row.last_reset_time > time || row.start_time <= time || row.replaced_run_id.is_empty() {
+            break;
+        }
+        let Some(earlier) = run::find(ctx.txn, &row.namespace_id, &row.workflow_id, &row.replaced_run_id)? else {
+            break;
+        };
+        row = earlier.row;
+    }
+    Ok(row.last_reset_time > time)
+}
+
 /// Terminates or cancels the open run of a child's chain, because its parent has closed.
 pub fn decide(ctx: &mut Context<'_, '_>, message: &EndChild) -> Decided<()> {
     let child = message.child.clone().unwrap_or_default();
@@ -115,6 +135,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &EndChild) -> Decided<()> {
         return Ok(());
     }
     if message.orphan && !run.row.first_task_withheld && ctx.has(Rule::Resync) {
+        return Ok(());
+    }
+    if message.unless_reset_since != 0 && was_reset_since(ctx, &run, message.unless_reset_since)? {
         return Ok(());
     }
     if message.cancel {

@@ -80,7 +80,7 @@ fn end_orphan(ctx: &mut Context<'_, '_>, parent: Sender, child: ChildRef) -> Dec
         // The parent close policy does not apply to a parent that was reset: its children belong to the new run.
         return if run.row.reset_run_id.is_empty() { end::apply_policy(ctx, &run, recorded) } else { Ok(()) };
     }
-    let message = EndChild { child: Some(child), parent: Some(parent), cancel: false, orphan };
+    let message = EndChild { child: Some(child), parent: Some(parent), orphan, ..Default::default() };
     outbox::send(ctx, &namespace_id, &workflow_id, Kind::EndChild(message))?;
     Ok(())
 }

@@ -7,6 +7,7 @@ use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::Pause
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 
 use super::check;
+use crate::activity::owner::Owner;
 use crate::activity::{deadlines, transitions, update_options};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
@@ -109,21 +110,21 @@ fn set_options(activity: &mut Activity, options: &ActivityOptions) -> Decided<()
 
 /// Lets an activity go on. No worker could reach it during the import, so the wait for a worker and for the next
 /// heartbeat begins anew.
-pub(super) fn wake(ctx: &mut Context<'_, '_>, run: &mut Run, mut activity: Activity) -> Decided<()> {
+pub fn wake(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, mut activity: Activity) -> Decided<()> {
     spend_on_backoff(ctx, &activity)?;
-    transitions::release_rows(ctx, run, &mut activity);
+    transitions::release_rows(ctx, owner, &mut activity);
     if transitions::is_started(&activity) {
         if activity.heartbeat > 0 {
             activity.last_heartbeat_time = ctx.now;
         }
     } else if activity.pause.is_none() && activity.attempt_scheduled_time <= ctx.now {
         activity.attempt_scheduled_time = ctx.now;
-        transitions::make_ready(ctx, run, &mut activity);
+        transitions::make_ready(ctx, owner, &mut activity);
         return Ok(());
     } else if activity.pause.is_none() {
         activity.retry_due = activity.attempt_scheduled_time;
     }
-    deadlines::arm(ctx, run, &mut activity);
-    tables::put_activity(ctx.txn, run.key, &activity);
+    deadlines::arm(ctx, owner, &mut activity);
+    owner.save(ctx.txn, &activity);
     Ok(())
 }

@@ -4,7 +4,7 @@
 
 use prost::Message;
 use prost_types::Duration;
-use proto::temporal::api::common::v1::{Priority, RetryPolicy};
+use proto::temporal::api::common::v1::{Priority, RetryPolicy, SearchAttributes};
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
@@ -15,6 +15,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
+use crate::tables::RunKey;
 use crate::time::{nanos_of_timestamp, nanos_or_zero, HOUR, TIMEOUT_MAX};
 use crate::workflow::{cron, events, Run};
 use crate::{nexus, tables, update, Context, Reject};
@@ -33,11 +34,11 @@ const ATTEMPT_MAX: i32 = 1 << 30;
 /// Computing a retry's delay takes a step for each attempt, until the delay reaches its limit.
 const SLOW_BACKOFF_ATTEMPT_MAX: i32 = 100_000;
 
-pub(super) fn require(holds: bool, why: impl FnOnce() -> String) -> Decided<()> {
+pub fn require(holds: bool, why: impl FnOnce() -> String) -> Decided<()> {
     holds.then_some(()).ok_or_else(|| Reject::invalid_argument(why()).into())
 }
 
-pub(super) fn name(what: &str, text: &str) -> Decided<()> {
+pub fn name(what: &str, text: &str) -> Decided<()> {
     require((1..=NAME_BYTES_MAX).contains(&text.len()), || format!("the {what} must have 1 to {NAME_BYTES_MAX} bytes"))
 }
 
@@ -46,14 +47,39 @@ pub(super) fn queue(queue: Option<&TaskQueue>) -> Decided<()> {
 }
 
 pub(super) fn durations<'d>(all: impl IntoIterator<Item = &'d Option<Duration>>) -> Decided<()> {
-    require(all.into_iter().all(|one| nanos_or_zero(one.as_ref()) >= 0), || "a duration is negative".into())
+    not_negative(all.into_iter().map(|one| nanos_or_zero(one.as_ref())))
 }
 
-pub(super) fn priority(priority: Option<&Priority>) -> Decided<()> {
+pub fn not_negative(all: impl IntoIterator<Item = i64>) -> Decided<()> {
+    require(all.into_iter().all(|one| one >= 0), || "a duration is negative".into())
+}
+
+/// Returns a count that can grow without overflowing.
+pub fn count(count: i64) -> i64 {
+    count.clamp(0, u32::MAX.into())
+}
+
+/// Returns the key of a run.
+pub fn key(namespace_id: &str, (what, id): (&str, &str), run_id: &str) -> Decided<RunKey> {
+    name(what, id)?;
+    let is_canonical = |key: &RunKey| tables::id_text(&key.run) == run_id && key.run != RunKey::NONE.run;
+    let key = RunKey::new(namespace_id, id, run_id).filter(is_canonical);
+    Ok(key.ok_or_else(|| Reject::invalid_argument("the run id is not a UUID"))?)
+}
+
+pub fn attributes(ctx: &Context<'_, '_>, all: Option<&SearchAttributes>) -> Decided<()> {
+    let bytes = all.map_or(0, Message::encoded_len);
+    require(bytes <= ATTRIBUTES_BYTES_MAX, || {
+        format!("the run's search attributes have more than {ATTRIBUTES_BYTES_MAX} bytes")
+    })?;
+    Ok(ctx.txn.budget.spend_steps(bytes / 16)?)
+}
+
+pub fn priority(priority: Option<&Priority>) -> Decided<()> {
     require(priority.map_or(0, Message::encoded_len) <= NAME_BYTES_MAX, || "the fairness key is too long".into())
 }
 
-pub(super) fn attempt(attempt: i32, policy: Option<&RetryPolicy>) -> Decided<()> {
+pub fn attempt(attempt: i32, policy: Option<&RetryPolicy>) -> Decided<()> {
     let grows_slowly = policy.is_some_and(|policy| {
         policy.backoff_coefficient != 1.0 && (0.999..1.001).contains(&policy.backoff_coefficient)
     });
@@ -62,9 +88,13 @@ pub(super) fn attempt(attempt: i32, policy: Option<&RetryPolicy>) -> Decided<()>
     require(policy.map_or(0, Message::encoded_len) <= LIST_BYTES_MAX, || "the retry policy is too large".into())
 }
 
-pub(super) fn time(ctx: &Context<'_, '_>, time: i64) -> Decided<()> {
+pub fn time(ctx: &Context<'_, '_>, time: i64) -> Decided<()> {
     let is_plausible = (1..=ctx.now.saturating_add(FUTURE_MAX)).contains(&time);
     require(is_plausible, || "a time is missing, or more than an hour ahead of this cluster's clock".into())
+}
+
+pub fn times_if_set(ctx: &Context<'_, '_>, all: impl IntoIterator<Item = i64>) -> Decided<()> {
+    all.into_iter().filter(|one| *one != 0).try_for_each(|one| time(ctx, one))
 }
 
 /// Fills in the ids that older versions of Temporal leave out of an event.
@@ -170,7 +200,7 @@ fn started(ctx: &Context<'_, '_>, run: &Run, a: &WorkflowExecutionStartedEventAt
         .map_or(Ok(()), |parent| target(&a.parent_workflow_namespace_id, &parent.workflow_id))
 }
 
-fn activity(a: &ActivityTaskScheduledEventAttributes) -> Decided<()> {
+pub fn activity(a: &ActivityTaskScheduledEventAttributes) -> Decided<()> {
     name("activity id", &a.activity_id)?;
     name("activity type", a.activity_type.as_ref().map_or("", |kind| &kind.name))?;
     queue(a.task_queue.as_ref())?;
@@ -298,8 +328,8 @@ pub(super) fn after(ctx: &Context<'_, '_>, run: &Run, event: &HistoryEvent) -> D
 fn sizes(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
     let row = &run.row;
     priority(row.priority.as_ref())?;
+    attributes(ctx, row.search_attributes.as_ref())?;
     let sizes = [
-        ("search attributes", row.search_attributes.as_ref().map_or(0, Message::encoded_len), ATTRIBUTES_BYTES_MAX),
         ("reset points", row.reset_points.as_ref().map_or(0, Message::encoded_len), LIST_BYTES_MAX),
         ("versions", row.versioning.as_ref().map_or(0, Message::encoded_len), 8 * NAME_BYTES_MAX),
     ];

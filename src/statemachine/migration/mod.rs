@@ -3,7 +3,7 @@
 //! ```text
 //!   system shard   BeginImport ─► COPYING ── FinishImport ─► WAKING ── the sweep ends ─► open ◄─ Seal, Unseal ─► SEALED
 //!                                    │  └─ UndoImport ─► deleted  │
-//!   data shards            PutRun, PutSchedule: dormant         Wake: deadlines, ready tasks, messages
+//!   data shards            PutRun, PutSchedule, …: dormant      Wake: deadlines, ready tasks, messages
 //! ```
 //!
 //! An imported run has the rows that its history folds to, but is *dormant*: it has no deadline, ready task or outbox
@@ -11,10 +11,11 @@
 //!
 //! Imported events come from outside, so each is checked before it is folded (`check`). A bad one is a Reject.
 
-mod activities;
-mod check;
+pub(crate) mod activities;
+pub(crate) mod check;
 mod namespace;
 mod run;
+pub mod standalone;
 mod wake;
 
 use proto::everstep::migration::v1::{op::Kind, Op};
@@ -47,18 +48,20 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<
         Kind::RemoveSchedule(remove) => {
             admit_copy(ctx, op).and_then(|()| schedule::import::remove(ctx, metadata, remove)).map(done)
         }
+        Kind::PutStandalone(put) => admit_copy(ctx, op).and_then(|()| standalone::put(ctx, metadata, put)).map(done),
+        Kind::RemoveStandalone(named) => {
+            admit_copy(ctx, op).and_then(|()| standalone::remove(ctx, &metadata.id, named)).map(done)
+        }
         Kind::Wake(page) => wake::page(ctx, op, page),
     }
 }
 
 pub fn purpose(op: &Op) -> Purpose {
     match op.kind {
-        Some(Kind::BeginImport(_) | Kind::PutRun(_) | Kind::PutSchedule(_)) => Purpose::New,
+        Some(Kind::BeginImport(_) | Kind::PutRun(_) | Kind::PutSchedule(_) | Kind::PutStandalone(_)) => Purpose::New,
         Some(Kind::RecordCopy(_) | Kind::FinishImport(_) | Kind::Wake(_)) | None => Purpose::Running,
-        Some(Kind::Claim(_)) => Purpose::Upkeep,
-        Some(Kind::UndoImport(_) | Kind::Seal(_) | Kind::Unseal(_) | Kind::RemoveRun(_) | Kind::RemoveSchedule(_)) => {
-            Purpose::Upkeep
-        }
+        Some(Kind::Claim(_) | Kind::UndoImport(_) | Kind::Seal(_) | Kind::Unseal(_)) => Purpose::Upkeep,
+        Some(Kind::RemoveRun(_) | Kind::RemoveSchedule(_) | Kind::RemoveStandalone(_)) => Purpose::Upkeep,
     }
 }
 

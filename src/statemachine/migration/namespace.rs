@@ -28,6 +28,11 @@ fn find(ctx: &Context<'_, '_>, op: checked::Migration<'_>) -> Decided<Namespace>
     Ok(row.ok_or_else(|| Reject::namespace_not_found(&op.namespace.name))?)
 }
 
+fn copying<'r>(row: &'r mut Namespace, op: checked::Migration<'_>) -> Result<&'r mut Migration, Reject> {
+    let migration = row.migration.as_mut().filter(|migration| migration.stage() == Stage::Copying);
+    migration.ok_or_else(|| not_importing(&op.namespace.name))
+}
+
 pub(super) fn begin(ctx: &mut Context<'_, '_>, op: &BeginImport) -> Decided<answer::Kind> {
     let sent = op.info.clone().unwrap_or_default();
     let wanted = if op.history_files { Stage::HistoryFiles } else { Stage::Copying };
@@ -84,16 +89,14 @@ pub(super) fn record_copy(
     record: &RecordCopy,
 ) -> Decided<answer::Kind> {
     let mut row = find(ctx, op)?;
-    let migration = row.migration.as_mut().filter(|migration| migration.stage() == Stage::Copying);
-    let migration = migration.ok_or_else(|| not_importing(&op.namespace.name))?;
+    let migration = copying(&mut row, op)?;
     migration.copied_until = migration.copied_until.max(record.copied_until);
     Ok(store(ctx, row))
 }
 
 pub(super) fn claim(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, claim: &Claim) -> Decided<answer::Kind> {
     let mut row = find(ctx, op)?;
-    let migration = row.migration.as_mut().filter(|migration| migration.stage() == Stage::Copying);
-    let migration = migration.ok_or_else(|| not_importing(&op.namespace.name))?;
+    let migration = copying(&mut row, op)?;
     if claim.only_from != 0 && ![claim.only_from, claim.claim].contains(&migration.claim) {
         return Err(overtaken().into());
     }

@@ -11,7 +11,7 @@ use super::check::{self, require};
 use crate::op::NamespaceMetadata;
 use crate::reject::{code, Decided};
 use crate::state::{self, Imported, RequestIdInfo};
-use crate::tables::{self, RunKey};
+use crate::tables;
 use crate::time::nanos_of_timestamp;
 use crate::workflow::{delete, evolve, pause_info, retention, run, Run};
 use crate::{failure, update, visibility, Context, Fault, Kv, Reject};
@@ -53,12 +53,7 @@ pub(super) fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: 
 
 /// Loads the run's copy, or begins one.
 fn load(ctx: &Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutRun) -> Decided<Run> {
-    check::name("workflow id", &op.workflow_id)?;
-    let key =
-        RunKey::new(&namespace.id, &op.workflow_id, &op.run_id).filter(|key| tables::id_text(&key.run) == op.run_id);
-    let key = key
-        .filter(|key| key.run != RunKey::NONE.run)
-        .ok_or_else(|| Reject::invalid_argument("the run id is not a UUID"))?;
+    let key = check::key(&namespace.id, ("workflow id", &op.workflow_id), &op.run_id)?;
     if let Some(row) = tables::run(ctx.txn, key)? {
         let run = Run::new(key, row);
         let is_same = run.is_dormant() && run.row.namespace_id == namespace.id && run.row.workflow_id == op.workflow_id;
@@ -103,6 +98,9 @@ fn append(ctx: &mut Context<'_, '_>, run: &mut Run, sent: &HistoryEvent) -> Deci
             if a.base_run_id != run.row.run_id {
                 run.row.replaced_run_id.clone_from(&a.base_run_id);
             }
+            if a.new_run_id == run.row.run_id && a.base_run_id != run.row.run_id {
+                mark_as_reset(ctx, run, &a.base_run_id)?;
+            }
         }
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) if !a.request_id.is_empty() => {
             check::name("request id", &a.request_id)?;
@@ -116,6 +114,18 @@ fn append(ctx: &mut Context<'_, '_>, run: &mut Run, sent: &HistoryEvent) -> Deci
         run.end_batch();
     }
     check::after(ctx, run, sent)
+}
+
+/// Links the copy of a reset's base run to the new run. If that run was closed before, the importer does not read it again.
+fn mark_as_reset(ctx: &mut Context<'_, '_>, new: &Run, base_run_id: &str) -> Decided<()> {
+    let base = run::find(ctx.txn, &new.row.namespace_id, &new.row.workflow_id, base_run_id)?;
+    let is_unmarked =
+        |base: &Run| base.row.run_id == base_run_id && base.is_dormant() && base.row.reset_run_id.is_empty();
+    if let Some(mut base) = base.filter(is_unmarked) {
+        base.row.reset_run_id.clone_from(&new.row.run_id);
+        tables::put_run(ctx.txn, base.key, &base.row);
+    }
+    Ok(())
 }
 
 /// Moves the workflow task off its sticky queue, whose worker will not poll here.
@@ -141,7 +151,7 @@ fn describe(ctx: &mut Context<'_, '_>, run: &mut Run, state: &RunState) -> Decid
         run.row.request_ids.insert(request_id.clone(), info);
     }
     run.row.reset_run_id.clone_from(&state.reset_run_id);
-    run.row.state_transitions = state.state_transitions.clamp(0, i64::from(u32::MAX));
+    run.row.state_transitions = check::count(state.state_transitions);
     describe_callbacks(ctx, run, state)?;
     pause_info::update(ctx, run, &[])?;
     let row = &mut run.row;

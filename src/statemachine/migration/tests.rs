@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use proto::everstep::migration::v1::{op::Kind, Op, PutRun, RunState, Wake};
+use proto::everstep::migration::v1::{
+    op::Kind, standalone::Kind as Rows, Op, PutRun, RunState, Standalone, StandaloneRef, Wake,
+};
 use proto::temporal::api::enums::v1::PendingActivityState;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 
+use super::standalone;
 use crate::limits::Limits;
 use crate::op::{self, answer, DropNamespace};
-use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Table};
+use crate::tables::{self, DeadlineKey, DeadlineKind, List, ReadyKey, RunKey, Table, VisibleKey};
 use crate::testing::harness::apply_to;
 use crate::testing::{fold, script, Harness};
 use crate::time::{timestamp, timestamp_if_set};
@@ -252,4 +255,94 @@ fn a_run_with_many_timers_is_woken_in_several_entries() {
     target.harness.limits = Some(Limits { entry_steps: 5000, ..Default::default() });
     assert!(target.wake() > 3);
     assert_eq!(DeadlineKey::due(&target.harness.kv, i64::MAX, usize::MAX).expect("no fault").len(), 200);
+}
+
+/// Returns the copies of a shard's standalone activities, Nexus operations and batch operations.
+fn standalone_copies(harness: &Harness) -> Vec<Standalone> {
+    use proto::everstep::migration::v1::standalone_ref::Kind::{Activity, Batch, Operation};
+    let mut all = Vec::new();
+    for (list, kind) in [(List::Activities, Activity), (List::Operations, Operation), (List::Batches, Batch)] {
+        VisibleKey::scan(&harness.kv, &list.id(&harness.namespace.id), None, &mut |_, row| {
+            let run = state::Visible::decode(row).ok().and_then(|row| row.info?.execution).expect("ids");
+            let named = StandaloneRef { kind: kind as i32, id: run.workflow_id, run_id: run.run_id };
+            all.push(standalone::rows(&harness.kv, &harness.namespace.id, &named).expect("no fault").expect("rows"));
+            true
+        })
+        .expect("no fault");
+    }
+    all
+}
+
+/// Leaves out what a shard chooses for itself, and the times that waking sets anew.
+fn comparable(mut copy: Standalone) -> Standalone {
+    match copy.kind.as_mut().expect("a kind") {
+        Rows::Activity(rows) => {
+            let (row, attempt) = rows.execution.as_mut().zip(rows.activity.as_mut()).expect("rows");
+            (row.writes, row.next_stamp, row.removal_due, row.retention) = (0, 0, 0, 0);
+            (attempt.stamp, attempt.deadline, attempt.current_retry_interval) = (0, 0, 0);
+            (attempt.attempt_scheduled_time, attempt.last_heartbeat_time, attempt.retry_due) = (0, 0, 0);
+            (attempt.counted_in, attempt.queued_for) = Default::default();
+            rows.callbacks.retain(|callback| row.close_time == 0 || callback.ready_time == 0);
+            row.callbacks = 0;
+        }
+        Rows::Operation(rows) => rows.execution.iter_mut().for_each(|row| (row.removal_due, row.retention) = (0, 0)),
+        Rows::Batch(rows) => rows.job.iter_mut().for_each(|job| (job.run_id, job.retention) = Default::default()),
+    }
+    copy
+}
+
+#[test]
+fn what_has_no_history_goes_on_after_an_import_from_every_state_of_every_script() {
+    let mut compared = [0; 3];
+    for (path, text) in crate::testing::scripts_test::scripts() {
+        let is_plain = !text.contains("\nformat ") && !text.contains("\nlimit");
+        script::run_in(Harness::default(), if is_plain { &text } else { "" }, |source| {
+            let is_due = DeadlineKey::first(&source.kv).expect("no fault").is_some_and(|first| first.due <= source.now);
+            if is_due || rows_of(&source.kv, Table::Quarantine).next().is_some() {
+                return;
+            }
+            let (mut target, mut moved) = (Target::new(source), Vec::new());
+            for copy in standalone_copies(source) {
+                let (named, close_time) = standalone::identify(&copy).expect("ids");
+                let can_move = close_time != 0 || matches!(copy.kind, Some(Rows::Activity(_)));
+                for _ in 0..2 {
+                    let refusal = target.propose(Kind::PutStandalone(copy.clone())).err();
+                    assert_eq!(refusal.as_deref(), (!can_move).then_some("it is running"), "{}", path.display());
+                }
+                compared[named.kind as usize] += usize::from(can_move);
+                moved.extend(can_move.then(|| comparable(copy)));
+            }
+            assert_eq!(work(&target.harness.kv), BTreeSet::new(), "{}: a copy is dormant", path.display());
+            target.wake();
+            let woken: Vec<_> = standalone_copies(&target.harness).into_iter().map(comparable).collect();
+            let is_equal = woken.len() == moved.len() && moved.iter().all(|copy| woken.contains(copy));
+            assert!(is_equal, "{} after {} ops:\n{moved:?}\n{woken:?}", path.display(), source.log.len());
+        });
+    }
+    assert!(compared.iter().all(|count| *count > 10), "{compared:?}");
+}
+
+#[test]
+fn a_closed_parent_ends_its_child_after_an_import_unless_that_was_reset_since() {
+    let closed =
+        "start\npoll-workflow\ncomplete start-child=c:TERMINATE\ndeliver\npoll-workflow queue=c\ncomplete\nterminate";
+    let reset = format!("{closed}\ndeliver\ntick 1s\nreset 4 wf=c");
+    let continued = format!("{reset}\ntick 1s\npoll-workflow queue=c\ncomplete continue-as-new");
+    for (lines, stays_open) in [(closed, false), (&reset, true), (&continued, true)] {
+        let mut last = None;
+        script::run_in(Harness::default(), lines, |source| {
+            last = Some((
+                Target::new(source),
+                runs(&source.kv).iter().map(|run| put(&source.kv, run)).collect::<Vec<_>>(),
+            ));
+        });
+        let (mut target, copies) = last.expect("a line");
+        for copy in copies {
+            target.propose(Kind::PutRun(copy)).expect("a copy");
+        }
+        assert!(target.harness.run("c").expect("a child").is_open(), "{lines}");
+        target.wake();
+        while target.harness.deliver(false).is_some() {}
+        assert_eq!(target.harness.run("c").expect("a child").is_open(), stays_open, "{lines}");
+    }
 }

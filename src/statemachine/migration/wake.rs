@@ -1,5 +1,5 @@
-//! Wakes a namespace's imported schedules and runs, page by page: arms their deadlines, queues their tasks, and repeats
-//! the messages that may have been under way at the source.
+//! Wakes a namespace's imported schedules, activities and runs, page by page: arms their deadlines, queues their tasks,
+//! and repeats the messages that may have been under way at the source.
 //!
 //! From the first page on, messages from runs that are awake may change runs that are still dormant. So waking works on
 //! whatever state a run has, and doing it twice is harmless.
@@ -14,7 +14,7 @@ use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, Table, VisibleKey};
 use crate::workflow::{cleanup, close, start, task, Run};
-use crate::{checked, nexus, paging, schedule, timer, Context};
+use crate::{checked, nexus, paging, schedule, standalone, timer, Context};
 
 /// Maximum number of runs that one op wakes.
 const PAGE_MAX: u32 = 1024;
@@ -54,28 +54,31 @@ pub(super) fn page(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, page: 
     answer(next, finished as u32)
 }
 
-/// Returns the next schedules, then the next runs that are open or have closed lately, and whether there may be more.
+/// Returns the next schedules, standalone activities and runs that are open or have closed lately, and whether there may be
+/// more.
 fn next_keys(ctx: &Context<'_, '_>, namespace_id: &str, page: &Wake) -> Decided<(Vec<VisibleKey>, bool)> {
     let max = ctx.items_max(page.max.min(PAGE_MAX) as usize);
-    let (schedules, workflows) = (List::Schedules.id(namespace_id), List::Workflows.id(namespace_id));
-    let last = VisibleKey::decode(&page.from).ok();
-    let after = |list| last.filter(|last| last.list == list).map(|_| page.from.as_ref());
-    let mut keys = Vec::new();
-    if after(workflows).is_none() && paging::list_keys(ctx, &schedules, after(schedules), max, &mut keys)? {
-        return Ok((keys, true));
+    let lists = [List::Schedules, List::Activities, List::Workflows].map(|list| list.id(namespace_id));
+    let current = VisibleKey::decode(&page.from).ok().and_then(|last| lists.iter().position(|list| *list == last.list));
+    let (mut keys, mut after) = (Vec::new(), current.map(|_| page.from.as_ref()));
+    for list in &lists[current.unwrap_or_default()..] {
+        let is_cut = paging::list_keys(ctx, list, after.take(), max, &mut keys)?;
+        // Closed runs follow the open ones, newest first.
+        let listed = keys.len();
+        keys.retain(|key| !key.closed || key.time >= page.closed_since);
+        if is_cut && keys.len() == listed {
+            return Ok((keys, true));
+        }
     }
-    let is_cut = paging::list_keys(ctx, &workflows, after(workflows), max, &mut keys)?;
-    // Closed runs follow the open ones, newest first.
-    let listed = keys.len();
-    keys.retain(|key| !key.closed || key.time >= page.closed_since);
-    let is_cut = is_cut && keys.len() == listed;
-    Ok((keys, is_cut))
+    Ok((keys, false))
 }
 
 /// Returns false if the budget has run low before the run was awake.
 fn wake(ctx: &mut Context<'_, '_>, key: &VisibleKey) -> Decided<bool> {
-    if List::of(&key.list) == List::Schedules {
-        return schedule::import::wake(ctx, key.run).map(|()| true);
+    match List::of(&key.list) {
+        List::Schedules => return schedule::import::wake(ctx, key.run).map(|()| true),
+        List::Activities => return standalone::import::wake(ctx, key.run).map(|()| true),
+        List::Workflows | List::Batches | List::Operations => {}
     }
     let Some(mut run) = tables::run(ctx.txn, key.run)?.map(|row| Run::new(key.run, row)).filter(Run::is_dormant) else {
         return Ok(true);

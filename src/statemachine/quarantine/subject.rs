@@ -314,7 +314,19 @@ fn of_migration(op: &migration::Op) -> Option<Subject> {
         Kind::RemoveRun(remove) => workflow(&op.namespace, &remove.workflow_id),
         Kind::PutSchedule(put) => named(SubjectKind::Schedule, &op.namespace, &put.schedule_id),
         Kind::RemoveSchedule(remove) => named(SubjectKind::Schedule, &op.namespace, &remove.schedule_id),
+        Kind::PutStandalone(put) => of_standalone_copy(op, &crate::migration::standalone::identify(put)?.0),
+        Kind::RemoveStandalone(removed) => of_standalone_copy(op, removed),
         Kind::BeginImport(_) | Kind::RecordCopy(_) | Kind::FinishImport(_) | Kind::UndoImport(_) => None,
         Kind::Claim(_) | Kind::Seal(_) | Kind::Unseal(_) | Kind::Wake(_) => None,
     }
+}
+
+fn of_standalone_copy(op: &migration::Op, copy: &migration::StandaloneRef) -> Option<Subject> {
+    use migration::standalone_ref::Kind;
+    let kind = match copy.kind() {
+        Kind::Activity => SubjectKind::Activity,
+        Kind::Operation => SubjectKind::Operation,
+        Kind::Batch => SubjectKind::Batch,
+    };
+    named(kind, &op.namespace, &copy.id)
 }

@@ -190,7 +190,8 @@ impl Owner for Execution {
         }
         let activity = self.activity(ctx)?;
         // After a reset, a later attempt can have the number and even the start time of the token's, but not its stamp.
-        let is_replaced = ctx.has(Rule::ActivityCommandsOfTemporal132) && activity.stamp != task.stamp;
+        // A token from the server that the activity was imported from has no stamp.
+        let is_replaced = ctx.has(Rule::ActivityCommandsOfTemporal132) && ![0, activity.stamp].contains(&task.stamp);
         if !task.activity_id.is_empty() || is_attempt(&activity, task) && !is_replaced {
             return Ok(activity);
         }

@@ -18,6 +18,7 @@ mod callbacks;
 mod control;
 mod end;
 mod execution;
+pub(crate) mod import;
 mod list_entry;
 pub mod options;
 pub mod start;

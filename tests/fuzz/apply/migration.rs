@@ -1,10 +1,12 @@
-//! Imports damaged copies of the world's runs and schedules into the namespace `other`, and wakes them.
+//! Imports damaged copies of the world's runs, schedules and so on into the namespace `other`, and wakes them.
 
 use everstep::reads::{describe, schedules};
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use proto::everstep::migration::v1::{op::Kind as Change, Op, PutRun, PutSchedule, RemoveRun, RunState, Wake};
+use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref, StandaloneRef};
 use proto::everstep::schedule::v1::Schedule;
+use proto::everstep::{batch, nexus, standalone};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use rand::rngs::StdRng;
@@ -126,6 +128,38 @@ pub fn import_schedule(world: &mut World, choices: &mut Choices<'_>) {
         ..Default::default()
     };
     propose(world, Change::PutSchedule(put));
+}
+
+/// Copies a standalone activity, Nexus operation or batch operation, or removes its copy.
+pub fn import_standalone(world: &mut World, choices: &mut Choices<'_>) {
+    use standalone_ref::Kind::{Activity, Batch, Operation};
+    let kv = &world.data.kv;
+    let activities = known::rows::<standalone::v1::Execution>(kv, Table::Standalone, &[0]).into_iter();
+    let operations = known::rows::<nexus::v1::Execution>(kv, Table::OperationExecution, &[]).into_iter();
+    let batches = known::rows::<batch::v1::Job>(kv, Table::Batch, &[0]).into_iter();
+    let all: Vec<_> = (activities.map(|row| (row.namespace_id, Activity, row.activity_id, row.run_id)))
+        .chain(operations.map(|row| (row.namespace_id, Operation, row.operation_id, row.run_id)))
+        .chain(batches.map(|job| (job.namespace_id, Batch, job.job_id, job.run_id)))
+        .collect();
+    let Some((namespace_id, kind, id, run_id)) = choices.any(&all).cloned() else { return };
+    let named = StandaloneRef { kind: kind as i32, id, run_id };
+    let rows = statemachine::migration::standalone::rows(kv, &namespace_id, &named).expect("no fault");
+    let Some(mut copy) = rows.filter(|_| !choices.one_in(6)) else {
+        propose(world, Change::RemoveStandalone(named));
+        return;
+    };
+    let known = known::in_namespace(world, &world.namespaces[1].id);
+    for _ in 0..choices.below(3) {
+        match copy.kind.as_mut().expect("a kind") {
+            Rows::Activity(rows) => {
+                let path = choices.of(&["execution", "definition", "activity", "activity", ""]);
+                damage(rows.as_mut(), path, choices, &known);
+            }
+            Rows::Operation(rows) => damage(rows.as_mut(), choices.of(&["execution", "request"]), choices, &known),
+            Rows::Batch(rows) => damage(rows.as_mut(), choices.of(&["job", "request"]), choices, &known),
+        }
+    }
+    propose(world, Change::PutStandalone(copy));
 }
 
 /// Wakes one page, so that other steps meet runs that are still dormant.

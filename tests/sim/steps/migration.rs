@@ -6,10 +6,10 @@ use proto::everstep::migration::v1::{self as migration, op::Kind as Step};
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::workflowservice::v1::DescribeScheduleResponse;
 use statemachine::op::{answer, op::Kind, EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed};
-use statemachine::{tables, Format, Txn};
+use statemachine::{migration::standalone, tables, Format, MemoryKv, Txn};
 
 use super::StepKind;
-use crate::invariants::{current_runs, no_orphans, outbox_ids, ready_rows, visible_rows};
+use crate::invariants::{current_runs, no_orphans, outbox_ids, ready_rows, standalones, visible_rows};
 use crate::ops::OpName;
 use crate::shard::Shard;
 use crate::view::{RunRows, ShardView};
@@ -52,8 +52,11 @@ impl Target<'_> {
 
     /// Returns `None` if the step is refused.
     fn step(&mut self, step: Step) -> Checked<Option<answer::Kind>> {
-        use Step::{PutRun, PutSchedule, RemoveRun, RemoveSchedule, Wake};
-        let is_system = !matches!(step, PutRun(_) | RemoveRun(_) | PutSchedule(_) | RemoveSchedule(_) | Wake(_));
+        use Step::{BeginImport, Claim, FinishImport, RecordCopy, Seal, UndoImport, Unseal};
+        let is_system = matches!(
+            step,
+            BeginImport(_) | RecordCopy(_) | Claim(_) | FinishImport(_) | UndoImport(_) | Seal(_) | Unseal(_)
+        );
         let op = migration::Op { namespace: Some(self.namespace.clone()), epoch: self.epoch, kind: Some(step) };
         self.apply(is_system, Kind::Migration(op))
     }
@@ -83,7 +86,32 @@ impl Target<'_> {
         Ok(())
     }
 
-    fn copy(&mut self, source: &ShardView<'_>) -> Checked {
+    fn copy_standalone(&mut self, kv: &MemoryKv, source: &ShardView<'_>) -> Checked {
+        use migration::standalone_ref::Kind::{Activity, Batch, Operation};
+        let named = |kind, id: &String, run_id: &String| migration::StandaloneRef {
+            kind: kind as i32,
+            id: id.clone(),
+            run_id: run_id.clone(),
+        };
+        let activities = source.standalones.values().map(|it| named(Activity, &it.row.activity_id, &it.row.run_id));
+        let operations = source.operations.values().map(|row| named(Operation, &row.operation_id, &row.run_id));
+        let batches = source.batch_ids.keys().map(|(_, id)| named(Batch, id, &String::new()));
+        for named in activities.chain(operations).chain(batches) {
+            let Some(copy) = sound(standalone::rows(kv, &self.namespace.id, &named))? else { continue };
+            if named.kind() == Activity || standalone::identify(&copy).is_some_and(|(_, close_time)| close_time != 0) {
+                self.step(Step::PutStandalone(copy.clone()))?;
+            }
+            match self.random.percent(20) {
+                true => self.step(Step::RemoveStandalone(named))?,
+                false => self.step(Step::PutStandalone(copy))?,
+            };
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, kv: &MemoryKv) -> Checked {
+        let source = &ShardView::read(kv)?;
+        self.copy_standalone(kv, source)?;
         source.by_run.values().try_for_each(|rows| self.copy_run(rows))?;
         for row in source.schedules.values() {
             let schedule_id = row.schedule_id.clone();
@@ -132,8 +160,14 @@ impl Target<'_> {
         let tick = Kind::Tick(Tick { max: 256 });
         while matches!(self.apply(false, tick.clone())?, Some(answer::Kind::Tick(tick)) if tick.more) {}
         let woken = ShardView::read(&self.data.kv)?;
-        let checks =
-            [current_runs::check, no_orphans::check, outbox_ids::check, ready_rows::check, visible_rows::check];
+        let checks = [
+            current_runs::check,
+            no_orphans::check,
+            outbox_ids::check,
+            ready_rows::check,
+            standalones::check,
+            visible_rows::check,
+        ];
         checks.iter().try_for_each(|check| check(&woken))?;
         let sweep = sound(tables::namespace(&self.system.kv, &self.namespace.id))?.and_then(|row| row.sweep);
         let (namespace_id, number) = (self.namespace.id.clone(), sweep.unwrap_or_default().number);
@@ -162,7 +196,7 @@ pub fn migrate(world: &mut World, random: &mut Random) -> Checked {
     if let answer::Kind::Namespace(begun) = begun {
         target.epoch = begun.namespace.unwrap_or_default().import_epoch;
     }
-    target.copy(&ShardView::read(&source)?)?;
+    target.copy(&source)?;
     match target.random.percent(20) {
         true => target.must(Step::UndoImport(migration::UndoImport {})).map(drop),
         false => target.finish(),

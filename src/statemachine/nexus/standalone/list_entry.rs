@@ -44,7 +44,7 @@ pub(super) fn add(
     request: &StartNexusOperationExecutionRequest,
 ) -> Result<(), Fault> {
     let mut attributes = request.search_attributes.clone().unwrap_or_default();
-    let request_id = execution.pending().map_or("", |row| &row.request_id);
+    let request_id = execution.row.operation.as_ref().map_or("", |row| &row.request_id);
     for (name, value) in [(SERVICE, request.service.as_str()), (REQUEST_ID, request_id)] {
         attributes.indexed_fields.insert(name.into(), keyword_payload(value));
     }
@@ -55,8 +55,8 @@ pub(super) fn add(
         }),
         r#type: Some(WorkflowType { name: request.operation.clone() }),
         task_queue: request.endpoint.clone(),
-        start_time: Some(timestamp(ctx.now)),
-        execution_time: Some(timestamp(ctx.now)),
+        start_time: Some(timestamp(scheduled_time(execution))),
+        execution_time: Some(timestamp(scheduled_time(execution))),
         status: Listed::Running as i32,
         search_attributes: Some(attributes),
         ..Default::default()

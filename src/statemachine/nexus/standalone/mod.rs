@@ -5,6 +5,7 @@
 //! a run id apply to the operation id's latest run.
 
 pub mod calls;
+pub(crate) mod import;
 mod list_entry;
 pub mod progress;
 pub mod removal;

@@ -1,0 +1,46 @@
+"""Takes and answers tasks one by one, so that a test decides when a workflow moves, and no worker keeps polling."""
+
+from datetime import timedelta
+
+from temporalio.api.command.v1 import Command
+from temporalio.api.enums.v1 import EventType, ParentClosePolicy
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice.v1 import (
+    PollActivityTaskQueueRequest,
+    PollWorkflowTaskQueueRequest,
+    RespondWorkflowTaskCompletedRequest,
+)
+
+POLL_TIMEOUT = timedelta(seconds=60)
+
+
+async def run_task(client, queue, *commands):
+    poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
+    task = await client.workflow_service.poll_workflow_task_queue(poll, timeout=POLL_TIMEOUT)
+    answer = RespondWorkflowTaskCompletedRequest(
+        namespace=client.namespace, task_token=task.task_token, commands=commands
+    )
+    await client.workflow_service.respond_workflow_task_completed(answer)
+
+
+async def take_activity(client, queue):
+    poll = PollActivityTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
+    return await client.workflow_service.poll_activity_task_queue(poll, timeout=POLL_TIMEOUT)
+
+
+def start_child(workflow_id, policy):
+    attributes = {
+        "workflow_id": workflow_id,
+        "workflow_type": {"name": "Child"},
+        "task_queue": {"name": "children"},
+        "parent_close_policy": ParentClosePolicy.Value(f"PARENT_CLOSE_POLICY_{policy}"),
+    }
+    return Command(
+        command_type="COMMAND_TYPE_START_CHILD_WORKFLOW_EXECUTION",
+        start_child_workflow_execution_command_attributes=attributes,
+    )
+
+
+async def event_types(client, workflow_id):
+    history = await client.get_workflow_handle(workflow_id).fetch_history()
+    return [EventType.Name(event.event_type).removeprefix("EVENT_TYPE_") for event in history.events]

@@ -1,0 +1,126 @@
+"""What can happen between the steps of a migration, and during an interrupted one."""
+
+import asyncio
+import contextlib
+import shutil
+from datetime import timedelta
+
+from by_hand import event_types, run_task, start_child
+from servers import Commands, Everstep, Temporal, eventually
+from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
+from temporalio.client import Client
+from temporalio.service import RPCError
+
+
+def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_copy(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands = Commands(source, target, "n")
+        for name in ("open", "closed"):
+            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+        source.stop()
+        shutil.copytree(source.folder / "db", tmp_path / "backup")
+        source.restart()
+        source.cli("workflow terminate -n n --workflow-id closed")
+        source.cli("workflow signal -n n --workflow-id open --name old")
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id lost")
+        asyncio.run(commands.run("export copy"))
+        source.stop()
+        shutil.rmtree(source.folder / "db")
+        (tmp_path / "backup").rename(source.folder / "db")
+        source.restart()
+        source.cli("workflow signal -n n --workflow-id open --name new")
+
+        assert "has lost events" in asyncio.run(commands.run("export finish"))["notes"][0]
+        assert asyncio.run(commands.run("export verify"))["counts"]["equal_runs"] == 2
+        assert '"signalName": "new"' in target.cli("workflow show -n n --workflow-id open --output json")
+        assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
+
+
+def test_a_run_that_is_reset_after_its_copy_hands_its_child_to_the_new_run(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        asyncio.run(reset_after_copy(source, target))
+
+
+async def reset_after_copy(source, target):
+    commands, client = Commands(source, target, "n"), await Client.connect(source.address, namespace="n")
+    base = await client.start_workflow("Parent", id="parent", task_queue="q")
+    await run_task(client, "q", start_child("child", "ABANDON"))
+    await run_task(client, "q")
+    await base.terminate()
+    await commands.run("export copy")
+    reset = ResetWorkflowExecutionRequest(namespace="n", workflow_task_finish_event_id=9, request_id="r")
+    reset.workflow_execution.workflow_id = "parent"
+    new_run_id = (await client.workflow_service.reset_workflow_execution(reset)).run_id
+    await commands.run("export finish")
+
+    client = await Client.connect(target.address, namespace="n")
+    described = await client.get_workflow_handle("parent", run_id=base.result_run_id).describe()
+    assert described.raw_description.workflow_extended_info.reset_run_id == new_run_id
+    await client.get_workflow_handle("child").terminate()
+
+    async def parent_knows():
+        return "CHILD_WORKFLOW_EXECUTION_TERMINATED" in await event_types(client, "parent")
+
+    await eventually(parent_knows)
+
+
+def test_of_two_importers_at_once_one_takes_over(tmp_path):
+    with (
+        Temporal(tmp_path / "temporal", "--namespace", "n") as temporal,
+        Everstep(tmp_path / "one") as one,
+        Everstep(tmp_path / "other") as other,
+    ):
+        temporal.cli("workflow start -n n --type Open --task-queue q --workflow-id w")
+
+        async def finish(cluster):
+            process = await Commands(cluster, temporal, "n").start("import finish")
+            await process.communicate()
+            return process.returncode
+
+        async def both():
+            return await asyncio.gather(finish(one), finish(other))
+
+        assert sorted(asyncio.run(both())) == [0, 1]
+
+
+def test_a_parent_that_times_out_during_an_interrupted_export_ends_its_children(tmp_path):
+    with (
+        Temporal(tmp_path / "temporal", can_import=True) as temporal,
+        Everstep(tmp_path / "everstep", "--namespace", "n") as cluster,
+    ):
+        asyncio.run(interrupted_export(temporal, cluster))
+
+
+async def interrupted_export(temporal, cluster):
+    commands = Commands(cluster, temporal, "n")
+    source, target = [await Client.connect(server.address, namespace="n") for server in (cluster, temporal)]
+    await commands.run("export copy")
+    ends = {
+        "TERMINATE": "WORKFLOW_EXECUTION_TERMINATED",
+        "REQUEST_CANCEL": "WORKFLOW_EXECUTION_CANCEL_REQUESTED",
+        "ABANDON": "WORKFLOW_TASK_SCHEDULED",
+    }
+    await source.start_workflow("Parent", id="parent", task_queue="q", run_timeout=timedelta(seconds=40))
+    await run_task(source, "q", *(start_child(policy, policy) for policy in ends))
+
+    async def children_have_started():
+        return (await event_types(source, "parent")).count("CHILD_WORKFLOW_EXECUTION_STARTED") == len(ends)
+
+    async def events_at_target(workflow_id="parent"):
+        with contextlib.suppress(RPCError):
+            return await event_types(target, workflow_id)
+
+    async def parent_has_timed_out():
+        return (await events_at_target())[-1] == "WORKFLOW_EXECUTION_TIMED_OUT"
+
+    await eventually(children_have_started)
+    # The low rate leaves time to kill the command between the parent and its children.
+    process = await commands.start("export finish", "--rate", 4)
+    await eventually(events_at_target)
+    process.kill()
+    await process.communicate()
+    assert not await events_at_target("TERMINATE") and not await parent_has_timed_out()
+    await eventually(parent_has_timed_out)
+    await commands.run("export finish")
+    for policy, end in ends.items():
+        assert (await events_at_target(policy))[-1] == end
