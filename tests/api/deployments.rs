@@ -197,3 +197,31 @@ async fn a_new_version_replaces_an_unused_one_when_the_deployment_is_full() {
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workflow_can_be_pinned_to_a_version_as_soon_as_that_is_described() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let (node, channel) = node(directory.path(), impatient).await;
+    let mut client = Client::new(channel);
+    for build_id in ["1", "2", "3", "4", "5", "6", "7", "8"] {
+        let polling = tokio::spawn(poll(client.clone(), build_id));
+        while status(client.clone(), build_id).await.is_err() {
+            assert!(!polling.is_finished(), "the poll registers the version");
+        }
+        let pinned = PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version: version(build_id) };
+        let request = StartWorkflowExecutionRequest {
+            namespace: "default".into(),
+            workflow_id: format!("order-{build_id}"),
+            workflow_type: Some(proto::temporal::api::common::v1::WorkflowType { name: "Order".into() }),
+            task_queue: queue("orders"),
+            versioning_override: Some(VersioningOverride {
+                r#override: Some(Override::Pinned(pinned)),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        client.start_workflow_execution(request).await.expect("it starts");
+        polling.abort();
+    }
+    node.shutdown().await;
+}

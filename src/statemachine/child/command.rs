@@ -111,6 +111,11 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -
         cron::check_in(ctx, &sent.cron_schedule)?
             .map_err(|why| bad(format!("invalid CronSchedule on {COMMAND}: {why}. {which}")))?;
     }
+    // A version that cannot exist fails the child's start instead, like one that does not exist.
+    if let Some(given) = sent.versioning_override.as_ref().filter(|_| ctx.has(crate::Rule::WorkerDeployments)) {
+        crate::deployment::overrides::well_formed(given)
+            .map_err(|why| bad(format!("Invalid VersioningOverride on {COMMAND}: {}. {which}", why.message())))?;
+    }
     check_priority(sent.priority.as_ref()).map_err(bad)
 }
 

@@ -12,6 +12,13 @@ use crate::{Context, Reject, Rule, TaskType};
 
 /// Validates an override, and returns it in the current form.
 pub fn normalized(given: &VersioningOverride) -> Result<VersioningOverride, Reject> {
+    let normalized = well_formed(given)?;
+    version_of(&normalized).map_or(Ok(()), version::check)?;
+    Ok(normalized)
+}
+
+/// Like [`normalized`], but accepts any names in the version.
+pub fn well_formed(given: &VersioningOverride) -> Result<VersioningOverride, Reject> {
     let refuse = |text: &str| Err(Reject::invalid_argument(text));
     let chosen = match &given.r#override {
         Some(Override::AutoUpgrade(false)) => return refuse("auto-upgrade override must be true"),
@@ -27,9 +34,7 @@ pub fn normalized(given: &VersioningOverride) -> Result<VersioningOverride, Reje
         Some(chosen) => chosen.clone(),
         None => of_older_form(given)?,
     };
-    let normalized = VersioningOverride { r#override: Some(chosen), ..Default::default() };
-    version_of(&normalized).map_or(Ok(()), version::check)?;
-    Ok(normalized)
+    Ok(VersioningOverride { r#override: Some(chosen), ..Default::default() })
 }
 
 fn of_older_form(given: &VersioningOverride) -> Result<Override, Reject> {

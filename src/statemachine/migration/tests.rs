@@ -257,11 +257,11 @@ fn a_run_with_many_timers_is_woken_in_several_entries() {
     assert_eq!(DeadlineKey::due(&target.harness.kv, i64::MAX, usize::MAX).expect("no fault").len(), 200);
 }
 
-/// Returns the copies of a shard's standalone activities, Nexus operations and batch operations.
+/// Returns the copies of a shard's standalone activities and batch operations. No script has a standalone Nexus operation.
 fn standalone_copies(harness: &Harness) -> Vec<Standalone> {
-    use proto::everstep::migration::v1::standalone_ref::Kind::{Activity, Batch, Operation};
+    use proto::everstep::migration::v1::standalone_ref::Kind::{Activity, Batch};
     let mut all = Vec::new();
-    for (list, kind) in [(List::Activities, Activity), (List::Operations, Operation), (List::Batches, Batch)] {
+    for (list, kind) in [(List::Activities, Activity), (List::Batches, Batch)] {
         VisibleKey::scan(&harness.kv, &list.id(&harness.namespace.id), None, &mut |_, row| {
             let run = state::Visible::decode(row).ok().and_then(|row| row.info?.execution).expect("ids");
             let named = StandaloneRef { kind: kind as i32, id: run.workflow_id, run_id: run.run_id };
@@ -285,7 +285,7 @@ fn comparable(mut copy: Standalone) -> Standalone {
             rows.callbacks.retain(|callback| row.close_time == 0 || callback.ready_time == 0);
             row.callbacks = 0;
         }
-        Rows::Operation(rows) => rows.execution.iter_mut().for_each(|row| (row.removal_due, row.retention) = (0, 0)),
+        Rows::Operation(_) => {}
         Rows::Batch(rows) => rows.job.iter_mut().for_each(|job| (job.run_id, job.retention) = Default::default()),
     }
     copy
@@ -293,7 +293,7 @@ fn comparable(mut copy: Standalone) -> Standalone {
 
 #[test]
 fn what_has_no_history_goes_on_after_an_import_from_every_state_of_every_script() {
-    let mut compared = [0; 3];
+    let mut compared = [0; 2];
     for (path, text) in crate::testing::scripts_test::scripts() {
         let is_plain = !text.contains("\nformat ") && !text.contains("\nlimit");
         script::run_in(Harness::default(), if is_plain { &text } else { "" }, |source| {
@@ -303,13 +303,13 @@ fn what_has_no_history_goes_on_after_an_import_from_every_state_of_every_script(
             }
             let (mut target, mut moved) = (Target::new(source), Vec::new());
             for copy in standalone_copies(source) {
-                let (named, close_time) = standalone::identify(&copy).expect("ids");
-                let can_move = close_time != 0 || matches!(copy.kind, Some(Rows::Activity(_)));
+                let is_activity = matches!(copy.kind, Some(Rows::Activity(_)));
+                let can_move = is_activity || standalone::identify(&copy).expect("ids").1 != 0;
                 for _ in 0..2 {
                     let refusal = target.propose(Kind::PutStandalone(copy.clone())).err();
                     assert_eq!(refusal.as_deref(), (!can_move).then_some("it is running"), "{}", path.display());
                 }
-                compared[named.kind as usize] += usize::from(can_move);
+                compared[usize::from(is_activity)] += usize::from(can_move);
                 moved.extend(can_move.then(|| comparable(copy)));
             }
             assert_eq!(work(&target.harness.kv), BTreeSet::new(), "{}: a copy is dormant", path.display());
@@ -342,7 +342,10 @@ fn a_closed_parent_ends_its_child_after_an_import_unless_that_was_reset_since() 
         }
         assert!(target.harness.run("c").expect("a child").is_open(), "{lines}");
         target.wake();
-        while target.harness.deliver(false).is_some() {}
+        for row in tables::outbox_after(&target.harness.kv, 0, usize::MAX).expect("no fault") {
+            let message = op::Deliver { from_shard: 1, id: row.id, op: row.op, ..Default::default() };
+            target.apply(op::op::Kind::Deliver(message)).expect("a delivery");
+        }
         assert_eq!(target.harness.run("c").expect("a child").is_open(), stays_open, "{lines}");
     }
 }

@@ -1,6 +1,8 @@
 //! Describes and lists worker deployments and their versions.
 #![expect(deprecated, reason = "clients still read versions as strings")]
 
+use std::time::Duration;
+
 use proto::everstep::deployment::v1::{Deployment, Version as VersionRow};
 use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
@@ -23,12 +25,15 @@ use statemachine::{tables, Fault, Kv, Reject};
 use tokio::time::Instant;
 
 use super::change::conflict_token;
-use super::{is_copied, named_version, queues_of, COPY_TIMEOUT};
+use super::{await_copies, named_version, queues_of};
 use crate::api::call::Call;
 use crate::api::errors::ApiError;
 use crate::api::frontend::{Frontend, CALL_TIMEOUT};
 use crate::api::workflow_service::task_queue::{stats, stats_by_priority};
 use crate::cluster::Target;
+
+/// How long a description waits for the data shards, so that a workflow can be pinned at once to a version that it shows.
+const COPY_WAIT: Duration = Duration::from_secs(1);
 
 pub async fn describe(
     frontend: &Frontend,
@@ -41,10 +46,9 @@ pub async fn describe(
     let row = tables::deployment(&rows, &namespace.id, name)?.ok_or_else(|| deployment_not_found(name))?;
     let routing_config = Some(routing_config(&rows, &row)?);
     drop(rows);
-    let state = match is_copied(frontend, &namespace.id, name, deadline.min(Instant::now() + COPY_TIMEOUT)).await {
-        Ok(true) => RoutingConfigUpdateState::Completed,
-        // A shard without a leader may or may not have the routing.
-        Ok(false) | Err(_) => RoutingConfigUpdateState::InProgress,
+    let state = match await_copies(frontend, &namespace.id, name, deadline.min(Instant::now() + COPY_WAIT)).await {
+        true => RoutingConfigUpdateState::Completed,
+        false => RoutingConfigUpdateState::InProgress,
     };
     let info = WorkerDeploymentInfo {
         version_summaries: row.versions.iter().rev().map(|version| summary(name, version)).collect(),
@@ -93,6 +97,8 @@ pub async fn describe_version(
         ..Default::default()
     };
     drop(rows);
+    await_copies(frontend, &namespace.id, &deployment.name, call.until(CALL_TIMEOUT).min(Instant::now() + COPY_WAIT))
+        .await;
     let mut version_task_queues = Vec::new();
     for queue in queues {
         let mut shown =

@@ -45,12 +45,8 @@ impl Changer<'_> {
             }
             answer => answer,
         }?;
-        let until = self.deadline.min(Instant::now() + COPY_TIMEOUT);
-        while Instant::now() < until
-            && matches!(is_copied(self.frontend, self.namespace_id, self.name, until).await, Ok(false))
-        {
-            sleep(COPY_CHECK_INTERVAL).await;
-        }
+        await_copies(self.frontend, self.namespace_id, self.name, self.deadline.min(Instant::now() + COPY_TIMEOUT))
+            .await;
         Ok(answer)
     }
 
@@ -98,6 +94,17 @@ pub async fn import(
 ) -> Result<(), ApiError> {
     let changer = Changer { frontend, namespace_id, name: &imported.name, identity: "", deadline };
     changer.commit(Kind::Import(imported.import.unwrap_or_default())).await.map(drop)
+}
+
+/// Waits until every data shard has the deployment's latest routing, and returns whether they have. A shard without a
+/// leader counts as one that has not.
+async fn await_copies(frontend: &Frontend, namespace_id: &str, name: &str, until: Instant) -> bool {
+    loop {
+        match is_copied(frontend, namespace_id, name, until).await {
+            Ok(false) if Instant::now() < until => sleep(COPY_CHECK_INTERVAL).await,
+            is_copied => return is_copied.unwrap_or(false),
+        }
+    }
 }
 
 /// Returns whether every data shard has the deployment's latest routing.
