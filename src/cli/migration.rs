@@ -235,8 +235,10 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
                 "`undo` needs both servers; `temporal operator namespace delete` removes a copy without its source";
             let migration = servers.migration(direction, COPY_RATE).await.context(advice)?;
             let runs = migration.check_undo().await?;
-            confirm
-                .ask(&format!("This deletes the target's copy of {:?}, with {runs} runs.\n", servers.own.namespace))?;
+            confirm.ask(&format!(
+                "This deletes the target's copy of {:?}, with {runs} runs of workflows and all else in it.\n",
+                servers.own.namespace
+            ))?;
             Ok(done(match migration.undo().await? {
                 true => "The copy is deleted, and the source goes on.",
                 false => "The copy is deleted. The source stays closed, because it has another target.",

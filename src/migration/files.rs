@@ -5,7 +5,6 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context};
-use base64::prelude::{Engine, BASE64_STANDARD};
 use prost::Message;
 use proto::everstep::migration::v1::{op::Kind, BeginImport};
 use proto::everstep::migration_service::v1::import_request::Item;
@@ -15,7 +14,6 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryResponse;
-use serde_json::Value;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
 use statemachine::time::{duration, TIMEOUT_MAX};
@@ -25,7 +23,7 @@ use super::server::Server;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::parts::{parts, State, Trial};
 use super::verify::comparable;
-use super::{events, runs, time_of};
+use super::{decoded_payloads, events, runs, time_of};
 use crate::api::http::json;
 
 /// Maximum size of a file, after unpacking.
@@ -69,13 +67,13 @@ pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report
     let trial = Trial { namespace: NamespaceMetadata { id: namespace.id, ..Default::default() }, limits };
     let mut importer =
         Importer { target, epoch: namespace.import_epoch, trial, names: Names::default(), report: Report::default() };
-    importer.report.count("runs", 0);
     let mut progress = super::progress::Progress::of_files(files.len());
     for path in &files {
         progress.advance();
         importer.file(path).await?;
     }
     let Importer { names, mut report, .. } = importer;
+    report.count("runs", target.count_runs("").await?);
     settings::add_search_attributes(target, names.attributes, &mut report).await?;
     let done = format!("The runs can be read in the namespace {:?}.", target.namespace);
     Ok(report.conclude(&done, "What is named above was refused."))
@@ -104,10 +102,7 @@ impl Importer<'_> {
                 }
                 Err(error) => Some(format!("{error:#}")),
             };
-            match refusal {
-                Some(reason) => self.report.problem(Problem::new("file", &shown, reason)),
-                None => self.report.count("runs", 1),
-            }
+            refusal.into_iter().for_each(|reason| self.report.problem(Problem::new("file", &shown, reason)));
         }
         Ok(())
     }
@@ -158,6 +153,7 @@ type Histories = Box<dyn Iterator<Item = anyhow::Result<Vec<HistoryEvent>>>>;
 
 /// Returns the histories in a file's content.
 pub fn histories(mut content: Vec<u8>) -> anyhow::Result<Histories> {
+    ensure!(!content.starts_with(b"PK\x03\x04"), "it is a ZIP archive; unpack it first");
     if content.starts_with(&[0x1f, 0x8b]) {
         content = read_limited(flate2::read::MultiGzDecoder::new(content.as_slice()))?;
     }
@@ -185,7 +181,7 @@ fn text(content: &[u8]) -> anyhow::Result<String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.into()).ok(),
     };
-    text.context("it is neither JSON nor an export of Temporal Cloud")
+    text.context("it is neither JSON nor a whole export of Temporal Cloud")
 }
 
 /// Reads `{"events": […]}`, `{"history": {"events": […]}}` or `[…]`.
@@ -193,12 +189,10 @@ fn from_json(text: &str) -> anyhow::Result<Vec<HistoryEvent>> {
     let mut text = match text.trim_start().chars().next() {
         Some('[') => format!("{{\"events\":{text}}}"),
         Some('{') => text.to_owned(),
-        _ => bail!("it is neither JSON nor an export of Temporal Cloud"),
+        _ => bail!("it is neither JSON nor a whole export of Temporal Cloud"),
     };
-    if PLAIN_ENCODINGS.iter().any(|encoding| text.contains(&format!("\"{encoding}\""))) {
-        let mut value = serde_json::from_str(&text).context("invalid JSON")?;
-        encode_payloads(&mut value);
-        text = value.to_string();
+    if decoded_payloads::may_occur(&text) {
+        text = decoded_payloads::encode_all(&text).context("invalid JSON")?;
     }
     let history = match read::<History>("history.v1.History", &text)? {
         history if history.events.is_empty() => {
@@ -222,31 +216,6 @@ fn read<M: Message + Default>(name: &str, text: &str) -> anyhow::Result<M> {
     let encoded =
         json::read(&descriptor, text.as_bytes(), options).map_err(|status| anyhow::anyhow!("{}", status.message()))?;
     Ok(M::decode(bytes::Bytes::from(encoded))?)
-}
-
-/// The encodings that Temporal's Web UI leaves readable when it saves a history with decoded payloads.
-const PLAIN_ENCODINGS: [&str; 3] = ["json/plain", "json/protobuf", "binary/null"];
-
-/// Turns decoded payloads, whose metadata and data are not in base64, into encoded ones.
-fn encode_payloads(value: &mut Value) {
-    let is_decoded = value
-        .pointer("/metadata/encoding")
-        .and_then(Value::as_str)
-        .is_some_and(|encoding| PLAIN_ENCODINGS.contains(&encoding));
-    match value {
-        Value::Object(payload) if is_decoded => {
-            let is_null = payload["metadata"]["encoding"] == "binary/null";
-            let metadata =
-                payload.get_mut("metadata").and_then(Value::as_object_mut).into_iter().flat_map(|all| all.values_mut());
-            metadata.for_each(|text| *text = BASE64_STANDARD.encode(text.as_str().unwrap_or_default()).into());
-            if let Some(data) = payload.remove("data").filter(|_| !is_null) {
-                payload.insert("data".into(), BASE64_STANDARD.encode(data.to_string()).into());
-            }
-        }
-        Value::Object(fields) => fields.values_mut().for_each(encode_payloads),
-        Value::Array(values) => values.iter_mut().for_each(encode_payloads),
-        _ => {}
-    }
 }
 
 /// Returns the ids of a history's run. Histories from before Temporal 1.21 lack the workflow id, so the file's name

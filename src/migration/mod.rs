@@ -9,6 +9,8 @@
 //! The client keeps no state. Every step finds out from the two servers what is left to do, so a command can be killed at
 //! any moment and run again.
 
+mod callbacks;
+mod decoded_payloads;
 mod events;
 pub mod files;
 mod owner;
@@ -30,6 +32,7 @@ use anyhow::{bail, ensure, Context};
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::state::migration::Stage;
 
+pub use self::callbacks::waiting_callbacks;
 pub use self::owner::reopen_by_force;
 pub use self::report::Report;
 pub use self::server::Server;

@@ -4,16 +4,16 @@ use std::future::Future;
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use prost::Message;
-use proto::temporal::api::common::v1::callback::Variant;
-use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
-use proto::temporal::api::enums::v1::{CallbackState, PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{History, HistoryEvent};
-use proto::temporal::api::workflow::v1::{CallbackInfo, WorkflowExecutionInfo};
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::callbacks::{calls_source, is_done};
 use super::server::{Failed, Server};
 
 /// Number of runs that are in progress at a time.
@@ -66,18 +66,6 @@ pub fn is_open(info: &WorkflowExecutionInfo) -> bool {
     matches!(info.status(), Status::Running | Status::Paused)
 }
 
-pub fn is_done(callback: &CallbackInfo) -> bool {
-    matches!(callback.state(), CallbackState::Succeeded | CallbackState::Failed)
-}
-
-/// Returns whether a callback completes a Nexus operation inside its own server.
-pub fn calls_source(callback: Option<&Callback>) -> bool {
-    match callback.and_then(|callback| callback.variant.as_ref()) {
-        Some(Variant::Nexus(nexus)) => nexus.url.starts_with(statemachine::callback::OWN_SCHEME),
-        _ => true,
-    }
-}
-
 /// A run's description.
 pub struct Described {
     pub execution: WorkflowExecution,
@@ -107,7 +95,7 @@ impl Described {
                 self.rest
                     .callbacks
                     .iter()
-                    .any(|callback| !is_done(callback) && calls_source(callback.callback.as_ref())),
+                    .any(|callback| !is_done(callback.state()) && calls_source(callback.callback.as_ref())),
                 "a Nexus operation waits for it",
             ),
             (!parent.is_empty() && parent != namespace_id, "its parent is in another namespace"),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prost::{Message, Name};
 use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op};
 use proto::everstep::migration_service::v1 as own;
-use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
@@ -365,7 +365,15 @@ impl Server {
     }
 
     pub async fn migration(&self) -> Result<own::GetMigrationResponse, Failed> {
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone() }).await
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks: Vec::new() }).await
+    }
+
+    /// Fails unless the server may deliver these callbacks.
+    pub async fn check_callbacks(&self, callbacks: Vec<Callback>) -> Result<(), Failed> {
+        if callbacks.is_empty() {
+            return Ok(());
+        }
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks }).await.map(drop)
     }
 
     /// Changes the stage of the namespace's migration, and returns the namespace.

@@ -21,7 +21,9 @@ use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, Schedule};
 use super::server::Failed;
-use super::{events, now, settings, standalone, time_of, to_temporal, Migration};
+use super::{callbacks, events, now, settings, standalone, time_of, to_temporal, Migration};
+
+const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 
 /// How far the migration has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -141,6 +143,10 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
     if let Some(at) = (0..moved).find(|at| comparable(history.get(*at)) != comparable(copied.get(*at))) {
         return Ok(Verdict::Differs(format!("event {} differs", at + 1)));
     }
+    let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
+    if is_handed_over && owes_callback && !original.is_open() && later.is_empty() {
+        return Ok(Verdict::Differs(OWED_CALLBACK.into()));
+    }
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
@@ -154,6 +160,7 @@ fn has_expired(migration: &Migration, close_time: i64) -> bool {
 }
 
 async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+    standalone::note_hidden(&migration.source, report).await?;
     for kind in standalone::KINDS {
         let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
             match compare_one_standalone(migration, phase, &named).await {
@@ -180,10 +187,16 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
         let lacking = || Verdict::Differs("the target does not have it".into());
         return Ok(if has_expired(migration, close_time) { Verdict::Skipped } else { lacking() });
     };
-    Ok(match phase {
-        _ if standalone::essence(&original) == standalone::essence(&copy) => Verdict::Equal,
+    let is_used_late = |cut| {
         // The requests that an Everstep source had admitted end after the last pass has begun.
-        Phase::Finished(cut) if !migration.source.is_everstep() && standalone::last_use(&original) > cut => {
+        let is_late = !migration.source.is_everstep() && standalone::last_use(&original) > cut;
+        is_late || (standalone::is_canceled(&original) && !standalone::is_canceled(&copy))
+    };
+    let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
+    Ok(match phase {
+        Phase::Finished(cut) if owes_callback && close_time <= cut => Verdict::Differs(OWED_CALLBACK.into()),
+        _ if standalone::essence(&original) == standalone::essence(&copy) => Verdict::Equal,
+        Phase::Finished(cut) if is_used_late(cut) => {
             Verdict::Differs("it was used at the source after the hand-over".into())
         }
         Phase::Finished(cut) if close_time == 0 || close_time > cut => Verdict::Equal,

@@ -12,6 +12,9 @@ from temporalio.api.workflowservice.v1 import (
 )
 
 POLL_TIMEOUT = timedelta(seconds=60)
+COMPLETE = Command(
+    command_type="COMMAND_TYPE_COMPLETE_WORKFLOW_EXECUTION", complete_workflow_execution_command_attributes={}
+)
 
 
 async def run_task(client, queue, *commands):

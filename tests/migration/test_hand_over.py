@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import http.server
 import shutil
+import threading
 from datetime import timedelta
 
-from by_hand import event_types, run_task, start_child
+from by_hand import COMPLETE, event_types, run_task, start_child
 from servers import Commands, Everstep, Temporal, eventually
-from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
+from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest, StartWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
@@ -17,12 +19,17 @@ def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_c
         commands = Commands(source, target, "n")
         for name in ("open", "closed"):
             source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+        charge = "-n n --activity-id charge"
+        start = f"activity start {charge} --type Charge --task-queue q --start-to-close-timeout 1h"
+        source.cli(start)
         source.stop()
         shutil.copytree(source.folder / "db", tmp_path / "backup")
         source.restart()
         source.cli("workflow terminate -n n --workflow-id closed")
         source.cli("workflow signal -n n --workflow-id open --name old")
         source.cli("workflow start -n n --type Open --task-queue q --workflow-id lost")
+        source.cli(f"activity terminate {charge}")
+        source.cli(start)
         asyncio.run(commands.run("export copy"))
         source.stop()
         shutil.rmtree(source.folder / "db")
@@ -32,6 +39,7 @@ def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_c
 
         assert "has lost events" in asyncio.run(commands.run("export finish"))["notes"][0]
         assert asyncio.run(commands.run("export verify"))["counts"]["equal_runs"] == 2
+        assert "Running" in target.cli(f"activity describe {charge}")
         assert '"signalName": "new"' in target.cli("workflow show -n n --workflow-id open --output json")
         assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
 
@@ -124,3 +132,51 @@ async def interrupted_export(temporal, cluster):
     await commands.run("export finish")
     for policy, end in ends.items():
         assert (await events_at_target(policy))[-1] == end
+
+
+class Receiver(http.server.ThreadingHTTPServer):
+    """Records the completion callbacks that it gets, and refuses them while it is down."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers.get("content-length", 0)))
+            if self.server.is_up:
+                self.server.received.append((self.path, self.headers["nexus-operation-state"]))
+            self.send_response(200 if self.server.is_up else 503)
+            self.end_headers()
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), self.Handler)
+        self.is_up, self.received = False, []
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+def test_the_source_delivers_only_the_callbacks_of_what_closed_before_the_hand_over(tmp_path):
+    allowed = ["--dynamic-config-value", 'component.callbacks.allowedAddresses=[{"Pattern":"*","AllowInsecure":true}]']
+    with (
+        Everstep(tmp_path / "source", "--namespace", "n", *allowed) as source,
+        Everstep(tmp_path / "target", *allowed) as target,
+        Receiver() as receiver,
+    ):
+        asyncio.run(move_callbacks(source, target, receiver))
+
+
+async def move_callbacks(source, target, receiver):
+    commands, client = Commands(source, target, "n"), await Client.connect(source.address, namespace="n")
+    for name in ("closed", "open"):
+        request = StartWorkflowExecutionRequest(namespace="n", workflow_id=name, request_id=name)
+        request.workflow_type.name, request.task_queue.name, request.workflow_run_timeout.seconds = "Open", name, 20
+        request.completion_callbacks.add().nexus.url = f"http://127.0.0.1:{receiver.server_port}/{name}"
+        await client.workflow_service.start_workflow_execution(request)
+    await run_task(client, "closed", COMPLETE)
+    await commands.run("export finish")
+    await run_task(await Client.connect(target.address, namespace="n"), "open", COMPLETE)
+    assert [problem["id"] for problem in (await commands.run("export verify", code=1))["problems"]] == ["closed"]
+    receiver.is_up = True
+
+    async def all_were_tried():
+        (callback,) = (await client.get_workflow_handle("open").describe()).raw_description.callbacks
+        return callback.attempt > 0 and len(receiver.received) >= 2
+
+    await eventually(all_were_tried)
+    assert sorted(receiver.received) == [("/closed", "succeeded"), ("/open", "succeeded")]

@@ -71,7 +71,7 @@ async def describe_closed(client):
     return found
 
 
-async def move(commands, source, target):
+async def move(commands, source, target, before_finish=None):
     token = await fill(source)
     assert (await commands.run("import check"))["counts"]["standalone_activities"] == 7
     await commands.run("import copy")
@@ -85,6 +85,8 @@ async def move(commands, source, target):
     await eventually(is_deleted)
     await source.get_async_activity_handle(task_token=token).heartbeat("later")
     assert [problem["id"] for problem in (await commands.run("import verify", code=1))["problems"]] == ["running"]
+    if before_finish:
+        await before_finish(commands, source, token)
     await commands.run("import finish")
     counts = (await commands.run("import verify"))["counts"]
     assert (counts["standalone_activities"], counts["batch_operations"]) == (6, 1)
@@ -100,11 +102,20 @@ async def move(commands, source, target):
     return token
 
 
+async def write_while_finish_waits(commands, source, token):
+    process = await commands.start("import finish")
+    while b"to see whether the worker" not in (line := await process.stderr.readline()):
+        assert line, "the command waits for the workers of the activities"
+    await source.get_async_activity_handle(task_token=token).heartbeat("unnoticed")
+    _, errors = await process.communicate()
+    assert process.returncode == 1 and b"still uses the standalone activity" in errors
+
+
 def test_they_move_from_temporal(tmp_path):
     async def run(temporal, cluster):
         source, target = [await Client.connect(server.address, namespace="n") for server in (temporal, cluster)]
         commands = Commands(cluster, temporal, "n")
-        token = await move(commands, source, target)
+        token = await move(commands, source, target, before_finish=write_while_finish_waits)
         await source.get_async_activity_handle(task_token=token).complete("too late")
         assert "after the hand-over" in (await commands.run("import verify", code=1))["problems"][0]["reason"]
 

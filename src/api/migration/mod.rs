@@ -6,7 +6,7 @@ pub(super) mod gate;
 
 use std::sync::Arc;
 
-use proto::everstep::migration::v1::{op::Kind, standalone, Op};
+use proto::everstep::migration::v1::{op::Kind, Op};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
@@ -14,7 +14,6 @@ use proto::everstep::migration_service::v1::{
     GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
 };
 use proto::temporal::api::common::v1::Callback;
-use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
 use statemachine::state::{self, migration::Stage};
 use statemachine::{migration, tables, Reject, Rule};
@@ -27,6 +26,7 @@ use super::serve::answer;
 use super::validate;
 use super::workflow_service::{deployment, schedule};
 use crate::cluster::Target;
+use crate::migration::waiting_callbacks;
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
@@ -98,6 +98,7 @@ async fn find<T>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Opti
 
 async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<GetMigrationResponse, ApiError> {
     let namespace = find(frontend, &call, &call.message.namespace).await?;
+    check_callbacks(frontend, &call.message.callbacks)?;
     Ok(GetMigrationResponse { namespace, limits: Some(frontend.config.core_limits().to_proposal()) })
 }
 
@@ -172,38 +173,30 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
         Some(Stage::HistoryFiles) => metadata.retention = 0,
         Some(Stage::Waking | Stage::Sealed) | None => return Err(migration::not_importing(&name).into()),
     }
-    let (id, kind) =
-        match call.message.item.ok_or_else(|| Reject::invalid_argument("the request has nothing to import"))? {
-            Item::Run(put) => {
-                let all = put.state.iter().flat_map(|state| &state.callbacks);
-                let is_done = |state| matches!(state, CallbackState::Succeeded | CallbackState::Failed);
-                check_callbacks(frontend, all.filter(|info| !is_done(info.state())).map(|info| &info.callback))?;
-                (put.workflow_id.clone(), Kind::PutRun(put))
-            }
-            Item::RemovedRun(remove) => (remove.workflow_id.clone(), Kind::RemoveRun(remove)),
-            Item::Schedule(mut put) => {
-                schedule::check_imported(frontend, &namespace, &mut put, deadline).await?;
-                (put.schedule_id.clone(), Kind::PutSchedule(put))
-            }
-            Item::RemovedSchedule(remove) => (remove.schedule_id.clone(), Kind::RemoveSchedule(remove)),
-            Item::Standalone(put) => {
-                if let Some(standalone::Kind::Activity(rows)) = &put.kind {
-                    let waiting = rows.callbacks.iter().filter(|row| row.state() == CallbackState::Standby);
-                    check_callbacks(frontend, waiting.map(|row| &row.callback))?;
-                }
-                (migration::standalone::identify(&put).unwrap_or_default().0.id, Kind::PutStandalone(put))
-            }
-            Item::RemovedStandalone(named) => (named.id.clone(), Kind::RemoveStandalone(named)),
-            Item::Deployment(imported) => return deployment::import(frontend, &namespace.id, imported, deadline).await,
-        };
+    let item = call.message.item.ok_or_else(|| Reject::invalid_argument("the request has nothing to import"))?;
+    check_callbacks(frontend, &waiting_callbacks(&item))?;
+    let (id, kind) = match item {
+        Item::Run(put) => (put.workflow_id.clone(), Kind::PutRun(put)),
+        Item::RemovedRun(remove) => (remove.workflow_id.clone(), Kind::RemoveRun(remove)),
+        Item::Schedule(mut put) => {
+            schedule::check_imported(frontend, &namespace, &mut put, deadline).await?;
+            (put.schedule_id.clone(), Kind::PutSchedule(put))
+        }
+        Item::RemovedSchedule(remove) => (remove.schedule_id.clone(), Kind::RemoveSchedule(remove)),
+        Item::Standalone(put) => {
+            (migration::standalone::identify(&put).unwrap_or_default().0.id, Kind::PutStandalone(put))
+        }
+        Item::RemovedStandalone(named) => (named.id.clone(), Kind::RemoveStandalone(named)),
+        Item::Deployment(imported) => return deployment::import(frontend, &namespace.id, imported, deadline).await,
+    };
     validate::required("Id", &id)?;
     metadata.search_attributes.clear();
     let op = Op { namespace: Some(metadata), epoch, kind: Some(kind) };
     frontend.propose(&namespace.id, &id, OpKind::Migration(op), deadline).await.map(drop)
 }
 
-/// Refuses a run that has yet to call an address which this cluster may not call.
-fn check_callbacks<'c>(frontend: &Frontend, waiting: impl Iterator<Item = &'c Option<Callback>>) -> Result<(), Reject> {
+/// Refuses callbacks to an address which this cluster may not call.
+fn check_callbacks(frontend: &Frontend, all: &[Callback]) -> Result<(), Reject> {
     let allowed = &frontend.config.callbacks.allowed_addresses;
-    waiting.flatten().try_for_each(|callback| validate::callback::callbacks(&mut [callback.clone()], allowed))
+    all.iter().try_for_each(|callback| validate::callback::callbacks(&mut [callback.clone()], allowed))
 }

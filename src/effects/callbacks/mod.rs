@@ -12,7 +12,7 @@ use proto::temporal::api::failure::v1::Failure;
 use statemachine::callback::OWN_SCHEME;
 use statemachine::nexus::operation::is_retryable;
 use statemachine::op::{op, SettleCallback};
-use statemachine::tables::{CallbackKey, Table};
+use statemachine::tables::{self, CallbackKey, Table};
 use statemachine::text::truncate;
 use statemachine::Fault;
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use self::completion::Completion;
 use super::nexus::complete;
 use super::outbound::{self, Permit, Permits, Sender};
-use crate::cluster::Router;
+use crate::cluster::{Router, SYSTEM_SHARD};
 use crate::config::Config;
 use crate::http_client::HttpClient;
 use crate::nexus::failure::{call_error, handler_error, handler_error_type};
@@ -43,6 +43,14 @@ impl CallbackSender {
     pub fn new(router: Arc<Router>, config: Arc<Config>) -> Arc<Self> {
         let permits = Permits::new(config.callbacks.concurrent, config.callbacks.concurrent_per_destination);
         Arc::new(Self { router, config, client: HttpClient::for_users(), permits })
+    }
+
+    /// Returns whether the outcome is one that this cluster has reached alone, after it handed the namespace over. The
+    /// callback is then retried, because the export can be undone by force.
+    fn is_after_export(&self, completion: &Completion) -> Result<bool, Fault> {
+        let Some(rows) = self.router.directory.local(SYSTEM_SHARD) else { return Ok(false) };
+        let migration = tables::namespace(&rows, &completion.namespace_id)?.and_then(|namespace| namespace.migration);
+        Ok(migration.is_some_and(|migration| (1..completion.close_time).contains(&migration.cut_time)))
     }
 
     async fn post(&self, completion: &Completion) -> Result<(), Failure> {
@@ -106,6 +114,9 @@ impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
         let read = self.router.directory.local(shard).map(|rows| Completion::read(&rows, key));
         let Some(completion) = read.transpose()?.flatten() else { return Ok(false) };
         let delivered = match completion.url.starts_with(OWN_SCHEME) {
+            _ if self.is_after_export(&completion)? => {
+                Err(call_error("the namespace has moved to another server", true))
+            }
             true => self.complete(shard, key, &completion).await,
             false => self.post(&completion).await,
         };

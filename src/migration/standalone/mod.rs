@@ -4,9 +4,11 @@ mod described;
 
 use bytes::Bytes;
 use futures::{stream, Stream, StreamExt, TryStreamExt};
+use prost::Message;
 use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind, Standalone, StandaloneRef};
 use proto::everstep::migration_service::v1::GetStandaloneRequest;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, NexusOperationExecutionStatus};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 
 use super::report::{Problem, Report};
@@ -80,6 +82,14 @@ async fn page(
     })
 }
 
+/// Notes that the source has switched standalone activities off, which hides any that it has.
+pub async fn note_hidden(source: &Server, report: &mut Report) -> Result<(), Failed> {
+    if page(source, Kind::Activity, OPEN.into(), Bytes::new()).await?.is_none() {
+        report.note(format!("{source} does not list standalone activities; if it has any, they stay behind"));
+    }
+    Ok(())
+}
+
 /// Reads one as the rows that Everstep stores of it. Returns `None` if it does not exist.
 pub async fn read(server: &Server, named: &StandaloneRef) -> Result<Option<Standalone>, Failed> {
     if !server.is_everstep() {
@@ -100,7 +110,10 @@ pub fn last_use(copy: &Standalone) -> i64 {
     let times = match &copy.kind {
         Some(Rows::Activity(rows)) => rows.execution.as_ref().zip(rows.activity.as_ref()).map(|(row, attempt)| {
             let end = if row.status() == ActivityExecutionStatus::TimedOut { 0 } else { row.close_time };
-            row.schedule_time.max(row.last_started_time).max(attempt.last_heartbeat_time).max(end)
+            let failure = attempt.last_failure.as_ref().map(|failure| &failure.failure_info);
+            let was_reported = failure.is_some_and(|info| !matches!(info, Some(FailureInfo::TimeoutFailureInfo(_))));
+            let failed = if was_reported && row.close_time == 0 { attempt.last_attempt_complete_time } else { 0 };
+            row.schedule_time.max(row.last_started_time).max(attempt.last_heartbeat_time).max(failed).max(end)
         }),
         Some(Rows::Operation(rows)) => rows.execution.as_ref().map(|row| {
             let end = if row.status() == NexusOperationExecutionStatus::TimedOut { 0 } else { row.close_time };
@@ -112,13 +125,20 @@ pub fn last_use(copy: &Standalone) -> i64 {
     times.unwrap_or_default()
 }
 
+/// Returns whether a client has asked to cancel it.
+pub fn is_canceled(copy: &Standalone) -> bool {
+    matches!(&copy.kind, Some(Rows::Activity(rows)) if rows.execution.as_ref().is_some_and(|row| row.cancel.is_some()))
+}
+
 /// Returns what two servers must agree on: the input, the outcome, and how far the attempts have come.
 pub fn essence(copy: &Standalone) -> impl PartialEq + '_ {
     match &copy.kind {
         Some(Rows::Activity(rows)) => {
             let end = rows.execution.as_ref().map(|row| (row.status, row.close_time, &row.outcome));
             let attempt = rows.activity.as_ref().map(|it| (it.attempt.max(1), it.started_time, &it.heartbeat_details));
-            (Some((&rows.definition, end, attempt)), None, None)
+            // Options are compared as bytes, because they may hold a NaN.
+            let definition = rows.definition.as_ref().map(Message::encode_to_vec);
+            (Some((definition, end, attempt, is_canceled(copy))), None, None)
         }
         Some(Rows::Operation(rows)) => {
             let end = rows.execution.as_ref().map(|row| (row.status, row.close_time, &row.outcome));

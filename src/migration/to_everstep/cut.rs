@@ -37,6 +37,8 @@ pub const SEALING_TIME: Duration = Duration::from_secs(2);
 const SETTLING_MAX: Duration = Duration::from_secs(150);
 /// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
 const MESSAGE_TIME: i64 = 15 * statemachine::time::SECOND;
+/// If it takes longer to find out that the workers are gone, the pass is repeated, because a client may have written meanwhile.
+const UNWATCHED_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAKING_NOTE_INTERVAL: u32 = 25;
 
@@ -48,7 +50,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         unfinished => match hand_over(migration, unfinished, concessions, &mut report).await? {
             Some(epoch) => epoch,
             None => {
-                let advice = "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused.";
+                let advice = "Nothing was handed over. Remove the causes of what is named above, wait for it to end, or give it up with --leave-refused.";
                 return Ok(report.conclude("", advice));
             }
         },
@@ -57,6 +59,10 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         owner::may_take_over(migration, epoch).await?,
         "{target} has finished an import of the namespace, but {source} was reopened or has another target: both may be serving"
     );
+    if source.is_everstep() {
+        // From the cut on, the source keeps to itself how its own copies of the runs end.
+        owner::seal(source, epoch, true).await?;
+    }
     let problems_before = report.problem_count;
     settings::copy_endpoints(migration, &mut report).await?;
     await_waking(&migration.target).await?;
@@ -128,6 +134,35 @@ async fn prepare(
         let (rewound, ()) = tokio::join!(rewind::remove_lost(copier, report), sleep(SEALING_TIME));
         rewound?;
     }
+    let mut found = last_pass(copier, copied_until, report).await?;
+    if let Some(watch) = &mut watch {
+        let began = Instant::now();
+        watch.require_none(&found.queues).await?;
+        if began.elapsed() >= UNWATCHED_MAX {
+            // The second pass reports them again.
+            (report.problem_count, report.problems) = Default::default();
+            found = last_pass(copier, copied_until, report).await?;
+            watch.require_none(&found.queues).await?;
+        }
+    }
+    let Found { mut names, refused_closed, .. } = found;
+    settings::copy_search_attributes(migration, &names, report).await?;
+    namespace::copy_deployments(copier, &mut names, report).await?;
+    settings::copy_queue_settings(migration, &names, report).await?;
+    settings::report_denied(source, report);
+    let extra = target.count_runs("").await? - source.count_runs("").await?;
+    if extra > 0 {
+        report.note(format!(
+            "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
+        ));
+    }
+    Ok(report.problem_count == refused_closed || concessions.leave_refused)
+}
+
+/// Reads everything that is open on either side, or has closed since `copied_until`.
+async fn last_pass(copier: &Arc<Copier>, copied_until: i64, report: &mut Report) -> anyhow::Result<Found> {
+    let migration = &copier.migration;
+    let (source, target) = (&migration.source, &migration.target);
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
     let scheduled = namespace::copy_schedules(copier, report).await?;
     let open = source.open_runs_query().await?;
@@ -147,24 +182,11 @@ async fn prepare(
         pass.read_list(source, query, &seen).await?;
     }
     pass.settle(&seen).await?;
-    let Found { mut names, mut queues, refused_closed, .. } = pass.found;
-    let standalone = standalone::copy_latest(copier, copied_until, report).await?;
-    names.merge(standalone.names);
-    queues.merge(standalone.queues);
-    if let Some(watch) = &mut watch {
-        watch.require_none(&queues).await?;
-    }
-    settings::copy_search_attributes(migration, &names, report).await?;
-    namespace::copy_deployments(copier, &mut names, report).await?;
-    settings::copy_queue_settings(migration, &names, report).await?;
-    settings::report_denied(source, report);
-    let extra = target.count_runs("").await? - source.count_runs("").await?;
-    if extra > 0 {
-        report.note(format!(
-            "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
-        ));
-    }
-    Ok(report.problem_count == refused_closed + standalone.refused_closed || concessions.leave_refused)
+    let (mut found, standalone) = (pass.found, standalone::copy_latest(copier, copied_until, report).await?);
+    found.names.merge(standalone.names);
+    found.queues.merge(standalone.queues);
+    found.refused_closed += standalone.refused_closed;
+    Ok(found)
 }
 
 /// The ids of the runs that the pass has met.

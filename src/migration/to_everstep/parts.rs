@@ -14,8 +14,9 @@ use statemachine::op::NamespaceMetadata;
 use statemachine::reject::Stop;
 use statemachine::MemoryKv;
 
+use crate::migration::callbacks::is_done;
 use crate::migration::now;
-use crate::migration::runs::{is_done, Described};
+use crate::migration::runs::Described;
 
 /// Maximum size of the events or activities in one op, unless one alone is larger, and their maximum number.
 const PART_BYTES: usize = 256 << 10;
@@ -48,7 +49,7 @@ impl State {
                 .rest
                 .callbacks
                 .iter()
-                .filter(|callback| run.is_open() || is_done(callback))
+                .filter(|callback| run.is_open() || is_done(callback.state()))
                 .cloned()
                 .collect(),
             state_transitions: run.info.state_transition_count,

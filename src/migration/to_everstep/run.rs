@@ -17,7 +17,7 @@ use crate::migration::runs::{self, Described};
 use crate::migration::server::Failed;
 use crate::migration::settings::Names;
 use crate::migration::workers::Queues;
-use crate::migration::{events, now, time_of, Migration};
+use crate::migration::{events, now, time_of, waiting_callbacks, Migration};
 
 /// How long clients may retry a signal.
 const RETRY_TIME_MAX: i64 = 5 * MINUTE;
@@ -99,10 +99,11 @@ impl Copier {
             .await?)
     }
 
+    /// Sends an item to the target. If runs are only tried, asks whether the target may deliver its callbacks.
     pub async fn send(&self, item: Item) -> Result<(), Failed> {
         match self.epoch {
             Some(epoch) => self.migration.target.import(epoch, item).await,
-            None => Ok(()),
+            None => self.migration.target.check_callbacks(waiting_callbacks(&item)).await,
         }
     }
 

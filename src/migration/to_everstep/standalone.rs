@@ -18,7 +18,7 @@ use crate::migration::server::Failed;
 use crate::migration::settings::{refusal, Names};
 use crate::migration::standalone::{self, listed, CONCURRENCY, KINDS, OPEN};
 use crate::migration::workers::Queues;
-use crate::migration::{rfc3339, runs};
+use crate::migration::{callbacks, rfc3339};
 
 /// Temporal's lists round times.
 const LISTED_TIME_ERROR: u64 = 1_000_000;
@@ -41,6 +41,7 @@ enum Outcome {
 /// Copies all that the source has, and deletes the copies of those that it has deleted.
 pub async fn copy_all(copier: &Copier, report: &mut Report) -> anyhow::Result<Found> {
     let (migration, mut found) = (&copier.migration, Found::default());
+    standalone::note_hidden(&migration.source, report).await?;
     for kind in KINDS {
         let kept = found.copy(copier, listed(&migration.source, kind, ""), report).await?;
         report.count(standalone::names(kind).1, kept);
@@ -51,12 +52,15 @@ pub async fn copy_all(copier: &Copier, report: &mut Report) -> anyhow::Result<Fo
     Ok(found)
 }
 
-/// Copies those that are open on either side, or have closed since `copied_until`.
+/// Copies those that, on either side, are open or have closed since `copied_until`.
 pub async fn copy_latest(copier: &Copier, copied_until: i64, report: &mut Report) -> anyhow::Result<Found> {
     let (migration, mut found) = (&copier.migration, Found::default());
+    standalone::note_hidden(&migration.source, report).await?;
     let (query, mut seen) = (format!("{OPEN} OR CloseTime >= '{}'", rfc3339(copied_until)), HashSet::new());
     for kind in KINDS {
-        let all = listed(&migration.source, kind, &query).chain(listed(&migration.target, kind, OPEN));
+        // What only the target lists is read as if it were open, because the source may have deleted it.
+        let copies = listed(&migration.target, kind, &query).map_ok(|(named, _)| (named, 0));
+        let all = listed(&migration.source, kind, &query).chain(copies);
         found.copy(copier, all.try_filter(|(named, _)| ready(seen.insert(named.clone()))), report).await?;
     }
     Ok(found)
@@ -138,9 +142,8 @@ async fn copy_one(copier: &Copier, named: &StandaloneRef, listed_close_time: i64
 }
 
 fn obstacle(copy: &Standalone) -> Option<String> {
-    let Some(Rows::Activity(rows)) = &copy.kind else { return None };
-    let mut waiting = rows.callbacks.iter().filter(|row| row.state() == CallbackState::Standby);
-    waiting.any(|row| runs::calls_source(row.callback.as_ref())).then(|| "a Nexus operation waits for it".into())
+    let mut waiting = callbacks::of_standalone(copy).iter().filter(|row| row.state() == CallbackState::Standby);
+    waiting.any(|row| callbacks::calls_source(row.callback.as_ref())).then(|| "a Nexus operation waits for it".into())
 }
 
 async fn remove_deleted(copier: &Copier, kind: Kind, report: &mut Report) -> Result<(), Failed> {

@@ -231,7 +231,7 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
                 owner::reopen(migration, created.successor()).await?;
             }
             let Some(prepared) = prepared? else {
-                return Ok(report.conclude("", "Nothing was handed over. Wait for what is named above to end, or leave it behind with --leave-refused."));
+                return Ok(report.conclude("", "Nothing was handed over. Remove the causes of what is named above, wait for it to end, or give it up with --leave-refused."));
             };
             prepared
         }

@@ -60,6 +60,10 @@ pub(super) fn begin(ctx: &mut Context<'_, '_>, op: &BeginImport) -> Decided<answ
     });
     let retention = namespace::retention(&row);
     if !is_new && !op.history_files && retention != retention_before {
+        if let Some(migration) = row.migration.as_mut().filter(|_| retention > retention_before) {
+            // The copies of some closed runs may have expired.
+            migration.copied_until = 0;
+        }
         sweep::begin(ctx, &mut row, Sweep { retention, ..Default::default() })?;
     }
     Ok(store(ctx, row))

@@ -57,7 +57,9 @@ fn load(ctx: &Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutRun) -> De
     if let Some(row) = tables::run(ctx.txn, key)? {
         let run = Run::new(key, row);
         let is_same = run.is_dormant() && run.row.namespace_id == namespace.id && run.row.workflow_id == op.workflow_id;
-        return require(is_same, || "another run has this run id".into()).map(|()| run);
+        let taken = || format!("a run in the namespace {:?} has this run id; delete that one first", run.row.namespace);
+        require(is_same, taken)?;
+        return Ok(run);
     }
     if tables::cleanup(ctx.txn, key)?.is_some() {
         return Err(Reject::new(code::UNAVAILABLE, "an earlier copy of the run is being deleted").into());

@@ -36,9 +36,11 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &Acti
         callbacks: 0,
         ..row.clone()
     };
-    // Runs arrive in any order, so the latest run of an id is the one that started last.
+    // Runs arrive in any order. The latest run of an id is the open one, or else the one that started last.
     let mut execution = match find(ctx.txn, &namespace.id, &row.activity_id, "")? {
-        Some((_, latest)) if latest.schedule_time > row.schedule_time => Execution::stored(ctx, key, row)?,
+        Some((_, latest)) if !row.dormant && latest.schedule_time > row.schedule_time => {
+            Execution::stored(ctx, key, row)?
+        }
         _ => Execution::new(key, row, Default::default()),
     };
     let is_waiting = activity.started_time == 0 && activity.pause.is_none();

@@ -1,0 +1,47 @@
+//! Finds the completion callbacks that are still to be delivered: by the target if their execution is open, and by the
+//! source if it has closed.
+
+use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone};
+use proto::everstep::migration_service::v1::import_request::Item;
+use proto::temporal::api::common::v1::callback::Variant;
+use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::enums::v1::CallbackState;
+
+pub fn is_done(state: CallbackState) -> bool {
+    matches!(state, CallbackState::Succeeded | CallbackState::Failed)
+}
+
+/// Returns whether the server is trying to deliver the callback.
+pub fn is_due(state: CallbackState) -> bool {
+    matches!(state, CallbackState::Scheduled | CallbackState::BackingOff | CallbackState::Blocked)
+}
+
+/// Returns whether a callback completes a Nexus operation inside its own server.
+pub fn calls_source(callback: Option<&Callback>) -> bool {
+    match callback.and_then(|callback| callback.variant.as_ref()) {
+        Some(Variant::Nexus(nexus)) => nexus.url.starts_with(statemachine::callback::OWN_SCHEME),
+        _ => true,
+    }
+}
+
+pub fn of_standalone(copy: &Standalone) -> &[statemachine::state::Callback] {
+    match &copy.kind {
+        Some(Rows::Activity(rows)) => &rows.callbacks,
+        _ => &[],
+    }
+}
+
+/// Returns the callbacks that the target of an import would have to deliver.
+pub fn waiting_callbacks(item: &Item) -> Vec<Callback> {
+    match item {
+        Item::Run(put) => {
+            let all = put.state.iter().flat_map(|state| &state.callbacks);
+            all.filter(|info| !is_done(info.state())).filter_map(|info| info.callback.clone()).collect()
+        }
+        Item::Standalone(copy) => {
+            let waiting = of_standalone(copy).iter().filter(|row| row.state() == CallbackState::Standby);
+            waiting.filter_map(|row| row.callback.clone()).collect()
+        }
+        _ => Vec::new(),
+    }
+}
