@@ -41,7 +41,8 @@ pub async fn update(
 ) -> Result<service::UpdateNexusEndpointResponse, ApiError> {
     let service::UpdateNexusEndpointRequest { id, version, spec } = call.message.clone();
     check_spec(spec.as_ref())?;
-    check_id(&id)?;
+    // Temporal does not check an update's id, and so does not find it.
+    check_id(&id).map_err(|malformed| Reject::not_found(malformed.message()))?;
     let op = Kind::UpdateEndpoint(UpdateEndpoint { id, version, spec });
     Ok(service::UpdateNexusEndpointResponse { endpoint: Some(change(frontend, &call, op).await?) })
 }

@@ -90,10 +90,12 @@ pub fn describe(
     let stored = row.operation.unwrap_or_default();
     let (began, timeout, request_id) = (stored.scheduled_time, stored.schedule_to_close, stored.request_id.clone());
     let (shown, is_open) = (operation(stored), row.close_time == 0);
+    // Unlike those of a workflow, the attempts of a standalone operation include the one that is under way.
+    let attempt = shown.attempt.saturating_add((is_open && shown.state() == State::Scheduled).into());
     let cancellation = |info: NexusOperationCancellationInfo| NexusOperationExecutionCancellationInfo {
         requested_time: info.requested_time,
         state: info.state,
-        attempt: info.attempt,
+        attempt: info.attempt.saturating_add((info.state() == CancelState::Scheduled).into()),
         last_attempt_complete_time: info.last_attempt_complete_time,
         last_attempt_failure: info.last_attempt_failure,
         next_attempt_schedule_time: info.next_attempt_schedule_time,
@@ -111,7 +113,7 @@ pub fn describe(
         schedule_to_close_timeout: shown.schedule_to_close_timeout,
         schedule_to_start_timeout: shown.schedule_to_start_timeout,
         start_to_close_timeout: shown.start_to_close_timeout,
-        attempt: shown.attempt,
+        attempt,
         schedule_time: shown.scheduled_time,
         expiration_time: (timeout > 0).then(|| timestamp(began.saturating_add(timeout))),
         close_time: timestamp_if_set(row.close_time),

@@ -120,7 +120,8 @@ pub(super) fn create_run(
         Some(WorkflowExecution { workflow_id: parent.workflow_id.clone(), run_id: parent.run_id.clone() });
     started.parent_initiated_event_id = parent.initiated_event_id;
     started.root_workflow_execution.clone_from(&message.root);
-    if let Some(inheritance) = &message.versioning {
+    // A child with an override of its own inherits nothing.
+    if let Some(inheritance) = message.versioning.as_ref().filter(|_| started.versioning_override.is_none()) {
         inherit::apply(ctx, &namespace.id, inheritance, started)?;
     }
     let mut run = start::create(ctx, run_id.into(), new)?;
