@@ -30,6 +30,8 @@ const NOTE_BYTES_MAX: usize = 1000;
 const LAG_MAX: i64 = SECOND;
 /// How long a server takes to work off a short backfill.
 const BACKFILL_TIME: Duration = Duration::from_millis(500);
+/// How long Temporal may take to handle a request to a schedule.
+const DELAY_MAX: i64 = 60 * SECOND;
 const PAGE: i32 = 1000;
 
 /// A schedule as it was before a migration paused it.
@@ -203,13 +205,6 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
     let taken_until = if schedule.info().buffer_size > 0 { pause.time } else { pause.taken_until };
     // The pause may be older than a schedule that an export has created.
     let after = continues_after(&ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() }, taken_until);
-    let backfill = |until| {
-        let (start_time, end_time) = (Some(timestamp(after + MILLISECOND)), Some(timestamp(until)));
-        SchedulePatch {
-            backfill_request: vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }],
-            ..Default::default()
-        }
-    };
     let (mut state, mut until) = (schedule.state(), now());
     if schedule.jitter() > 0 && time_of(schedule.info().create_time) > pause.time {
         // A new schedule does not take a nominal time from before its creation, even if jitter delays it until later.
@@ -218,20 +213,55 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         until = all.into_iter().find(|time| *time > until && !own.contains(time)).unwrap_or(until);
     }
     if !state.limited_actions {
+        let may_lag = !server.is_everstep() && schedule.jitter() == 0;
+        if may_lag && !times(server, id, until, until + DELAY_MAX).await?.is_empty() {
+            return resume_before_next_time(server, id, schedule, (after, until)).await;
+        }
         let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
-        return patch(server, id, SchedulePatch { unpause, ..backfill(until) }).await;
+        return patch(server, id, SchedulePatch { unpause, ..backfill(after, until) }).await;
     }
     // A backfill neither obeys a limit of actions nor counts against it.
     let mut missed = times(server, id, after, until).await?;
     missed.truncate(usize::try_from(state.remaining_actions).unwrap_or_default());
     if let Some(last) = missed.last() {
-        patch(server, id, backfill(*last)).await?;
+        patch(server, id, backfill(after, *last)).await?;
         tokio::time::sleep(BACKFILL_TIME).await;
         // The overlap policy may have skipped some.
         let actions = |schedule: &Schedule| schedule.info().action_count + schedule.info().buffer_size;
         let used = describe(server, id).await?.map_or(0, |later| actions(&later) - actions(&schedule));
         state.remaining_actions -= used.clamp(0, missed.len() as i64);
     }
+    set_state(server, id, schedule, state).await
+}
+
+/// Resumes a schedule of Temporal that is soon due. Temporal skips the times until it gets round to the request, and tells
+/// when that was only for an update.
+async fn resume_before_next_time(
+    server: &Server,
+    id: &str,
+    schedule: Schedule,
+    (after, until): (i64, i64),
+) -> Result<(), Failed> {
+    let state = schedule.state();
+    let pause = Pause { taken_until: until, time: until }.note(&state.notes);
+    patch(server, id, SchedulePatch { pause, ..backfill(after, until) }).await?;
+    set_state(server, id, schedule, state).await?;
+    let resumed = describe(server, id).await?.map_or(0, |schedule| time_of(schedule.info().update_time));
+    if resumed > until + MILLISECOND {
+        patch(server, id, backfill(until, resumed)).await?;
+    }
+    Ok(())
+}
+
+fn backfill(after: i64, until: i64) -> SchedulePatch {
+    let (start_time, end_time) = (Some(timestamp(after + MILLISECOND)), Some(timestamp(until)));
+    SchedulePatch {
+        backfill_request: vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }],
+        ..Default::default()
+    }
+}
+
+async fn set_state(server: &Server, id: &str, schedule: Schedule, state: ScheduleState) -> Result<(), Failed> {
     let definition = schedule.described.schedule.unwrap_or_default();
     let request = UpdateScheduleRequest {
         namespace: server.namespace.clone(),

@@ -144,7 +144,7 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
         return Ok(Verdict::Differs(format!("event {} differs", at + 1)));
     }
     let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
-    if is_handed_over && owes_callback && !original.is_open() && later.is_empty() {
+    if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
     }
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
@@ -187,6 +187,7 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
         let lacking = || Verdict::Differs("the target does not have it".into());
         return Ok(if has_expired(migration, close_time) { Verdict::Skipped } else { lacking() });
     };
+    let is_equal = standalone::essence(&original) == standalone::essence(&copy);
     let is_used_late = |cut| {
         // The requests that an Everstep source had admitted end after the last pass has begun.
         let is_late = !migration.source.is_everstep() && standalone::last_use(&original) > cut;
@@ -194,8 +195,8 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
     };
     let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
     Ok(match phase {
-        Phase::Finished(cut) if owes_callback && close_time <= cut => Verdict::Differs(OWED_CALLBACK.into()),
-        _ if standalone::essence(&original) == standalone::essence(&copy) => Verdict::Equal,
+        Phase::Finished(_) if is_equal && owes_callback => Verdict::Differs(OWED_CALLBACK.into()),
+        _ if is_equal => Verdict::Equal,
         Phase::Finished(cut) if is_used_late(cut) => {
             Verdict::Differs("it was used at the source after the hand-over".into())
         }

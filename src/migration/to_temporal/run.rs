@@ -2,11 +2,12 @@
 
 use prost::Message;
 use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
-use proto::temporal::api::enums::v1::{EncodingType, EventType, WorkflowExecutionStatus};
+use proto::temporal::api::enums::v1::{CallbackState, EncodingType, EventType, WorkflowExecutionStatus};
 use proto::temporal::api::history::v1::{
     history_event::Attributes, History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started,
 };
 use proto::temporal::server::api::adminservice::v1::{versions::Item, ImportWorkflowExecutionRequest, Versions};
+use statemachine::migration::update_of;
 
 use crate::migration::server::{Failed, Server};
 use crate::migration::to_everstep::parts::groups;
@@ -76,7 +77,10 @@ pub async fn export(
 /// Returns why an open run cannot go on at Temporal.
 pub fn obstacle(migration: &Migration, run: &runs::Described) -> Option<&'static str> {
     let is_paused = run.info.status() == WorkflowExecutionStatus::Paused;
+    let mut waiting = run.rest.callbacks.iter().filter(|callback| callback.state() == CallbackState::Standby);
+    let reports_update = run.is_open() && waiting.any(|callback| !update_of(callback).is_empty());
     run.obstacle(migration.namespace_id())
+        .or(reports_update.then_some("Temporal cannot import the callback of an update; wait until that has completed"))
         .or(is_paused.then_some("Temporal cannot import a paused workflow; unpause it"))
 }
 

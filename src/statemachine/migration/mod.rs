@@ -21,7 +21,7 @@ mod wake;
 use proto::everstep::migration::v1::{op::Kind, Op};
 
 pub use self::check::fill_in;
-pub use self::run::{copied, signal_request_ids};
+pub use self::run::{copied, signal_request_ids, update_of};
 use crate::op::{answer, Done, Proposal, TimeAndSeed};
 use crate::op_metadata::Purpose;
 use crate::reject::{Decided, Stop};

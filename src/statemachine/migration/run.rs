@@ -5,6 +5,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{CallbackState, EventType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::workflow::v1::{callback_info::trigger::Variant, CallbackInfo};
 
 use super::activities;
 use super::check::{self, require};
@@ -192,13 +193,14 @@ fn check_can_go_on(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
 /// Marks the callbacks that the source has finished, so that they are not sent again.
 fn describe_callbacks(ctx: &mut Context<'_, '_>, run: &Run, state: &RunState) -> Decided<()> {
     let is_done = |state| matches!(state, CallbackState::Succeeded | CallbackState::Failed);
-    let done: Vec<_> = state.callbacks.iter().filter(|info| is_done(info.state())).collect();
+    let mut done: Vec<_> = state.callbacks.iter().filter(|info| is_done(info.state())).collect();
     if done.is_empty() || run.row.callbacks == 0 {
         return Ok(());
     }
     for mut row in tables::callbacks(ctx.txn, run.key)? {
         ctx.txn.budget.spend_steps(done.len())?;
-        if let Some(info) = done.iter().find(|info| info.callback == row.callback) {
+        let is_its = |info: &&CallbackInfo| info.callback == row.callback && update_of(info) == row.update_id;
+        if let Some(info) = done.iter().position(is_its).map(|at| done.remove(at)) {
             (row.state, row.attempt) = (info.state, info.attempt);
             row.last_attempt_time = info.last_attempt_complete_time.as_ref().map_or(0, nanos_of_timestamp);
             row.last_failure = info.last_attempt_failure.as_ref().map(failure::for_retry);
@@ -206,6 +208,14 @@ fn describe_callbacks(ctx: &mut Context<'_, '_>, run: &Run, state: &RunState) ->
         }
     }
     Ok(())
+}
+
+/// Returns the id of the update that a callback reports, which is empty if it reports the workflow's end.
+pub fn update_of(callback: &CallbackInfo) -> &str {
+    match callback.trigger.as_ref().and_then(|trigger| trigger.variant.as_ref()) {
+        Some(Variant::UpdateWorkflowExecutionCompleted(trigger)) => &trigger.update_id,
+        Some(Variant::WorkflowClosed(_)) | None => "",
+    }
 }
 
 /// Stores the run without queueing its task. Runs arrive in any order, so the latest run of a workflow id is the one

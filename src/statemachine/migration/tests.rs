@@ -349,3 +349,24 @@ fn a_closed_parent_ends_its_child_after_an_import_unless_that_was_reset_since() 
         assert_eq!(target.harness.run("c").expect("a child").is_open(), stays_open, "{lines}");
     }
 }
+
+#[test]
+fn a_delivered_callback_does_not_stand_for_others_with_its_address() {
+    use proto::temporal::api::enums::v1::CallbackState::{Standby, Succeeded};
+    use proto::temporal::api::workflow::v1::callback_info::{
+        trigger::Variant, Trigger, UpdateWorkflowExecutionCompleted,
+    };
+    use proto::temporal::api::workflow::v1::CallbackInfo;
+
+    let (mut target, mut put) = after("start callbacks=http://a,http://a");
+    target.propose(Kind::PutRun(put.clone())).expect("a copy");
+    let key = target.harness.run("w").expect("a run").key;
+    let rows = |target: &Target| tables::callbacks(&target.harness.kv, key).expect("no fault");
+    let delivered =
+        CallbackInfo { callback: rows(&target).remove(0).callback, state: Succeeded as i32, ..Default::default() };
+    let update = Variant::UpdateWorkflowExecutionCompleted(UpdateWorkflowExecutionCompleted { update_id: "u".into() });
+    let of_update = CallbackInfo { trigger: Some(Trigger { variant: Some(update) }), ..delivered.clone() };
+    put.state.get_or_insert_default().callbacks = vec![of_update, delivered];
+    target.propose(Kind::PutRun(put)).expect("a copy");
+    assert_eq!(rows(&target).iter().map(state::Callback::state).collect::<Vec<_>>(), [Succeeded, Standby]);
+}
