@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::{
-    BackfillRequest, Schedule as Definition, ScheduleInfo, SchedulePatch, ScheduleState,
+    BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo, SchedulePatch, SchedulePolicies,
+    ScheduleState,
 };
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
@@ -16,10 +18,11 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
+use tokio::time::Instant;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
-use super::{now, rfc3339, time_of};
+use super::{now, rfc3339, runs, time_of};
 use crate::client::MIGRATION_CLIENT;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
@@ -32,6 +35,9 @@ const LAG_MAX: i64 = SECOND;
 const BACKFILL_TIME: Duration = Duration::from_millis(500);
 /// How long Temporal may take to handle a request to a schedule.
 const DELAY_MAX: i64 = 60 * SECOND;
+/// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
+const REFRESH_MAX: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 const PAGE: i32 = 1000;
 
 /// A schedule as it was before a migration paused it.
@@ -93,16 +99,23 @@ impl Schedule {
         nanos_or_zero(self.described.schedule.as_ref().and_then(|schedule| schedule.spec.as_ref()?.jitter.as_ref()))
     }
 
+    fn policies(&self) -> SchedulePolicies {
+        self.described.schedule.as_ref().and_then(|schedule| schedule.policies).unwrap_or_default()
+    }
+
+    fn may_be_about_to_pause(&self) -> bool {
+        let info = self.info();
+        let is_running =
+            |run: &WorkflowExecution| info.running_workflows.iter().any(|it| it.workflow_id == run.workflow_id);
+        let taken_for_running =
+            info.recent_actions.iter().filter(|action| action.start_workflow_status() == Status::Running);
+        let has_unnoticed_end = !taken_for_running.flat_map(|action| &action.start_workflow_result).all(is_running);
+        self.policies().pause_on_failure && !self.is_paused() && has_unnoticed_end
+    }
+
     /// Returns how many times the overlap policy lets wait.
     fn waiting_times_max(&self) -> usize {
-        match self
-            .described
-            .schedule
-            .as_ref()
-            .and_then(|schedule| schedule.policies)
-            .unwrap_or_default()
-            .overlap_policy()
-        {
+        match self.policies().overlap_policy() {
             Policy::Unspecified | Policy::Skip => 0,
             Policy::BufferOne | Policy::CancelOther | Policy::TerminateOther => 1,
             Policy::BufferAll | Policy::AllowAll => usize::MAX,
@@ -133,7 +146,43 @@ pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
-    Ok(server.find(request).await?.map(Schedule::new))
+    let Some(mut schedule) = server.find(request).await?.map(Schedule::new) else { return Ok(None) };
+    if let Some(pause) = schedule.pause.filter(|_| schedule.policies().pause_on_failure) {
+        // A paused schedule ignores failures.
+        if let Some(failed) = failed_since(server, &schedule, pause.time - LAG_MAX).await? {
+            let state = schedule.described.schedule.get_or_insert_default().state.get_or_insert_default();
+            (state.paused, state.notes) = (true, format!("paused due to workflow failure: {failed}"));
+        }
+    }
+    Ok(Some(schedule))
+}
+
+/// Returns the id of a workflow of the schedule that has failed or timed out since a time.
+async fn failed_since(server: &Server, schedule: &Schedule, since: i64) -> Result<Option<String>, Failed> {
+    for first in schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result) {
+        let latest = runs::describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
+        let has_failed = latest.is_some_and(|runs::Described { info, .. }| {
+            let is_failure = matches!(info.status(), Status::Failed | Status::TimedOut);
+            is_failure && info.first_run_id == first.run_id && time_of(info.close_time) > since
+        });
+        if has_failed {
+            return Ok(Some(first.workflow_id));
+        }
+    }
+    Ok(None)
+}
+
+/// Describes a schedule once it knows how its workflows have ended, if that can pause it. Temporal's schedules learn that
+/// at their next time, or shortly after they were described.
+async fn describe_informed(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
+    let until = Instant::now() + REFRESH_MAX;
+    loop {
+        let schedule = describe(server, id).await?;
+        if Instant::now() >= until || !schedule.as_ref().is_some_and(Schedule::may_be_about_to_pause) {
+            return Ok(schedule);
+        }
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
 }
 
 async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Failed> {
@@ -153,7 +202,7 @@ async fn between_times() {
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let mut before = now() - LAG_MAX;
-    match describe(server, id).await? {
+    match describe_informed(server, id).await? {
         Some(schedule) if !schedule.is_paused() => {
             if schedule.jitter() > 0 {
                 // A backfill begins by nominal times, so it must begin before that of a time which jitter still delays.
@@ -187,7 +236,9 @@ pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, repor
     if info.buffer_size > 0 {
         let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
         let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();
-        let lost = info.buffer_size - found.min(schedule.waiting_times_max()) as i64;
+        // Of the times that wait for a workflow to be stopped, only the last one starts.
+        let stops = matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther);
+        let lost = if stops { 1 } else { info.buffer_size } - found.min(schedule.waiting_times_max()) as i64;
         if lost > 0 {
             let reason =
                 format!("{lost} of its waiting actions were triggered, backfilled or due before its last update");
@@ -202,6 +253,9 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
     between_times().await;
     let Some(schedule) = describe(server, id).await? else { return Ok(()) };
     let Some(pause) = schedule.pause else { return Ok(()) };
+    if schedule.state().paused {
+        return patch(server, id, SchedulePatch { pause: schedule.state().notes, ..Default::default() }).await;
+    }
     let taken_until = if schedule.info().buffer_size > 0 { pause.time } else { pause.taken_until };
     // The pause may be older than a schedule that an export has created.
     let after = continues_after(&ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() }, taken_until);
@@ -214,13 +268,18 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
     }
     if !state.limited_actions {
         let may_lag = !server.is_everstep() && schedule.jitter() == 0;
-        if may_lag && !times(server, id, until, until + DELAY_MAX).await?.is_empty() {
+        // After an update, nothing would tell the waiting times apart from triggered actions.
+        let has_buffer = schedule.info().buffer_size > 0 || schedule.policies().overlap_policy() == Policy::BufferAll;
+        if may_lag && !has_buffer && !times(server, id, until, until + DELAY_MAX).await?.is_empty() {
             return resume_before_next_time(server, id, schedule, (after, until)).await;
         }
         let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
         return patch(server, id, SchedulePatch { unpause, ..backfill(after, until) }).await;
     }
-    // A backfill neither obeys a limit of actions nor counts against it.
+    // A backfill neither obeys a limit of actions nor counts against it. An interrupted command may have made one.
+    let is_backfilled = |action: &&ScheduleActionResult| time_of(action.actual_time) > pause.time + LAG_MAX;
+    let backfilled = schedule.info().recent_actions.iter().filter(is_backfilled).count();
+    state.remaining_actions = (state.remaining_actions - backfilled as i64).max(0);
     let mut missed = times(server, id, after, until).await?;
     missed.truncate(usize::try_from(state.remaining_actions).unwrap_or_default());
     if let Some(last) = missed.last() {
@@ -276,7 +335,7 @@ async fn set_state(server: &Server, id: &str, schedule: Schedule, state: Schedul
 
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
     let ids = futures::stream::iter(ids).map(Ok);
-    Ok(ids.try_for_each_concurrent(super::runs::CONCURRENCY, |id| async move { resume(server, &id).await }).await?)
+    Ok(ids.try_for_each_concurrent(runs::CONCURRENCY, |id| async move { resume(server, &id).await }).await?)
 }
 
 #[cfg(test)]

@@ -5,12 +5,19 @@ import contextlib
 import http.server
 import shutil
 import threading
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from by_hand import COMPLETE, event_types, run_task, start_child
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest, StartWorkflowExecutionRequest
-from temporalio.client import Client
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleIntervalSpec,
+    SchedulePolicy,
+    ScheduleSpec,
+)
 from temporalio.service import RPCError
 
 
@@ -89,6 +96,41 @@ def test_of_two_importers_at_once_one_takes_over(tmp_path):
             return await asyncio.gather(finish(one), finish(other))
 
         assert sorted(asyncio.run(both())) == [0, 1]
+
+
+def test_a_failure_that_a_schedule_has_not_noticed_yet_pauses_it_at_the_target(tmp_path):
+    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "everstep") as cluster:
+        asyncio.run(fail_unnoticed(temporal, cluster))
+
+
+async def fail_unnoticed(temporal, cluster):
+    source = await Client.connect(temporal.address, namespace="n")
+    action = ScheduleActionStartWorkflow("Job", id="job", task_queue="q", execution_timeout=timedelta(seconds=1))
+    rarely = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(days=3650))])
+    schedule = Schedule(action, rarely, SchedulePolicy(pause_on_failure=True))
+    await source.create_schedule("nightly", schedule, trigger_immediately=True)
+
+    async def has_timed_out():
+        return (await source.count_workflows("ExecutionStatus = 'TimedOut'")).count == 1
+
+    await eventually(has_timed_out)
+    # This one fails while an interrupted `finish` has it paused.
+    action.id, action.execution_timeout = "later", timedelta(seconds=5)
+    interrupted = await source.create_schedule("interrupted", schedule, trigger_immediately=True)
+    now = datetime.now(UTC).isoformat()
+    await interrupted.pause(
+        note=f"Paused for a migration by everstep. It ran until {now}, and was paused at {now}; earlier note: "
+    )
+
+    async def both_have_timed_out():
+        return (await source.count_workflows("ExecutionStatus = 'TimedOut'")).count == 2
+
+    await eventually(both_have_timed_out)
+    await Commands(cluster, temporal, "n").run("import finish")
+    target = await Client.connect(cluster.address, namespace="n")
+    for name in ("nightly", "interrupted"):
+        state = (await target.get_schedule_handle(name).describe()).schedule.state
+        assert state.paused and state.note.startswith("paused due to workflow"), name
 
 
 def test_a_parent_that_times_out_during_an_interrupted_export_ends_its_children(tmp_path):

@@ -337,7 +337,7 @@ async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow:
     for id in schedules::ids(&migration.source).await? {
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
         let mut definition = schedule.described.schedule.clone().unwrap_or_default();
-        if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut()) {
+        if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut().filter(|state| !state.paused)) {
             let pause = Pause { taken_until: continues_after(&schedule.info(), pause.taken_until), ..pause };
             (state.paused, state.notes) = (true, pause.note(&state.notes));
         }
