@@ -61,7 +61,7 @@ fn next_keys(ctx: &Context<'_, '_>, namespace_id: &str, page: &Wake) -> Decided<
     let lists = [List::Schedules, List::Activities, List::Workflows].map(|list| list.id(namespace_id));
     let current = VisibleKey::decode(&page.from).ok().and_then(|last| lists.iter().position(|list| *list == last.list));
     let (mut keys, mut after) = (Vec::new(), current.map(|_| page.from.as_ref()));
-    for list in &lists[current.unwrap_or_default()..] {
+    for list in lists.iter().skip(current.unwrap_or_default()) {
         let is_cut = paging::list_keys(ctx, list, after.take(), max, &mut keys)?;
         // Closed runs follow the open ones, newest first.
         let listed = keys.len();
