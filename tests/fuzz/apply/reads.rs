@@ -4,14 +4,31 @@ use everstep::reads::visibility::{self, PageRequest};
 use everstep::reads::{activities, describe, schedules, Decided, Stop};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::Execution;
-use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::{history_event::Attributes, HistoryEvent};
 use statemachine::state::{Namespace, Run};
 use statemachine::tables::{self, List, Table};
 use statemachine::testing::{fold, postings};
-use statemachine::MemoryKv;
+use statemachine::time::nanos_of_timestamp;
+use statemachine::{Format, MemoryKv, Rule};
 
 use super::known::{key_of, rows, runs};
 use super::world::World;
+
+/// Older formats store an update's callbacks in its event without attaching them, so the run does not fold in a newer one.
+fn has_callback_of_older_update(world: &World, run: &Run) -> bool {
+    let older = world.data.log.iter().filter(|(proposal, _)| proposal.format < Format::V3.number());
+    let Some(until) = older.filter_map(|(proposal, _)| Some(proposal.time_and_seed.as_ref()?.now)).max() else {
+        return false;
+    };
+    let request_of = |event: HistoryEvent| match event.attributes? {
+        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) => a.accepted_request,
+        Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a) => a.request,
+        _ => None,
+    };
+    let is_older = |event: &HistoryEvent| event.event_time.is_some_and(|time| nanos_of_timestamp(&time) <= until);
+    let mut requests = events_of(&world.data.kv, run).into_iter().filter(is_older).filter_map(request_of);
+    world.format.has(Rule::Nexus) && requests.any(|request| !request.completion_callbacks.is_empty())
+}
 
 pub fn check(world: &World) {
     let kv = &world.data.kv;
@@ -19,6 +36,9 @@ pub fn check(world: &World) {
         no_fault(describe::describe(kv, &run.namespace_id, &run.workflow_id, &run.run_id, world.now));
         let ids = events_of(kv, &run).into_iter().map(|event| event.event_id);
         assert!(ids.eq(1..run.next_event_id), "the history of {} has a gap", run.run_id);
+        if has_callback_of_older_update(world, &run) {
+            continue;
+        }
         if let Err(shown) = fold::check_run(kv, &run) {
             // A state that contains NaN is not equal to itself, so compare the printed states instead.
             let (folded, stored) = shown.split_once("\nand stored is\n").unwrap_or_default();
