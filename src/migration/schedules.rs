@@ -12,6 +12,7 @@ use proto::temporal::api::schedule::v1::{
     BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo, SchedulePatch, SchedulePolicies,
     ScheduleState,
 };
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
     PatchScheduleRequest, UpdateScheduleRequest,
@@ -103,6 +104,10 @@ impl Schedule {
         self.described.schedule.as_ref().and_then(|schedule| schedule.policies).unwrap_or_default()
     }
 
+    fn follows_failures(&self) -> bool {
+        self.policies().pause_on_failure && self.policies().overlap_policy() != Policy::AllowAll
+    }
+
     fn may_be_about_to_pause(&self) -> bool {
         let info = self.info();
         let is_running =
@@ -110,7 +115,7 @@ impl Schedule {
         let taken_for_running =
             info.recent_actions.iter().filter(|action| action.start_workflow_status() == Status::Running);
         let has_unnoticed_end = !taken_for_running.flat_map(|action| &action.start_workflow_result).all(is_running);
-        self.policies().pause_on_failure && !self.is_paused() && has_unnoticed_end
+        self.follows_failures() && !self.is_paused() && has_unnoticed_end
     }
 
     /// Returns how many times the overlap policy lets wait.
@@ -147,7 +152,7 @@ pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
     let Some(mut schedule) = server.find(request).await?.map(Schedule::new) else { return Ok(None) };
-    if let Some(pause) = schedule.pause.filter(|_| schedule.policies().pause_on_failure) {
+    if let Some(pause) = schedule.pause.filter(|_| schedule.follows_failures()) {
         // A paused schedule ignores failures.
         if let Some(failed) = failed_since(server, &schedule, pause.time - LAG_MAX).await? {
             let state = schedule.described.schedule.get_or_insert_default().state.get_or_insert_default();
@@ -157,19 +162,40 @@ pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Fai
     Ok(Some(schedule))
 }
 
+/// Describes the latest run of the workflow that an action has started.
+async fn latest_run(server: &Server, action: &ScheduleActionResult) -> Result<Option<WorkflowExecutionInfo>, Failed> {
+    let Some(first) = &action.start_workflow_result else { return Ok(None) };
+    let latest = runs::describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
+    Ok(latest.map(|latest| latest.info).filter(|info| info.first_run_id == first.run_id))
+}
+
 /// Returns the id of a workflow of the schedule that has failed or timed out since a time.
 async fn failed_since(server: &Server, schedule: &Schedule, since: i64) -> Result<Option<String>, Failed> {
-    for first in schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result) {
-        let latest = runs::describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
-        let has_failed = latest.is_some_and(|runs::Described { info, .. }| {
-            let is_failure = matches!(info.status(), Status::Failed | Status::TimedOut);
-            is_failure && info.first_run_id == first.run_id && time_of(info.close_time) > since
-        });
-        if has_failed {
-            return Ok(Some(first.workflow_id));
+    for action in schedule.info().recent_actions {
+        let has_failed = |run: &WorkflowExecutionInfo| {
+            matches!(run.status(), Status::Failed | Status::TimedOut) && time_of(run.close_time) > since
+        };
+        if let Some(run) = latest_run(server, &action).await?.filter(has_failed) {
+            return Ok(Some(runs::execution(&run).workflow_id));
         }
     }
     Ok(None)
+}
+
+/// Fills in how the workflows have ended that the schedule takes for running. Temporal does not follow overlapping ones,
+/// and a target that found out would take an old failure for a new one.
+pub async fn add_statuses(server: &Server, schedule: &mut Schedule) -> Result<(), Failed> {
+    let Some(ScheduleInfo { recent_actions, running_workflows, .. }) = &mut schedule.described.info else {
+        return Ok(());
+    };
+    for action in recent_actions {
+        let is_followed = action.start_workflow_result.as_ref().is_some_and(|run| running_workflows.contains(run));
+        if action.start_workflow_status() == Status::Running && !is_followed {
+            let closed = latest_run(server, action).await?.filter(|run| !runs::is_open(run));
+            action.start_workflow_status = closed.map_or(action.start_workflow_status, |run| run.status);
+        }
+    }
+    Ok(())
 }
 
 /// Describes a schedule once it knows how its workflows have ended, if that can pause it. Temporal's schedules learn that

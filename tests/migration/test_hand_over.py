@@ -15,6 +15,7 @@ from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
     ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
     SchedulePolicy,
     ScheduleSpec,
 )
@@ -122,15 +123,21 @@ async def fail_unnoticed(temporal, cluster):
         note=f"Paused for a migration by everstep. It ran until {now}, and was paused at {now}; earlier note: "
     )
 
-    async def both_have_timed_out():
-        return (await source.count_workflows("ExecutionStatus = 'TimedOut'")).count == 2
+    # Temporal does not follow overlapping runs, so their failures pause nothing.
+    action.id, schedule.policy.overlap = "overlapping", ScheduleOverlapPolicy.ALLOW_ALL
+    await source.create_schedule("overlapping", schedule, trigger_immediately=True)
 
-    await eventually(both_have_timed_out)
+    async def all_have_timed_out():
+        return (await source.count_workflows("ExecutionStatus = 'TimedOut'")).count == 3
+
+    await eventually(all_have_timed_out)
     await Commands(cluster, temporal, "n").run("import finish")
     target = await Client.connect(cluster.address, namespace="n")
     for name in ("nightly", "interrupted"):
         state = (await target.get_schedule_handle(name).describe()).schedule.state
         assert state.paused and state.note.startswith("paused due to workflow"), name
+    overlapping = await target.get_schedule_handle("overlapping").describe()
+    assert not overlapping.schedule.state.paused and not overlapping.info.running_actions
 
 
 def test_a_parent_that_times_out_during_an_interrupted_export_ends_its_children(tmp_path):

@@ -54,7 +54,10 @@ async fn copy_schedule(copier: &Copier, id: &str) -> Result<Result<Option<Schedu
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
     let copied = async {
         let read = if is_cut { schedules::pause(source, id).await? } else { schedules::describe(source, id).await? };
-        let Some(schedule) = read else { return Ok(None) };
+        let Some(mut schedule) = read else { return Ok(None) };
+        if is_cut && !source.is_everstep() {
+            schedules::add_statuses(source, &mut schedule).await?;
+        }
         let (last_result, last_failure) = if is_cut { last_outcome(source, &schedule).await? } else { (None, None) };
         let (described, taken_until) = (Some(Box::new(schedule.described.clone())), schedule.taken_until());
         copier

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use futures::TryStreamExt;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
+use statemachine::time::nanos_or_zero;
 use tokio::time::{sleep, Instant};
 use tonic::Code;
 
@@ -30,8 +31,8 @@ pub struct Survey {
     pub running_activities: usize,
     /// One of them, in words.
     pub first_running: Option<String>,
-    /// Activities with attempts, heartbeat details or a pause.
-    activities_with_state: usize,
+    pending_activities: usize,
+    runs_with_timeout: usize,
     /// A run with a running workflow task, or with a message under way.
     unsettled: Option<WorkflowExecution>,
 }
@@ -39,14 +40,15 @@ pub struct Survey {
 impl Survey {
     fn add(&mut self, run: &Described, awaits_replies: bool) {
         self.names.add_queue(&run.info.task_queue);
+        let run_timeout = run.rest.execution_config.as_ref().and_then(|config| config.workflow_run_timeout.as_ref());
+        self.runs_with_timeout += usize::from(nanos_or_zero(run_timeout) > 0);
         for activity in &run.rest.pending_activities {
             if activity.last_started_time.is_some() {
                 self.running_activities += 1;
                 let (id, workflow_id) = (&activity.activity_id, &run.execution.workflow_id);
                 self.first_running.get_or_insert_with(|| format!("{id:?} of the workflow {workflow_id:?}"));
             }
-            self.activities_with_state +=
-                usize::from(activity.attempt > 1 || activity.heartbeat_details.is_some() || activity.paused);
+            self.pending_activities += 1;
             let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
             queue.into_iter().for_each(|queue| self.names.add_queue(&queue.name));
         }
@@ -63,10 +65,14 @@ impl Survey {
                 self.running_activities
             ));
         }
-        if self.activities_with_state > 0 {
+        report.note("Temporal shows the time of the export as every run's start time");
+        if self.runs_with_timeout > 0 {
+            report.note(format!("the run timeouts of {} runs begin anew", self.runs_with_timeout));
+        }
+        if self.pending_activities > 0 {
             report.note(format!(
-                "{} activities begin at attempt 1, without heartbeat details, pauses and changed options",
-                self.activities_with_state
+                "{} pending activities begin at attempt 1, without heartbeat details, pauses and changed options",
+                self.pending_activities
             ));
         }
     }
