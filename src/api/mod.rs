@@ -30,7 +30,7 @@ mod health;
 pub mod http;
 mod interceptor;
 mod memory;
-mod migration;
+pub(crate) mod migration;
 mod nexus_endpoints;
 mod operator_service;
 mod quotas;

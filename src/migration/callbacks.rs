@@ -2,7 +2,6 @@
 //! source if it has closed.
 
 use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone};
-use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
@@ -28,20 +27,5 @@ pub fn of_standalone(copy: &Standalone) -> &[statemachine::state::Callback] {
     match &copy.kind {
         Some(Rows::Activity(rows)) => &rows.callbacks,
         _ => &[],
-    }
-}
-
-/// Returns the callbacks that the target of an import would have to deliver.
-pub fn waiting_callbacks(item: &Item) -> Vec<Callback> {
-    match item {
-        Item::Run(put) => {
-            let all = put.state.iter().flat_map(|state| &state.callbacks);
-            all.filter(|info| !is_done(info.state())).filter_map(|info| info.callback.clone()).collect()
-        }
-        Item::Standalone(copy) => {
-            let waiting = of_standalone(copy).iter().filter(|row| row.state() == CallbackState::Standby);
-            waiting.filter_map(|row| row.callback.clone()).collect()
-        }
-        _ => Vec::new(),
     }
 }

@@ -32,7 +32,6 @@ use anyhow::{bail, ensure, Context};
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::state::migration::Stage;
 
-pub use self::callbacks::waiting_callbacks;
 pub use self::owner::reopen_by_force;
 pub use self::report::Report;
 pub use self::server::Server;

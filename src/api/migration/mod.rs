@@ -6,7 +6,7 @@ pub(super) mod gate;
 
 use std::sync::Arc;
 
-use proto::everstep::migration::v1::{op::Kind, Op};
+use proto::everstep::migration::v1::{op::Kind, standalone::Kind as Rows, Op, Standalone};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
@@ -14,6 +14,7 @@ use proto::everstep::migration_service::v1::{
     GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
 };
 use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
 use statemachine::state::{self, migration::Stage};
 use statemachine::{migration, tables, Reject, Rule};
@@ -26,7 +27,6 @@ use super::serve::answer;
 use super::validate;
 use super::workflow_service::{deployment, schedule};
 use crate::cluster::Target;
-use crate::migration::waiting_callbacks;
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
@@ -193,6 +193,22 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
     metadata.search_attributes.clear();
     let op = Op { namespace: Some(metadata), epoch, kind: Some(kind) };
     frontend.propose(&namespace.id, &id, OpKind::Migration(op), deadline).await.map(drop)
+}
+
+/// Returns the callbacks that this cluster would have to deliver if it imported the item.
+pub fn waiting_callbacks(item: &Item) -> Vec<Callback> {
+    match item {
+        Item::Run(put) => {
+            let all = put.state.iter().flat_map(|state| &state.callbacks);
+            let waiting = all.filter(|info| !matches!(info.state(), CallbackState::Succeeded | CallbackState::Failed));
+            waiting.filter_map(|info| info.callback.clone()).collect()
+        }
+        Item::Standalone(Standalone { kind: Some(Rows::Activity(rows)) }) => {
+            let waiting = rows.callbacks.iter().filter(|row| row.state() == CallbackState::Standby);
+            waiting.filter_map(|row| row.callback.clone()).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Refuses callbacks to an address which this cluster may not call.

@@ -13,11 +13,12 @@ use statemachine::time::{MINUTE, SECOND};
 use tokio::time::Instant;
 
 use super::parts::{parts, State, Trial};
+use crate::api::migration::waiting_callbacks;
 use crate::migration::runs::{self, Described};
 use crate::migration::server::Failed;
 use crate::migration::settings::Names;
 use crate::migration::workers::Queues;
-use crate::migration::{events, now, time_of, waiting_callbacks, Migration};
+use crate::migration::{events, now, time_of, Migration};
 
 /// How long clients may retry a signal.
 const RETRY_TIME_MAX: i64 = 5 * MINUTE;

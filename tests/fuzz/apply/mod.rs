@@ -79,16 +79,12 @@ pub fn check_import(input: &[u8]) {
 fn import_step(number: usize, choices: &mut Choices<'_>) -> Step {
     use migration::{import_run, import_schedule, import_standalone, remove_run, wake};
     match number {
-        10..24 if !choices.one_in(3) => choices.of(&[
-            import_run,
-            import_run,
-            import_run,
-            import_run,
-            import_schedule,
-            import_standalone,
-            import_standalone,
-            remove_run,
-        ]),
+        10..24 if !choices.one_in(3) => match choices.below(12) {
+            0 => import_schedule,
+            1 | 2 => import_standalone,
+            3 => remove_run,
+            _ => import_run,
+        },
         24.. if number == 24 || choices.one_in(6) => wake,
         _ => choices.of(&STEPS),
     }
