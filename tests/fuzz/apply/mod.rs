@@ -149,7 +149,9 @@ mod tests {
 
     #[test]
     fn generated_imports_are_accepted_and_woken() {
-        let inputs = crate::seeds::generated(&TARGETS[1], 2).take(50);
+        // The seeds are inputs that have failed, and need not import anything.
+        let without_seeds = crate::targets::Target { seeds: "", ..TARGETS[1] };
+        let inputs = crate::seeds::generated(&without_seeds, 2).take(50);
         let runs = inputs.flat_map(|input| known::runs(&run(&input, import_step)));
         let woken = runs.filter(|run| run.imported.as_ref().is_some_and(|imported| !imported.dormant)).count();
         assert!(woken >= 20, "only {woken}");
