@@ -6,10 +6,6 @@ use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 
-pub fn is_done(state: CallbackState) -> bool {
-    matches!(state, CallbackState::Succeeded | CallbackState::Failed)
-}
-
 /// Returns whether the server is trying to deliver the callback.
 pub fn is_due(state: CallbackState) -> bool {
     matches!(state, CallbackState::Scheduled | CallbackState::BackingOff | CallbackState::Blocked)

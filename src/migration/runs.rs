@@ -11,9 +11,10 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
 };
+use statemachine::callback::is_done;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::callbacks::{calls_source, is_done};
+use super::callbacks::calls_source;
 use super::server::{Failed, Server};
 
 /// Number of runs that are in progress at a time.
@@ -113,6 +114,15 @@ pub async fn describe(server: &Server, run: &WorkflowExecution) -> Result<Option
         let info = rest.workflow_execution_info.take().unwrap_or_default();
         Described { execution: execution(&info), info, rest }
     }))
+}
+
+/// Describes the latest run of the chain that began with `first`. Returns `None` if another chain has the workflow id now.
+pub async fn latest_of_chain(
+    server: &Server,
+    first: &WorkflowExecution,
+) -> Result<Option<WorkflowExecutionInfo>, Failed> {
+    let latest = describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
+    Ok(latest.map(|latest| latest.info).filter(|info| info.first_run_id == first.run_id))
 }
 
 /// Reads the first `length` events of a run. Beyond the length that a description gives, servers add the events of a

@@ -162,20 +162,13 @@ pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Fai
     Ok(Some(schedule))
 }
 
-/// Describes the latest run of the workflow that an action has started.
-async fn latest_run(server: &Server, action: &ScheduleActionResult) -> Result<Option<WorkflowExecutionInfo>, Failed> {
-    let Some(first) = &action.start_workflow_result else { return Ok(None) };
-    let latest = runs::describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
-    Ok(latest.map(|latest| latest.info).filter(|info| info.first_run_id == first.run_id))
-}
-
 /// Returns the id of a workflow of the schedule that has failed or timed out since a time.
 async fn failed_since(server: &Server, schedule: &Schedule, since: i64) -> Result<Option<String>, Failed> {
-    for action in schedule.info().recent_actions {
+    for first in schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result) {
         let has_failed = |run: &WorkflowExecutionInfo| {
             matches!(run.status(), Status::Failed | Status::TimedOut) && time_of(run.close_time) > since
         };
-        if let Some(run) = latest_run(server, &action).await?.filter(has_failed) {
+        if let Some(run) = runs::latest_of_chain(server, &first).await?.filter(has_failed) {
             return Ok(Some(runs::execution(&run).workflow_id));
         }
     }
@@ -189,9 +182,9 @@ pub async fn add_statuses(server: &Server, schedule: &mut Schedule) -> Result<()
         return Ok(());
     };
     for action in recent_actions {
-        let is_followed = action.start_workflow_result.as_ref().is_some_and(|run| running_workflows.contains(run));
-        if action.start_workflow_status() == Status::Running && !is_followed {
-            let closed = latest_run(server, action).await?.filter(|run| !runs::is_open(run));
+        let Some(first) = &action.start_workflow_result else { continue };
+        if action.start_workflow_status() == Status::Running && !running_workflows.contains(first) {
+            let closed = runs::latest_of_chain(server, first).await?.filter(|run| !runs::is_open(run));
             action.start_workflow_status = closed.map_or(action.start_workflow_status, |run| run.status);
         }
     }

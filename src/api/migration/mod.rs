@@ -17,7 +17,7 @@ use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
 use statemachine::state::{self, migration::Stage};
-use statemachine::{migration, tables, Reject, Rule};
+use statemachine::{callback, migration, tables, Reject, Rule};
 use tonic::{Request, Response, Status};
 
 use super::call::Call;
@@ -200,7 +200,7 @@ pub fn waiting_callbacks(item: &Item) -> Vec<Callback> {
     match item {
         Item::Run(put) => {
             let all = put.state.iter().flat_map(|state| &state.callbacks);
-            let waiting = all.filter(|info| !matches!(info.state(), CallbackState::Succeeded | CallbackState::Failed));
+            let waiting = all.filter(|info| !callback::is_done(info.state()));
             waiting.filter_map(|info| info.callback.clone()).collect()
         }
         Item::Standalone(Standalone { kind: Some(Rows::Activity(rows)) }) => {

@@ -94,13 +94,12 @@ async fn last_outcome(source: &Server, schedule: &Schedule) -> Result<(Option<Pa
         return Ok((None, None));
     };
     let passed = (started.last_completion_result, started.continued_failure);
-    let last_run = runs::describe(source, &WorkflowExecution { run_id: String::new(), ..first_run.clone() }).await?;
-    let Some(closed) = last_run.filter(|run| !run.is_open() && run.info.first_run_id == first_run.run_id) else {
+    let Some(closed) = runs::latest_of_chain(source, &first_run).await?.filter(|run| !runs::is_open(run)) else {
         return Ok(passed);
     };
     let request = GetWorkflowExecutionHistoryRequest {
         namespace: source.namespace.clone(),
-        execution: Some(closed.execution),
+        execution: closed.execution,
         history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
         ..Default::default()
     };

@@ -8,13 +8,13 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use statemachine::callback::is_done;
 use statemachine::limits::Limits;
 use statemachine::migration::{copied, dry_run};
 use statemachine::op::NamespaceMetadata;
 use statemachine::reject::Stop;
 use statemachine::MemoryKv;
 
-use crate::migration::callbacks::is_done;
 use crate::migration::now;
 use crate::migration::runs::Described;
 

@@ -59,6 +59,11 @@ pub(crate) fn standby(number: i32, callback: &Callback, request_id: &str, time: 
     }
 }
 
+/// Returns whether a callback has been delivered or given up.
+pub fn is_done(state: CallbackState) -> bool {
+    matches!(state, CallbackState::Succeeded | CallbackState::Failed)
+}
+
 /// Refuses to attach `more` callbacks if the run would have too many.
 pub fn check_room(run: &Run, more: usize) -> Result<(), Reject> {
     let attached = (run.row.callbacks - run.row.update_callbacks) as usize;

@@ -2,7 +2,7 @@
 
 use proto::everstep::migration::v1::{CopiedRun, PutRun, RemoveRun, RunState};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::{CallbackState, EventType, WorkflowTaskFailedCause as Cause};
+use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::{callback_info::trigger::Variant, CallbackInfo};
@@ -192,8 +192,7 @@ fn check_can_go_on(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
 
 /// Marks the callbacks that the source has finished, so that they are not sent again.
 fn describe_callbacks(ctx: &mut Context<'_, '_>, run: &Run, state: &RunState) -> Decided<()> {
-    let is_done = |state| matches!(state, CallbackState::Succeeded | CallbackState::Failed);
-    let mut done: Vec<_> = state.callbacks.iter().filter(|info| is_done(info.state())).collect();
+    let mut done: Vec<_> = state.callbacks.iter().filter(|info| crate::callback::is_done(info.state())).collect();
     if done.is_empty() || run.row.callbacks == 0 {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, Callbac
 use super::{end, find, is_open, list_entry, Execution};
 use crate::activity::owner::Owner;
 use crate::activity::update_options;
-use crate::callback::PER_RUN_MAX;
+use crate::callback::{is_done, PER_RUN_MAX};
 use crate::migration::check::{self, require};
 use crate::migration::{activities, standalone::incomplete};
 use crate::op::NamespaceMetadata;
@@ -129,7 +129,7 @@ fn put_callbacks(ctx: &mut Context<'_, '_>, execution: &mut Execution, all: &[st
     for row in all {
         let is_kept = match row.state() {
             CallbackState::Standby => execution.is_open(),
-            state => matches!(state, CallbackState::Succeeded | CallbackState::Failed),
+            state => is_done(state),
         };
         if is_kept {
             execution.touch().callbacks += 1;
