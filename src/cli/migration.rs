@@ -236,7 +236,8 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
             let migration = servers.migration(direction, COPY_RATE).await.context(advice)?;
             let runs = migration.check_undo().await?;
             confirm.ask(&format!(
-                "This deletes the target's copy of {:?}, with {runs} runs of workflows and all else in it.\n",
+                "This deletes the namespace {:?} at the target, with all {runs} runs of workflows and all else in it, \
+                 including whatever was started there.\n",
                 servers.own.namespace
             ))?;
             Ok(done(match migration.undo().await? {

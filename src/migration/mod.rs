@@ -11,6 +11,7 @@
 
 mod callbacks;
 mod decoded_payloads;
+mod endpoints;
 mod events;
 pub mod files;
 mod owner;
@@ -132,6 +133,15 @@ impl Migration {
 pub enum Direction {
     Import,
     Export,
+}
+
+/// Explains that the target's namespace does not stem from this source.
+fn name_is_taken(target: &Server) -> String {
+    format!(
+        "{target} has a namespace {:?} that is no copy of this source's, so it is left alone; a namespace can only move to a \
+         server where its name is free",
+        target.namespace
+    )
 }
 
 /// Returns this machine's time in nanoseconds since the epoch.

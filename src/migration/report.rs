@@ -71,6 +71,13 @@ impl Report {
         }
     }
 
+    /// Adds a problem that an earlier pass may have found too.
+    pub fn problem_once(&mut self, problem: Problem) {
+        if !self.problems.contains(&problem) {
+            self.problem(problem);
+        }
+    }
+
     pub fn note(&mut self, note: impl Into<String>) {
         let note = note.into();
         if !self.notes.contains(&note) && self.notes.len() < NAMED_MAX {

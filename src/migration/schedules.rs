@@ -9,8 +9,8 @@ use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::{
-    BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo, SchedulePatch, SchedulePolicies,
-    ScheduleState,
+    schedule_action::Action, BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo,
+    SchedulePatch, SchedulePolicies, ScheduleState,
 };
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
@@ -94,6 +94,13 @@ impl Schedule {
 
     pub fn info(&self) -> ScheduleInfo {
         self.described.info.clone().unwrap_or_default()
+    }
+
+    /// Returns the task queue of the workflows that the schedule starts.
+    pub fn task_queue(&self) -> &str {
+        let action = self.described.schedule.as_ref().and_then(|schedule| schedule.action.as_ref()?.action.as_ref());
+        let queue = action.and_then(|Action::StartWorkflow(workflow)| workflow.task_queue.as_ref());
+        queue.map_or("", |queue| &queue.name)
     }
 
     fn jitter(&self) -> i64 {

@@ -365,7 +365,13 @@ impl Server {
     }
 
     pub async fn migration(&self) -> Result<own::GetMigrationResponse, Failed> {
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks: Vec::new() }).await
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), ..Default::default() }).await
+    }
+
+    /// Returns the task queues that have settings.
+    pub async fn configured_queues(&self) -> Result<Vec<String>, Failed> {
+        let namespace = self.namespace.clone();
+        Ok(self.call(own::GetMigrationRequest { namespace, with_queues: true, ..Default::default() }).await?.queues)
     }
 
     /// Fails unless the server may deliver these callbacks.
@@ -373,7 +379,9 @@ impl Server {
         if callbacks.is_empty() {
             return Ok(());
         }
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks }).await.map(drop)
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks, with_queues: false })
+            .await
+            .map(drop)
     }
 
     /// Changes the stage of the namespace's migration, and returns the namespace.

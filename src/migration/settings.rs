@@ -1,5 +1,5 @@
-//! Copies what belongs to a namespace as a whole and has public RPCs: search attributes, settings of task queues, and Nexus
-//! endpoints. Also reads worker deployments.
+//! Copies what belongs to a namespace as a whole and has public RPCs: search attributes and settings of task queues.
+//! Also reads worker deployments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,6 @@ use proto::everstep::deployment::v1::Import;
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
 use proto::temporal::api::enums::v1::{IndexedValueType, TaskQueueType};
-use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueue};
 use proto::temporal::api::workflowservice::v1 as api;
@@ -100,11 +99,7 @@ pub async fn add_search_attributes(
                 )?
             }
         };
-        let problem = refusal.map(|reason| Problem::new("search attribute", &name, reason));
-        problem
-            .filter(|problem| !report.problems.contains(problem))
-            .into_iter()
-            .for_each(|problem| report.problem(problem));
+        refusal.into_iter().for_each(|reason| report.problem_once(Problem::new("search attribute", &name, reason)));
     }
     Ok(())
 }
@@ -136,18 +131,21 @@ pub async fn describe_queue(
     }
 }
 
-/// Gives the target's task queues the limits and fairness weights of the source's.
-pub async fn copy_queue_settings(migration: &Migration, met: &Names, report: &mut Report) -> anyhow::Result<()> {
-    let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity, TaskQueueType::Nexus];
+/// Gives the target's task queues the limits and fairness weights of the source's. Temporal does not list its queues,
+/// so only those in `met` are looked at there.
+pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
+    if migration.source.is_everstep() {
+        met.queues = migration.source.configured_queues().await?.into_iter().collect();
+    } else if met.queues.len() == NAMES_MAX {
+        report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
+    }
+    let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity];
     let queues = futures::stream::iter(met.queues.iter().flat_map(|name| kinds.map(|kind| (name, kind))));
     let copied =
         queues.map(|(name, kind)| async move { Ok::<_, Failed>((name, copy_queue(migration, name, kind).await?)) });
     let mut copied = copied.buffer_unordered(super::runs::CONCURRENCY);
     while let Some((name, refusal)) = copied.try_next().await? {
         refusal.into_iter().for_each(|reason| report.problem(Problem::new("task queue", name, reason)));
-    }
-    if met.queues.len() == NAMES_MAX {
-        report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
     }
     Ok(())
 }
@@ -182,65 +180,6 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
         }),
     };
     refusal(migration.target.call(request).await)
-}
-
-async fn list_endpoints(server: &Server) -> Result<Option<Vec<EndpointSpec>>, Failed> {
-    let (mut request, mut all) =
-        (operator::ListNexusEndpointsRequest { page_size: 100, ..Default::default() }, Vec::new());
-    loop {
-        let page = match server.call(request.clone()).await {
-            // Temporal answers NotFound where Nexus is switched off.
-            Err(failed) if failed.is_not_offered() || failed.is_missing() => return Ok(None),
-            page => page?,
-        };
-        all.extend(page.endpoints.into_iter().filter_map(|endpoint| endpoint.spec));
-        if page.next_page_token.is_empty() {
-            return Ok(Some(all));
-        }
-        request.next_page_token = page.next_page_token;
-    }
-}
-
-/// Returns the source's Nexus endpoints that can work at the target: those to this namespace, and those to URLs.
-pub async fn endpoints(source: &Server, report: &mut Report) -> anyhow::Result<Vec<EndpointSpec>> {
-    let Some(all) = list_endpoints(source).await? else {
-        report.note(format!("{source} does not list its Nexus endpoints; create them at the target if you use any"));
-        return Ok(Vec::new());
-    };
-    let mut moved = Vec::new();
-    for spec in all {
-        match spec.target.as_ref().and_then(|target| target.variant.as_ref()) {
-            Some(Variant::Worker(to)) if to.namespace != source.namespace => report.note(format!(
-                "the Nexus endpoint {:?} leads to the namespace {:?}, and moves with that one",
-                spec.name, to.namespace
-            )),
-            _ => moved.push(spec),
-        }
-    }
-    report.counts.insert("nexus_endpoints", moved.len() as i64);
-    Ok(moved)
-}
-
-pub async fn copy_endpoints(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
-    let wanted = endpoints(&migration.source, report).await?;
-    let present = if wanted.is_empty() { None } else { list_endpoints(&migration.target).await? }.unwrap_or_default();
-    for spec in wanted {
-        let refusal = match present.iter().find(|present| present.name == spec.name) {
-            Some(present) => {
-                (present.target != spec.target).then(|| "the target has it with another destination".to_owned())
-            }
-            None => {
-                match migration.target.call(operator::CreateNexusEndpointRequest { spec: Some(spec.clone()) }).await {
-                    Err(failed) if failed.status.code() == Code::FailedPrecondition => {
-                        Some(failed.status.message().into())
-                    }
-                    answer => refusal(answer)?,
-                }
-            }
-        };
-        refusal.into_iter().for_each(|reason| report.problem(Problem::new("Nexus endpoint", &spec.name, reason)));
-    }
-    Ok(())
 }
 
 pub async fn deployment_names(server: &Server) -> Result<Vec<String>, Failed> {

@@ -21,7 +21,7 @@ use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, Schedule};
 use super::server::Failed;
-use super::{callbacks, events, now, settings, standalone, time_of, to_temporal, Migration};
+use super::{callbacks, endpoints, events, now, settings, standalone, time_of, to_temporal, Migration};
 
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 
@@ -250,7 +250,7 @@ fn difference(original: &Described, copy: &Described, keeps_attempts: bool) -> O
     parts.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)
 }
 
-/// Compares search attributes, schedules and worker deployments. After the hand-over they may have been changed at the
+/// Compares search attributes, endpoints, schedules and worker deployments. After the hand-over they may have been changed at the
 /// target, so they only have to exist.
 async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
     let (source, target) = (&migration.source, &migration.target);
@@ -264,6 +264,7 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
         report.note("only closed runs and search attributes were compared, because `finish` moves the rest");
         return Ok(());
     }
+    endpoints::verify(migration, phase != Phase::Copying, report).await?;
     for id in schedules::ids(source).await? {
         let Some(original) = schedules::describe(source, &id).await? else { continue };
         match schedules::describe(target, &id).await? {

@@ -65,6 +65,8 @@ rules! {
     CronIntervalIsExact since V3;
     /// Null fields of a new run's memo are not stored.
     NullMemoFieldsDropped since V2;
+    /// A memo field that is updated to the JSON value null keeps that value, as on Temporal.
+    UpdatedMemoKeepsJsonNull since V3;
     /// The minimum gap between two runs of a chain counts from the end of the earlier run's start delay.
     RunGapFromExecutionTime since V2;
     /// The request that pushes a history over its limit gets an error.

@@ -99,7 +99,12 @@ async fn find<T>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Opti
 async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<GetMigrationResponse, ApiError> {
     let namespace = find(frontend, &call, &call.message.namespace).await?;
     check_callbacks(frontend, &call.message.callbacks)?;
-    Ok(GetMigrationResponse { namespace, limits: Some(frontend.config.core_limits().to_proposal()) })
+    let mut queues = Vec::new();
+    if let Some(namespace) = namespace.as_ref().filter(|_| call.message.with_queues) {
+        let rows = frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
+        queues.extend(tables::queue_configs(&rows, Some(&namespace.id), usize::MAX)?.into_iter().map(|row| row.name));
+    }
+    Ok(GetMigrationResponse { namespace, limits: Some(frontend.config.core_limits().to_proposal()), queues })
 }
 
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {

@@ -27,7 +27,7 @@ use crate::migration::report::{Problem, Report};
 use crate::migration::server::Server;
 use crate::migration::settings::{self, Names};
 use crate::migration::workers::{Queues, Watch};
-use crate::migration::{now, owner, rfc3339, runs, Concessions, Migration};
+use crate::migration::{endpoints, now, owner, rfc3339, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -63,12 +63,11 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         // From the cut on, the source keeps to itself how its own copies of the runs end.
         owner::seal(source, epoch, true).await?;
     }
-    let problems_before = report.problem_count;
-    settings::copy_endpoints(migration, &mut report).await?;
+    endpoints::copy(migration, &mut report).await?;
     await_waking(&migration.target).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     let done = format!("{} serves the namespace {:?} now.", migration.target, migration.target.namespace);
-    let is_ok = report.problem_count == problems_before && (problems_before == 0 || concessions.leave_refused);
+    let is_ok = report.problem_count == 0 || concessions.leave_refused;
     Ok(Report { ok: is_ok, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
 }
 
@@ -148,7 +147,8 @@ async fn prepare(
     let Found { mut names, refused_closed, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
-    settings::copy_queue_settings(migration, &names, report).await?;
+    settings::copy_queue_settings(migration, names, report).await?;
+    endpoints::check(migration, report).await?;
     settings::report_denied(source, report);
     let extra = target.count_runs("").await? - source.count_runs("").await?;
     if extra > 0 {
@@ -164,11 +164,12 @@ async fn last_pass(copier: &Arc<Copier>, copied_until: i64, report: &mut Report)
     let migration = &copier.migration;
     let (source, target) = (&migration.source, &migration.target);
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
-    let scheduled = namespace::copy_schedules(copier, report).await?;
+    let mut found = Found::default();
+    let scheduled = namespace::copy_schedules(copier, &mut found.names, report).await?;
     let open = source.open_runs_query().await?;
     let closed = format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", rfc3339(copied_until));
     let progress = Progress::new("read", source.count_runs(open).await?);
-    let mut pass = Pass { copier, report, progress, counted: HashSet::new(), found: Found::default() };
+    let mut pass = Pass { copier, report, progress, counted: HashSet::new(), found };
     let seen = RefCell::new(HashSet::new());
     for (server, query) in [(source, open), (target, target.open_runs_query().await?), (source, &closed)] {
         pass.read_list(server, query, &seen).await?;

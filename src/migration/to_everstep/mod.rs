@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::server::Server;
 use super::settings::{self, Names};
-use super::{now, owner, runs, Migration};
+use super::{endpoints, name_is_taken, now, owner, runs, Migration};
 
 /// How long after a run has closed the source's lists may still lack it.
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
@@ -55,10 +55,12 @@ async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
         false => 0,
     };
     match stage {
-        _ if is_ours && namespace.import_epoch == source_epoch => bail!("the source and the target are the same cluster"),
+        _ if is_ours && namespace.import_epoch == source_epoch => {
+            bail!("the source and the target are the same cluster")
+        }
         Some(Stage::Copying) if is_ours => Ok((Standing::Copying(namespace.into()), limits)),
         Some(Stage::Waking) | None if is_ours => Ok((Standing::Finished(namespace.import_epoch), limits)),
-        _ => bail!("{target} has another namespace with the name {:?}; remove it first with `temporal operator namespace delete`", target.namespace),
+        _ => bail!("{}", name_is_taken(target)),
     }
 }
 
@@ -126,11 +128,11 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     let (copier, mut report) = (copier(migration, limits, None, None), Report::default());
     let (mut names, describing) = copy_runs(&copier, "checked", &mut report).await?;
     names.merge(standalone::copy_all(&copier, &mut report).await?.names);
-    namespace::copy_schedules(&copier, &mut report).await?;
+    namespace::copy_schedules(&copier, &mut names, &mut report).await?;
     namespace::copy_deployments(&copier, &mut names, &mut report).await?;
     let attributes = settings::search_attributes(&migration.source).await?.unwrap_or(names.attributes);
     report.count("search_attributes", attributes.len());
-    settings::endpoints(&migration.source, &mut report).await?;
+    endpoints::check(migration, &mut report).await?;
     settings::report_denied(&migration.source, &mut report);
     report.counts.remove("changed_runs");
     let (open, all) = (report.counted("open_runs"), report.counted("open_runs") + report.counted("closed_runs"));
@@ -151,9 +153,10 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     remove_deleted(&copier, &mut report).await?;
     names.merge(standalone::copy_all(&copier, &mut report).await?.names);
     settings::copy_search_attributes(migration, &names, &mut report).await?;
-    namespace::copy_schedules(&copier, &mut report).await?;
+    namespace::copy_schedules(&copier, &mut names, &mut report).await?;
     namespace::copy_deployments(&copier, &mut names, &mut report).await?;
-    settings::copy_queue_settings(migration, &names, &mut report).await?;
+    settings::copy_queue_settings(migration, names, &mut report).await?;
+    endpoints::check(migration, &mut report).await?;
     settings::report_denied(&migration.source, &mut report);
     migration
         .target

@@ -17,7 +17,11 @@ use crate::migration::server::{Failed, Server};
 use crate::migration::settings::{self, refusal, Names};
 
 /// Copies the schedules, and returns the workflows that they have started lately. For the cut, pauses them first.
-pub async fn copy_schedules(copier: &Copier, report: &mut Report) -> anyhow::Result<Vec<WorkflowExecution>> {
+pub async fn copy_schedules(
+    copier: &Copier,
+    names: &mut Names,
+    report: &mut Report,
+) -> anyhow::Result<Vec<WorkflowExecution>> {
     let mut ids = schedules::ids(&copier.migration.source).await?;
     if copier.epoch.is_some() {
         ids.extend(schedules::ids(&copier.migration.target).await?);
@@ -32,6 +36,7 @@ pub async fn copy_schedules(copier: &Copier, report: &mut Report) -> anyhow::Res
         match copied {
             Ok(Some(schedule)) => {
                 report.count("schedules", 1);
+                names.add_queue(schedule.task_queue());
                 if schedule.pause.is_some() && copier.quiet_since.is_none() {
                     report.note("an interrupted `finish` has paused the source's schedules: run `finish` or `undo`");
                 }

@@ -12,7 +12,7 @@ use proto::temporal::api::workflowservice::v1 as api;
 use crate::client::MIGRATION_CLIENT;
 use crate::migration::report::{Problem, Report};
 use crate::migration::server::{Failed, Server};
-use crate::migration::settings::{self, refusal, Names};
+use crate::migration::settings::{self, refusal};
 use crate::migration::{runs, Migration};
 
 /// Temporal refuses a poll with less than two seconds.
@@ -74,15 +74,10 @@ async fn register(
 }
 
 /// Sets each deployment's current and ramping version.
-pub async fn export(migration: &Migration, names: &mut Names, report: &mut Report) -> anyhow::Result<()> {
+pub async fn export(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
     let target = &migration.target;
     for name in settings::deployment_names(&migration.source).await? {
         let described = settings::deployment(&migration.source, &name).await?;
-        described
-            .versions
-            .iter()
-            .flat_map(|version| &version.task_queue_infos)
-            .for_each(|queue| names.add_queue(&queue.name));
         let config = described.info.and_then(|info| info.routing_config).unwrap_or_default();
         let mut refusals = Vec::new();
         if let Some(current) = config.current_deployment_version {

@@ -32,7 +32,7 @@ use super::report::{Problem, Report};
 use super::schedules::Pause;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
-use super::{now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
+use super::{endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
 use crate::client::MIGRATION_CLIENT;
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
@@ -69,11 +69,7 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
     let target = &migration.target;
     let Some(described) = target.describe_namespace().await? else { return Ok(None) };
     let info = described.namespace_info.unwrap_or_default();
-    ensure!(
-        info.data.get(SOURCE_KEY).is_some_and(|id| id == migration.namespace_id()),
-        "{target} has another namespace with the name {:?}; remove it first with `temporal operator namespace delete`",
-        target.namespace
-    );
+    ensure!(info.data.get(SOURCE_KEY).is_some_and(|id| id == migration.namespace_id()), "{}", name_is_taken(target));
     let time = |key| info.data.get(key).and_then(|time| time.parse().ok());
     let (copied_until, cut) = (time(COPIED_KEY).unwrap_or_default(), time(CUT_KEY));
     let is_finished = time(FINISHED_KEY).is_some();
@@ -223,8 +219,8 @@ async fn export_each(
 pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
     let created = begin(migration, &mut report).await?;
-    let (cut, mut names) = match created.cut {
-        Some(cut) => (cut, survey::open_runs(migration, &mut Report::default()).await?.names),
+    let cut = match created.cut {
+        Some(cut) => cut,
         None => {
             let prepared = prepare(migration, created.successor(), concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
@@ -271,9 +267,9 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     // A parent that has timed out at Temporal has done so at the source too, or is about to.
     let timed_out = runs::listed(&migration.source, &closed_since).map_ok(|info| runs::execution(&info));
     orphans::end_all(migration, futures::stream::iter(parents).map(Ok).chain(timed_out), cut).await?;
-    deployments::export(migration, &mut names, &mut report).await?;
-    settings::copy_queue_settings(migration, &names, &mut report).await?;
-    settings::copy_endpoints(migration, &mut report).await?;
+    deployments::export(migration, &mut report).await?;
+    settings::copy_queue_settings(migration, Names::default(), &mut report).await?;
+    endpoints::copy(migration, &mut report).await?;
     export_schedules(migration, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     if report.problem_count > 0 && !concessions.leave_refused {
@@ -291,7 +287,7 @@ async fn prepare(
     successor: i64,
     concessions: Concessions,
     report: &mut Report,
-) -> anyhow::Result<Option<(i64, Names)>> {
+) -> anyhow::Result<Option<i64>> {
     let (source, target) = (&migration.source, &migration.target);
     deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
@@ -311,6 +307,7 @@ async fn prepare(
     }
     survey.add_notes(report);
     standalone::report_unmoved(source, report).await?;
+    endpoints::check(migration, report).await?;
     for name in &survey.names.queues {
         for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
             let pollers = settings::describe_queue(target, name, kind).await?.pollers;
@@ -328,7 +325,7 @@ async fn prepare(
     sleep(SEALING_TIME).await;
     let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
-    Ok(Some((cut, survey.names)))
+    Ok(Some(cut))
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.

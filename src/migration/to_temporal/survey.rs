@@ -15,7 +15,7 @@ use crate::migration::report::{Problem, Report};
 use crate::migration::runs::{self, Described};
 use crate::migration::server::Server;
 use crate::migration::settings::{self, Names};
-use crate::migration::{schedules, standalone, Migration};
+use crate::migration::{endpoints, schedules, standalone, Migration};
 
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
@@ -152,6 +152,6 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
         report.note("versions of worker deployments lose their metadata and their state of drainage");
     }
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
-    settings::endpoints(source, report).await?;
+    endpoints::check(migration, report).await?;
     standalone::report_unmoved(source, report).await
 }

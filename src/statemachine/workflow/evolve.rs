@@ -87,13 +87,13 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
         A::UpsertWorkflowSearchAttributesEventAttributes(a) => {
             let fields = a.search_attributes.as_ref().map(|sent| &sent.indexed_fields);
             let stored = run.row.search_attributes.get_or_insert_default();
-            merge(&mut stored.indexed_fields, fields.into_iter().flatten());
+            merge(&mut stored.indexed_fields, fields.into_iter().flatten(), is_null);
             run.visible_changed = true;
         }
         A::WorkflowPropertiesModifiedEventAttributes(a) => {
             let fields = a.upserted_memo.as_ref().map(|sent| &sent.fields);
             let stored = run.row.memo.get_or_insert_default();
-            merge(&mut stored.fields, fields.into_iter().flatten());
+            merge(&mut stored.fields, fields.into_iter().flatten(), deletes_memo_field(format));
             run.visible_changed = true;
         }
         A::TimerStartedEventAttributes(a) => {
@@ -265,17 +265,26 @@ fn forget_timer(txn: &mut Txn<'_>, run: &mut Run, timer_id: &str, started_event_
     Ok(())
 }
 
-/// Merges changed memo or search attribute fields into the stored fields. A null payload deletes its key.
+/// Merges changed memo or search attribute fields into the stored fields. `deletes` tells the payloads that delete their key.
 pub(crate) fn merge<'p>(
     stored: &mut std::collections::BTreeMap<String, Payload>,
     sent: impl IntoIterator<Item = (&'p String, &'p Payload)>,
+    deletes: fn(&Payload) -> bool,
 ) {
     for (name, value) in sent {
-        if is_null(value) {
+        if deletes(value) {
             stored.remove(name);
         } else {
             stored.insert(name.clone(), value.clone());
         }
+    }
+}
+
+/// Returns the test for the payloads that delete their field when a memo is updated.
+pub(crate) fn deletes_memo_field(format: Format) -> fn(&Payload) -> bool {
+    match format.has(Rule::UpdatedMemoKeepsJsonNull) {
+        true => is_removed,
+        false => is_null,
     }
 }
 

@@ -17,7 +17,7 @@ use proto::temporal::api::history::v1::{
 
 use super::{check_id, missing_attributes, Refused, Scope};
 use crate::visibility::attributes;
-use crate::workflow::evolve::merge;
+use crate::workflow::evolve::{deletes_memo_field, is_null, merge};
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{Context, Rule};
@@ -49,9 +49,13 @@ pub fn marker(
 }
 
 /// Returns the stored fields merged with a command's changes. The size limit applies to the result, not to the command.
-fn merged(stored: Option<&BTreeMap<String, Payload>>, sent: &BTreeMap<String, Payload>) -> BTreeMap<String, Payload> {
+fn merged(
+    stored: Option<&BTreeMap<String, Payload>>,
+    sent: &BTreeMap<String, Payload>,
+    deletes: fn(&Payload) -> bool,
+) -> BTreeMap<String, Payload> {
     let mut merged = stored.cloned().unwrap_or_default();
-    merge(&mut merged, sent);
+    merge(&mut merged, sent, deletes);
     merged
 }
 
@@ -155,7 +159,7 @@ pub fn upsert(
     check_blob(ctx, size, "UpsertWorkflowSearchAttributesCommandAttributes", Cause::BadSearchAttributes)?;
     let stored = run.row.search_attributes.as_ref().map(|stored| &stored.indexed_fields);
     ctx.txn.budget.spend_steps(stored.map_or(0, merge_steps))?;
-    let indexed_fields = merged(stored, &search_attributes.indexed_fields);
+    let indexed_fields = merged(stored, &search_attributes.indexed_fields, is_null);
     check_attributes(&SearchAttributes { indexed_fields }, Cause::BadSearchAttributes)?;
     let upserted = UpsertWorkflowSearchAttributesEventAttributes {
         workflow_task_completed_event_id: scope.completed_event_id,
@@ -189,7 +193,7 @@ pub fn modify(
     let stored = run.row.memo.as_ref();
     let replaced = memo.fields.keys().filter_map(|name| Some((name.clone(), stored?.fields.get(name)?.clone())));
     let old = MemoSize::of(Some(&Memo { fields: replaced.collect() }));
-    let new = MemoSize::of(Some(&Memo { fields: merged(None, &memo.fields) }));
+    let new = MemoSize::of(Some(&Memo { fields: merged(None, &memo.fields, deletes_memo_field(ctx.format)) }));
     ctx.txn.budget.spend_steps(old.steps + new.steps)?;
     let whole = size.unwrap_or_else(|| MemoSize::of(stored)).replace(old, new);
     size.insert(whole).check(ctx, "ModifyWorkflowProperties", cause)?;

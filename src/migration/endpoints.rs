@@ -1,0 +1,98 @@
+//! Compares and copies Nexus endpoints. Their names belong to a whole cluster, so the target may use one already.
+
+use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
+use proto::temporal::api::operatorservice::v1 as operator;
+use tonic::Code;
+
+use super::report::{Problem, Report};
+use super::server::{Failed, Server};
+use super::settings::{describe_queue, refusal};
+use super::Migration;
+
+const KIND: &str = "Nexus endpoint";
+
+async fn list(server: &Server) -> Result<Option<Vec<EndpointSpec>>, Failed> {
+    let (mut request, mut all) =
+        (operator::ListNexusEndpointsRequest { page_size: 100, ..Default::default() }, Vec::new());
+    loop {
+        let page = match server.call(request.clone()).await {
+            // Temporal answers NotFound where Nexus is switched off.
+            Err(failed) if failed.is_not_offered() || failed.is_missing() => return Ok(None),
+            page => page?,
+        };
+        all.extend(page.endpoints.into_iter().filter_map(|endpoint| endpoint.spec));
+        if page.next_page_token.is_empty() {
+            return Ok(Some(all));
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+/// Returns the source's endpoints that can work at the target: those to this namespace, and those to URLs.
+async fn movable(source: &Server, report: &mut Report) -> anyhow::Result<Vec<EndpointSpec>> {
+    let Some(all) = list(source).await? else {
+        report.note(format!("{source} does not list its Nexus endpoints; create them at the target if you use any"));
+        return Ok(Vec::new());
+    };
+    let mut moved = Vec::new();
+    for spec in all {
+        match destination(&spec) {
+            Some(Variant::Worker(to)) if to.namespace != source.namespace => report.note(format!(
+                "the Nexus endpoint {:?} leads to the namespace {:?}, and moves with that one",
+                spec.name, to.namespace
+            )),
+            _ => moved.push(spec),
+        }
+    }
+    report.counts.insert("nexus_endpoints", moved.len() as i64);
+    Ok(moved)
+}
+
+fn destination(spec: &EndpointSpec) -> Option<&Variant> {
+    spec.target.as_ref()?.variant.as_ref()
+}
+
+/// Reports the endpoints that cannot move as they are, and returns those that the target lacks.
+pub async fn check(migration: &Migration, report: &mut Report) -> anyhow::Result<Vec<EndpointSpec>> {
+    let wanted = movable(&migration.source, report).await?;
+    let present = if wanted.is_empty() { None } else { list(&migration.target).await? }.unwrap_or_default();
+    let mut lacking = Vec::new();
+    for spec in wanted {
+        if let Some(Variant::Worker(to)) = destination(&spec).filter(|_| !migration.source.is_everstep()) {
+            let config = describe_queue(&migration.source, &to.task_queue, TaskQueueType::Nexus).await?.config;
+            if config.is_some_and(|config| config != Default::default()) {
+                let reason = "Everstep has no limits for Nexus task queues";
+                report.problem_once(Problem::new("task queue", &to.task_queue, reason));
+            }
+        }
+        match present.iter().find(|present| present.name == spec.name) {
+            Some(present) if present.target == spec.target => {}
+            Some(_) => {
+                report.problem_once(Problem::new(KIND, &spec.name, "the target has it with another destination"))
+            }
+            None => lacking.push(spec),
+        }
+    }
+    Ok(lacking)
+}
+
+pub async fn copy(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    for spec in check(migration, report).await? {
+        let name = spec.name.clone();
+        let refusal = match migration.target.call(operator::CreateNexusEndpointRequest { spec: Some(spec) }).await {
+            Err(failed) if failed.status.code() == Code::FailedPrecondition => Some(failed.status.message().into()),
+            answer => refusal(answer)?,
+        };
+        refusal.into_iter().for_each(|reason| report.problem(Problem::new(KIND, &name, reason)));
+    }
+    Ok(())
+}
+
+/// Reports the endpoints that differ, and after the hand-over also those that the target lacks.
+pub async fn verify(migration: &Migration, is_handed_over: bool, report: &mut Report) -> anyhow::Result<()> {
+    for spec in check(migration, report).await?.into_iter().filter(|_| is_handed_over) {
+        report.problem(Problem::new(KIND, &spec.name, "the target does not have it"));
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+"""What belongs to a namespace as a whole: limits of task queues, and Nexus endpoints."""
+
+import asyncio
+import json
+
+from by_hand import run_task
+from servers import Commands, Everstep, Temporal, eventually
+from temporalio.api.command.v1 import Command
+from temporalio.api.common.v1 import Payload
+from temporalio.client import Client
+
+
+def limit(server, namespace, queue, kind="activity"):
+    flags = f"-n {namespace} --task-queue {queue} --task-queue-type {kind}"
+    return json.loads(server.cli(f"task-queue config get {flags} -o json"))["queueRateLimit"]["rateLimit"]
+
+
+def set_limit(server, namespace, queue, kind="activity"):
+    server.cli(f"task-queue config set -n {namespace} --task-queue {queue} --task-queue-type {kind} --queue-rps-limit 7")
+
+
+def endpoint(server, verb, namespace, queue):
+    server.cli(f"operator nexus endpoint {verb} --name pay --target-namespace {namespace} --target-task-queue {queue}")
+
+
+def test_settings_move_in_both_directions_and_clashes_are_named_beforehand(tmp_path):
+    with (
+        Temporal(tmp_path / "temporal", "--namespace", "coming", can_import=True) as temporal,
+        Everstep(tmp_path / "everstep", "--namespace", "leaving") as cluster,
+    ):
+        asyncio.run(move_in(temporal, cluster))
+        asyncio.run(move_out(temporal, cluster))
+
+
+async def move_in(temporal, cluster):
+    source = await Client.connect(temporal.address, namespace="coming")
+    await source.start_workflow("Open", id="memo", task_queue="memos", memo={"kept": 1})
+    null = Payload(metadata={"encoding": b"json/plain"}, data=b"null")
+    update = {"upserted_memo": {"fields": {"kept": null}}}
+    kind = "COMMAND_TYPE_MODIFY_WORKFLOW_PROPERTIES"
+    await run_task(source, "memos", Command(command_type=kind, modify_workflow_properties_command_attributes=update))
+    temporal.cli("schedule create -n coming -s nightly --interval 100h --type Night --task-queue nights")
+    set_limit(temporal, "coming", "nights")
+    endpoint(temporal, "create", "coming", "handlers")
+    set_limit(temporal, "coming", "handlers", "nexus")
+    endpoint(cluster, "create", "leaving", "others")
+
+    async def are_listed():
+        return "nightly" in temporal.cli("schedule list -n coming") and "memo" in temporal.cli("workflow list -n coming")
+
+    await eventually(are_listed)
+    commands = Commands(cluster, temporal, "coming")
+    for step in ("check", "copy", "verify"):
+        problems = json.dumps((await commands.run(f"import {step}", code=1))["problems"])
+        assert "another destination" in problems and "no limits for Nexus" in problems
+        assert "memo" not in problems
+    assert limit(cluster, "coming", "nights")["requestsPerSecond"] == 7
+    target = await Client.connect(cluster.address, namespace="coming")
+    assert await (await target.get_workflow_handle("memo").describe()).memo() == {"kept": None}
+
+
+async def move_out(temporal, cluster):
+    set_limit(cluster, "leaving", "idle")
+    commands = Commands(cluster, temporal, "leaving")
+    assert "another destination" in json.dumps(await commands.run("export finish", code=1))
+    cluster.cli("workflow start -n leaving --type Open --task-queue q")
+    temporal.cli("operator nexus endpoint delete --name pay")
+    await commands.run("export finish")
+    assert limit(temporal, "leaving", "idle")["requestsPerSecond"] == 7
+    await commands.run("export verify")
+    temporal.cli("operator nexus endpoint delete --name pay")
+    assert "does not have it" in json.dumps(await commands.run("export verify", code=1))
