@@ -53,6 +53,7 @@ const INTERNAL: &[&str] = &[
     "batch.proto",
     "standalone.proto",
     "key.proto",
+    "standby.proto",
     "time_zones.proto",
     "deployment.proto",
     "nexus.proto",

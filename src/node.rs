@@ -12,6 +12,7 @@ pub(crate) mod files;
 pub mod managed;
 mod memory;
 mod pages;
+mod peer_server;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,31 +21,26 @@ use std::time::Duration;
 
 use anyhow::{anyhow, Context};
 use futures::FutureExt;
-use proto::everstep::admin::v1::admin_server::AdminServer;
-use proto::everstep::backup::v1::source_server::SourceServer;
-use proto::everstep::peer::v1::cluster_server::ClusterServer;
-use proto::everstep::peer::v1::matching_server::MatchingServer;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use statemachine::state;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tonic::service::interceptor::InterceptedService;
-use tonic::service::Routes;
 
 use self::certificates::Certificates;
 use self::files::Files;
+use self::peer_server::PeerServer;
 use crate::api::{self, ApiParts};
 use crate::audit::AuditLog;
 use crate::auth::LoginProvider;
-use crate::backup::{archive, Source, Storage};
+use crate::backup::{self, Source, Storage, Switch};
 use crate::batches::Batches;
-use crate::cluster::lifecycle::{LifecycleService, Phase};
+use crate::cluster::lifecycle::Phase;
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{
-    balance, bootstrap, drain, keep_members, says_removed, watch_health, AdminService, Bootstrap, ClusterService,
-    CopyService, Directory, Namespaces, NodeMetadata, Peers, Router, RouterOptions,
+    balance, bootstrap, drain, keep_members, says_removed, watch_health, AdminService, Bootstrap, Directory,
+    Namespaces, NodeMetadata, Peers, Router, RouterOptions,
 };
 use crate::config::{Config, NamespaceSeed};
 use crate::effects::{
@@ -53,24 +49,17 @@ use crate::effects::{
     LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
 };
 use crate::listener::Listener;
-use crate::matching::{self, Matching, PeerService};
+use crate::matching::{self, Matching};
 use crate::raft::{Groups, Identity, RaftOptions};
 use crate::storage::{self, StorageConfig};
 use crate::telemetry::traces;
 use crate::tls::Connector;
 use crate::{telemetry, web};
 
-const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Maximum number of concurrent RPCs on a peer connection. The limit is high because every poll that is registered at a
-/// task queue's home node holds one RPC open.
-const PEER_STREAMS_MAX: u32 = 100_000;
 /// Maximum time for transferring leaderships at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for stopping background tasks, and for closing the stores.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a shutdown waits for other nodes' open RPCs. Short, because the Raft groups have stopped by then and the
-/// RPCs cannot be served.
-const PEERS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
 pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
@@ -136,7 +125,9 @@ impl Node {
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
-        let peer_server = PeerServer::start(&backend, listeners.peer, audit.clone(), phase.subscribe());
+        let switch = Switch::new(backend.router.clone(), backup.clone());
+        let admin = Arc::new(AdminService::new(backend.router.clone(), audit.clone(), switch));
+        let peer_server = PeerServer::start(&backend, listeners.peer, &admin, audit.clone(), phase.subscribe());
 
         let namespaces = Arc::new(Namespaces::new(backend.router.clone()));
         let (serving, seen) = watch::channel(false);
@@ -151,7 +142,7 @@ impl Node {
             authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
             audit,
         };
-        serve_operators(&config, files, &parts, &certificates, &stop_api).await?;
+        serve_operators(&config, files, &parts, admin, &certificates, &stop_api).await?;
         let api_address = listeners.api.local_addr()?;
         let http_address = listeners.http.as_ref().map(Listener::local_addr).transpose()?;
         let api = tokio::spawn(serve_api(
@@ -177,13 +168,14 @@ impl Node {
             return Err(error);
         }
         warn_about_data_shards(&config, &backend.router);
+        if let Some(storage) = backup {
+            backend.back_up(&config, storage, certificates.connector.clone()).await;
+        }
+        backend.tasks.spawn("standby", backup::follow(backend.router.clone()));
         namespaces.open();
         backend.dispatcher.configure_all();
         backend.homes.follow(&backend.tasks, &backend.matching);
         backend.tasks.spawn("balance", balance(backend.router.clone()));
-        if let Some(storage) = backup {
-            backend.back_up(&config, storage, certificates.connector.clone());
-        }
         if config.listen.metrics.is_some() {
             backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone()));
         }
@@ -286,6 +278,7 @@ impl Listeners {
             node_id: config.node_id,
             api_address: self.api.local_addr().map(reachable).unwrap_or_default(),
             web_address: config.listen.web.map(reachable).unwrap_or_default(),
+            location: config.location.clone().unwrap_or_default(),
             peer_address,
         };
         let incarnation = storage::identify(&config.data_dir, config.node_id, rand::random())
@@ -294,7 +287,8 @@ impl Listeners {
         // A pod of the Helm chart has all nodes in `join`.
         let others = if config.join.contains(&node.peer_address) { config.join.len() - 1 } else { others };
         let (started, configured_nodes) = (crate::cluster::now(), u32::try_from(others + 1).unwrap_or(u32::MAX));
-        Ok(NodeMetadata { started, incarnation: incarnation.into(), chaos: config.chaos, configured_nodes, node })
+        let (chaos, placement) = (config.chaos, config.placement.clone());
+        Ok(NodeMetadata { started, incarnation: incarnation.into(), chaos, configured_nodes, node, placement })
     }
 }
 
@@ -327,7 +321,8 @@ impl Backend {
         let tasks = Tasks::new();
         let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &metadata))
             .context("cluster_id: must be printable")?;
-        let peers = Arc::new(peers.with_connector(connector));
+        let peers =
+            Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone());
         let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
         let homes = QueueHomes::new(directory.clone());
@@ -384,11 +379,15 @@ impl Backend {
         }
     }
 
-    /// Starts the background task that keeps the continuous backup up to date.
-    fn back_up(&self, config: &Config, storage: Arc<Storage>, connector: Connector) {
+    /// Starts the background task that keeps the continuous backup up to date. If a standby was promoted while this
+    /// cluster was down, seals the cluster first, so that it acknowledges no write.
+    async fn back_up(&self, config: &Config, storage: Arc<Storage>, connector: Connector) {
+        if let Err(error) = backup::seal_if_succeeded(&storage, &self.router).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot find out whether a standby was promoted");
+        }
         let own = self.peers.node(config.node_id).unwrap_or_default();
         let source = Source::new(connector, vec![own.peer_address]);
-        self.tasks.spawn("backup", archive(config.backup.clone(), storage, source, self.router.clone()));
+        self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.router.clone()));
     }
 }
 
@@ -447,65 +446,6 @@ fn plan(config: &Config) -> Bootstrap {
     }
 }
 
-/// The gRPC server on the peer port, for other nodes and operators. The admin service does not check the headers that
-/// identify a calling node, because operators' requests have none.
-struct PeerServer {
-    stop: CancellationToken,
-    /// Closes the connections that are still open after the graceful `stop`.
-    cut: CancellationToken,
-    task: JoinHandle<()>,
-}
-
-impl PeerServer {
-    fn start(
-        backend: &Backend,
-        listener: Listener,
-        audit: Option<Arc<AuditLog>>,
-        phase: watch::Receiver<Phase>,
-    ) -> Self {
-        let guard = backend.peers.guard();
-        let cluster = ClusterServer::new(ClusterService::new(backend.router.clone()))
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let matching = MatchingServer::new(PeerService::new(backend.matching.clone()))
-            .max_decoding_message_size(matching::MESSAGE_BYTES_MAX);
-        let routes = Routes::new(backend.groups.tonic_service())
-            .add_service(InterceptedService::new(cluster, guard.clone()))
-            .add_service(InterceptedService::new(matching, guard));
-        let server = tonic::transport::Server::builder()
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(16 << 20)
-            .max_concurrent_streams(Some(PEER_STREAMS_MAX))
-            .http2_keepalive_interval(Some(Duration::from_secs(10)))
-            .layer(tower::util::MapFutureLayer::new(crate::panics::answer_internal))
-            .add_routes(routes)
-            .add_service(LifecycleService::server(phase, None))
-            .add_service(AdminServer::new(AdminService::new(backend.router.clone(), audit.clone())))
-            .add_service(
-                SourceServer::new(CopyService::new(backend.router.clone(), audit))
-                    .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
-            );
-        let (stop, cut) = (CancellationToken::new(), CancellationToken::new());
-        let connections = listener.cut_by(cut.clone()).into_stream();
-        let (tasks, stopped) = (backend.tasks.clone(), stop.clone().cancelled_owned());
-        let task = tokio::spawn(async move {
-            if let Err(error) = server.serve_with_incoming_shutdown(connections, stopped).await {
-                tasks.fail(format!("the peer server ended: {error}"));
-            }
-        });
-        Self { stop, cut, task }
-    }
-
-    /// Stops the peer server. Afterwards its port is free and no RPC gets a response.
-    async fn shutdown(self) {
-        self.stop.cancel();
-        if timeout(PEERS_TIMEOUT, self.task).await.is_err() {
-            tracing::debug!("calls of other nodes did not end in time");
-        }
-        self.cut.cancel();
-    }
-}
-
 async fn serve_api(
     parts: ApiParts,
     listener: Listener,
@@ -524,6 +464,7 @@ async fn serve_operators(
     config: &Config,
     files: Files,
     parts: &ApiParts,
+    admin: Arc<AdminService>,
     certificates: &Certificates,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
@@ -538,7 +479,7 @@ async fn serve_operators(
         let listener = bind("listen.web", address).await?;
         web::serve(
             listener,
-            pages::services(parts, stop),
+            pages::services(parts, admin, stop),
             config.web.clone(),
             LoginProvider::new(&config.login),
             stop.clone(),

@@ -43,6 +43,21 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations: { summary: "Losing another node may cost the quorum." }
+      - alert: EverstepBelowSurvivalGoal
+        expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_survival_goal > everstep_survives)
+        for: 10m
+        labels: { severity: page }
+        annotations: { summary: "The cluster does not survive the loss that is its goal: see everstep cluster status." }
+      - alert: EverstepStandbyLate
+        expr: min by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_standby_lag_seconds) > 120
+        for: 2m
+        labels: { severity: page }
+        annotations: { summary: "A promotion would lose more than two minutes: see everstep standby status." }
+      - alert: EverstepSealed
+        expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_sealed) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations: { summary: "The cluster refuses writes: promote its standby and stop it, or unseal it." }
       - alert: EverstepDiskFull
         expr: everstep_raft_disk_full == 1
         labels: { severity: page }
@@ -65,9 +80,11 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "A workflow, which the log names, stands still because its task has too many commands: raise limits.entry_steps on all nodes."
-      # A node reports 0 until it has made a copy, so the last hour bridges restarts.
+      # A node reports 0 until it has made a copy, so the last hour bridges restarts. A standby makes no copies.
       - alert: EverstepBackupLate
-        expr: time() - max by (job, cluster, namespace, app_kubernetes_io_instance) (max_over_time(everstep_backup_time[1h])) > 3600
+        expr: |
+          time() - max by (job, cluster, namespace, app_kubernetes_io_instance) (max_over_time(everstep_backup_time[1h])) > 3600
+          unless max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_standby) > 0
         for: 5m
         labels: { severity: page }
         annotations: { summary: "Changes of the last hour are not in the backup, or it has never worked." }

@@ -113,6 +113,38 @@ tests:
       - { expr: *firing, eval_time: 9m, exp_samples: [{ labels: '{alertname="EverstepNodeDown",namespace="prod"}', value: 1 }] }
       - { expr: *firing, eval_time: 20m, exp_samples: [] }
 
+  - name: a cluster misses its survival goal
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_survival_goal{job="pods",namespace="prod",instance="a",loss="zone"}', values: "1x300" }
+      - { series: 'everstep_survives{job="pods",namespace="prod",instance="a",loss="zone"}', values: "1x9 0x20" }
+      - { series: 'everstep_survival_goal{job="pods",namespace="prod",instance="a",loss="region"}', values: "0x300" }
+      - { series: 'everstep_survives{job="pods",namespace="prod",instance="a",loss="region"}', values: "0x300" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 18m, exp_samples: [] }
+      - { expr: *firing, eval_time: 22m, exp_samples: [{ labels: '{alertname="EverstepBelowSurvivalGoal",namespace="prod"}', value: 1 }] }
+
+  - name: a standby needs no backup, and falls behind
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_standby{job="pods",namespace="prod",instance="a"}', values: "1x300" }
+      - { series: 'everstep_backup_time{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_standby_lag_seconds{job="pods",namespace="prod",instance="a"}', values: "2x100 60+60x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 100m, exp_samples: [] }
+      - { expr: *firing, eval_time: 108m, exp_samples: [{ labels: '{alertname="EverstepStandbyLate",namespace="prod"}', value: 1 }] }
+
+  - name: a cluster stays sealed
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_sealed{job="pods",namespace="prod",instance="a"}', values: "0x9 1x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 12m, exp_samples: [] }
+      - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepSealed",namespace="prod"}', value: 1 }] }
+
   - name: the backup has never worked, while that of another cluster does
     interval: 1m
     input_series:

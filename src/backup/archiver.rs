@@ -3,7 +3,7 @@
 //! Every node runs the archiver, but it is active only on the system shard's leader. Two loops run side by side: one
 //! copies new log entries every `log_every`, the other copies snapshots every `snapshot_every` and then prunes old
 //! objects. The loops fail and retry independently, so that a slow or failing snapshot upload does not delay the log
-//! copy until the nodes have purged the entries.
+//! copy until the nodes have purged the entries. Two further loops look for lost objects, and for a promoted standby.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::copies::Round;
-use super::{format_time, prune, Copies, Gap, Source, Storage};
-use crate::cluster::{Router, SYSTEM_SHARD};
+use super::{format_time, prune, seal_if_succeeded, Copies, Gap, Source, Storage};
+use crate::cluster::{Router, Standstill, SYSTEM_SHARD};
 use crate::config::Backup;
 use crate::periodic;
 
@@ -33,11 +33,12 @@ const ROUNDS_PER_LISTING: u32 = 5;
 /// The pause between storage listings is at least this multiple of the last listing's duration.
 const LISTING_PAUSE_FACTOR: u32 = 20;
 
-/// The archiver's two loops, which fail independently.
+/// The archiver's loops, which fail independently.
 #[derive(Debug, Clone, Copy)]
 enum Part {
     Logs,
     Snapshots,
+    Listings,
 }
 
 struct Archiver {
@@ -46,7 +47,9 @@ struct Archiver {
     source: Source,
     router: Arc<Router>,
     /// For each failing `Part`: its latest error, and when its failure was last logged.
-    failures: Mutex<[Option<(String, Instant)>; 2]>,
+    failures: Mutex<[Option<(String, Instant)>; 3]>,
+    /// UUID of the promoted standby that the storage names.
+    successor: Mutex<String>,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -56,11 +59,12 @@ struct Archiver {
 /// Runs the continuous backup whenever this node leads the system shard. Never returns.
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, router: Arc<Router>) {
     metrics::gauge!("everstep_backup_time").set(0);
-    let (failures, needs_snapshots) = Default::default();
+    let (failures, successor, needs_snapshots) = Default::default();
     let next_listing = tokio::sync::Mutex::new(Instant::now());
-    let archiver = Archiver { settings, storage, source, router, failures, needs_snapshots, next_listing };
+    let archiver = Archiver { settings, storage, source, router, failures, successor, needs_snapshots, next_listing };
     let directory = &archiver.router.directory;
-    let is_in_charge = || directory.leads(SYSTEM_SHARD) && directory.standstill().is_none();
+    let is_in_charge =
+        || directory.leads(SYSTEM_SHARD) && matches!(directory.standstill(), None | Some(Standstill::Sealed));
     let until = async |wanted: bool| {
         while is_in_charge() != wanted {
             periodic::wait(CHECK_INTERVAL).await;
@@ -70,6 +74,7 @@ pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, ro
         until(true).await;
         tokio::select! {
             () = archiver.run() => {}
+            () = archiver.watch_for_successor() => {}
             () = until(false) => {}
         }
     }
@@ -92,12 +97,35 @@ impl Archiver {
             Duration::from_nanos(crate::cluster::now().saturating_sub(snapshots.unwrap_or_default()).unsigned_abs());
         tokio::join!(
             self.keep_logs(&copies),
+            self.keep_listing(&copies),
             self.keep_snapshots(&copies, self.settings.snapshot_every.saturating_sub(age))
         );
     }
 
+    async fn watch_for_successor(&self) {
+        loop {
+            match seal_if_succeeded(&self.storage, &self.router).await {
+                Ok(successor) => *self.successor.lock() = successor.unwrap_or_default(),
+                // The copies report a storage that fails.
+                Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot look for a promoted standby"),
+            }
+            sleep(self.settings.log_every.min(RETRY_DELAY)).await;
+        }
+    }
+
+    async fn keep_listing(&self, copies: &Copies) {
+        loop {
+            sleep(self.settings.log_every).await;
+            if let Some(mut next) = self.next_listing.try_lock().ok().filter(|next| **next <= Instant::now()) {
+                let listed = self.list_again(copies).await.map(|due| *next = due);
+                self.report(Some(copies), Part::Listings, listed);
+            }
+        }
+    }
+
     async fn keep_logs(&self, copies: &Copies) {
         loop {
+            let seal_number = self.router.directory.access().seal_number;
             let (begun, copied) = (Instant::now(), self.copy_logs(copies).await);
             let has_failed = copied.is_err();
             self.report(Some(copies), Part::Logs, copied);
@@ -107,7 +135,10 @@ impl Archiver {
             }
             while let Some(left) = self.settings.log_every.checked_sub(begun.elapsed()) {
                 sleep(left.min(CHECK_INTERVAL)).await;
-                if self.router.has_much_log_to_copy() {
+                // A planned switch waits for the seal. A shard whose clock is behind needs further rounds to reach it.
+                let access = self.router.directory.access();
+                let is_switching = access.is_sealed() && self.successor.lock().is_empty();
+                if self.router.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
                     break;
                 }
             }
@@ -118,8 +149,6 @@ impl Archiver {
         if !copies.is_still_stored().await? {
             self.list_again(copies).await?;
             self.needs_snapshots.notify_one();
-        } else if let Some(mut next) = self.next_listing.try_lock().ok().filter(|next| **next <= Instant::now()) {
-            *next = self.list_again(copies).await?;
         }
         copies.copy_logs(Round::Changes).await?;
         if (0..=copies.source.data_shards() as usize).any(|shard| !copies.has_base(shard)) {
@@ -178,7 +207,8 @@ impl Archiver {
 
     /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
-        let mut status = BackupStatus { error: self.note_outcome(part, outcome), ..BackupStatus::default() };
+        let (error, successor) = (self.note_outcome(part, outcome), self.successor.lock().clone());
+        let mut status = BackupStatus { error, successor, ..BackupStatus::default() };
         if let Some(copies) = copies {
             for Gap { shard, entries } in copies.take_gaps() {
                 metrics::counter!("everstep_backup_gaps_total").increment(1);
@@ -199,7 +229,7 @@ impl Archiver {
     }
 
     /// Counts and logs a failure of `part`, or logs its recovery. Returns the first failing part's error message, which
-    /// is empty if both parts work.
+    /// is empty if all parts work.
     fn note_outcome(&self, part: Part, outcome: anyhow::Result<()>) -> String {
         let mut failures = self.failures.lock();
         let before = failures[part as usize].take();

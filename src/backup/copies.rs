@@ -39,9 +39,10 @@ pub struct Copies {
     pub(super) source: SourceCluster,
     pub(super) pacer: Pacer,
     known: Mutex<Known>,
-    /// Each shard's log copier; `None` before the first round and after a failed round. Locked during a round and
-    /// during a storage listing.
+    /// Each shard's log copier; `None` before the first round and after a failed round. Locked during a round.
     pub(super) logs: tokio::sync::Mutex<Vec<Option<LogCopy>>>,
+    /// Locked during a storage listing.
+    pub(super) listing: tokio::sync::Mutex<()>,
     pub(super) checks: tokio::sync::Mutex<FileChecks>,
 }
 
@@ -52,6 +53,27 @@ pub(super) struct Known {
     pub(super) changed: Vec<u64>,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
+    /// During a storage listing: the objects that were written or deleted since it began, which it may miss.
+    pub(super) unlisted: Option<Vec<Change>>,
+}
+
+/// A written object with its size, or a deleted one.
+pub(super) struct Change {
+    shard: usize,
+    path: String,
+    bytes: Option<u64>,
+}
+
+impl Known {
+    pub(super) fn note(&mut self, change: Change) {
+        match change.bytes {
+            Some(bytes) => self.stored.shards[change.shard].add(&change.path, bytes),
+            None => self.stored.shards[change.shard].remove(&change.path),
+        }
+        if let Some(unlisted) = &mut self.unlisted {
+            unlisted.push(change);
+        }
+    }
 }
 
 /// How much a round of copying the logs stores.
@@ -74,7 +96,8 @@ impl Copies {
             storage: storage.clone(),
             source,
             pacer: Pacer::per_second(bytes_per_second.max(1) as f64),
-            known: Mutex::new(Known { stored, changed: vec![0; shards], gaps: Vec::new() }),
+            known: Mutex::new(Known { stored, changed: vec![0; shards], gaps: Vec::new(), unlisted: None }),
+            listing: tokio::sync::Mutex::default(),
             logs: tokio::sync::Mutex::new((0..shards).map(|_| None).collect()),
             checks: tokio::sync::Mutex::new(FileChecks::new(bytes_per_second)),
         };
@@ -187,13 +210,17 @@ impl Copies {
     pub(super) async fn write(&self, shard: usize, path: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
         self.storage.write(&format!("{}/{path}", self.folder(shard)), data).await?;
-        self.known().stored.shards[shard].add(path, bytes);
+        self.known().note(Change { shard, path: path.into(), bytes: Some(bytes) });
         Ok(())
     }
 
     pub(super) async fn delete(&self, shard: usize, path: &str) -> anyhow::Result<()> {
-        self.known().stored.shards[shard].remove(path);
-        self.storage.delete(&format!("{}/{path}", self.folder(shard))).await
+        let forget = || self.known().note(Change { shard, path: path.into(), bytes: None });
+        forget();
+        self.storage.delete(&format!("{}/{path}", self.folder(shard))).await?;
+        // A listing that has begun meanwhile may have found the object.
+        forget();
+        Ok(())
     }
 
     /// Stores a gap record, which says that every node purged these entries before they were copied.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   nodes ── snapshots, log entries ─► Copies ─► Storage ─► restore ─► data directory of a new cluster
-//!            (`cluster::CopyService`)               └─► list, verify, prune
+//!            (`cluster::CopyService`)               ├─► standby ─► the log of a standby cluster
+//!                                                   └─► list, verify, prune
 //! ```
 //!
 //! A backup holds snapshots of every shard and the log after them, like a follower that lags behind. This allows
@@ -32,6 +33,7 @@ mod repair;
 mod restore;
 mod snapshot_copy;
 mod source;
+mod standby;
 mod storage;
 mod verify;
 
@@ -42,5 +44,6 @@ pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
 pub use restore::{restore, RestoreOptions, Restored};
 pub use source::Source;
+pub use standby::{follow, seal_if_succeeded, Switch};
 pub use storage::Storage;
 pub use verify::{rehearse, verify, Rehearsal, Verified};

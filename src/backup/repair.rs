@@ -12,16 +12,26 @@ use super::objects::{LogName, CLUSTER};
 use super::StoredCluster;
 
 impl Copies {
-    /// Refreshes the in-memory catalog from a new listing of the backup storage.
+    /// Refreshes the in-memory catalog from a new listing of the backup storage. Logs are copied meanwhile, because a
+    /// listing can take minutes.
     pub(super) async fn list_again(&self) -> anyhow::Result<()> {
-        let mut logs = self.logs.lock().await;
+        let _listing = self.listing.lock().await;
         let (uuid, description) = (&self.source.uuid, self.description());
-        let mut stored = StoredCluster::read(&self.storage, uuid).await?;
-        let is_described = stored.records_gaps;
-        if stored.shards.is_empty() {
-            stored = StoredCluster::read_as(&self.storage, uuid, description.clone()).await?;
-        }
-        self.known().stored = stored.clone();
+        self.known().unlisted = Some(Vec::new());
+        let listed = async {
+            match StoredCluster::read(&self.storage, uuid).await? {
+                stored if !stored.shards.is_empty() => anyhow::Ok((stored.records_gaps, stored)),
+                _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description.clone()).await?)),
+            }
+        };
+        let (is_described, listed) = listed.await.inspect_err(|_| self.known().unlisted = None)?;
+        let mut logs = self.logs.lock().await;
+        let stored = {
+            let mut known = self.known();
+            known.stored = listed;
+            known.unlisted.take().into_iter().flatten().for_each(|change| known.note(change));
+            known.stored.clone()
+        };
         for (shard, objects) in stored.shards.iter().enumerate() {
             for entries in objects.lost_entries().iter().filter(|entries| stored.was_purged(objects, entries)) {
                 self.write(shard, &entries.path(), Bytes::new()).await?;

@@ -4,16 +4,19 @@
 //! The other nodes get their replicas from the restored node. If an object turns out to be damaged, the restore falls
 //! back to another snapshot that covers the same moment.
 
-use anyhow::{anyhow, bail, Context};
+use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
 use prost::Message;
-use statemachine::{op, state, Format};
+use statemachine::op::op::Kind;
+use statemachine::standby::{self, Begin, Primary};
+use statemachine::{op, state, tables, Format};
 
 use super::catalog::only_one;
 use super::rebuild::rebuild;
+use super::standby::claims::Claims;
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
 use crate::config::Config;
-use crate::raft::{Command, StoppedNode};
+use crate::raft::{Command, Rebuild, StoppedNode};
 use crate::storage::{blocking, RestoringDirectory, StorageConfig};
 
 /// What is to be restored, and how.
@@ -25,6 +28,8 @@ pub struct RestoreOptions<'o> {
     pub moment: Option<i64>,
     /// Makes the restored cluster read-only.
     pub frozen: bool,
+    /// Makes the restored cluster a standby, which goes on to follow the backup.
+    pub standby: bool,
 }
 
 /// Result of a restore.
@@ -40,7 +45,11 @@ pub struct Restored {
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
 pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Config) -> anyhow::Result<Restored> {
-    let mut cluster = choose(storage, stored_clusters(storage, options.cluster).await?, options.moment)?;
+    let clusters = stored_clusters(storage, options.cluster).await?;
+    let mut cluster = match options.standby {
+        true => choose_primary(storage, clusters).await?,
+        false => choose(storage, clusters, options.moment)?,
+    };
     let moment = options.moment.or(cluster.copied_until()).ok_or_else(|| cannot_restore(&cluster, "", &[]))?;
     let mut damaged = Vec::new();
     if !cluster.can_restore(moment) {
@@ -59,8 +68,12 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
             cluster.shards[shard].remove(&path);
             damaged.push(Problem::Damaged { shard, path });
         }
-        if shard == 0 {
-            blocking::in_place(|| replica.apply_last(new_cluster(config, moment, options.frozen)))?;
+        let role = match options.standby {
+            true => Some(begin_standby(storage, &cluster, shard, &replica, moment)?),
+            false => unseal(&replica)?,
+        };
+        for kind in role.into_iter().chain((shard == 0).then(|| new_cluster(config, options.frozen))) {
+            blocking::in_place(|| replica.apply_last(command(kind, moment)))?;
         }
         blocking::in_place(|| replica.finish())?;
     }
@@ -84,6 +97,46 @@ fn choose(storage: &Storage, mut clusters: Vec<StoredCluster>, moment: Option<i6
     only_one(storage, clusters)
 }
 
+/// Chooses the cluster that a standby is to follow. Clusters whose standby was promoted are ruled out.
+async fn choose_primary(storage: &Storage, clusters: Vec<StoredCluster>) -> anyhow::Result<StoredCluster> {
+    let (mut active, mut successors) = (Vec::new(), Vec::new());
+    for cluster in clusters {
+        match (Claims { storage, primary: &cluster.uuid }).successor().await? {
+            Some(successor) => successors.push(format!("{successor} has succeeded {}", cluster.uuid)),
+            None => active.push(cluster),
+        }
+    }
+    if let (true, Some(why)) = (active.is_empty(), successors.pop()) {
+        bail!("{why}: follow the backup of the promoted cluster, once it has one");
+    }
+    let cluster = only_one(storage, active)?;
+    ensure!(
+        cluster.records_gaps || cluster.shards.is_empty(),
+        "the backup of `{}` comes from version 0.2.0, which a standby cannot follow: upgrade the primary",
+        cluster.cluster_id
+    );
+    Ok(cluster)
+}
+
+fn begin_standby(
+    storage: &Storage,
+    cluster: &StoredCluster,
+    shard: usize,
+    replica: &Rebuild,
+    moment: i64,
+) -> anyhow::Result<Kind> {
+    let (uuid, cluster_id) = (cluster.uuid.clone(), cluster.cluster_id.clone());
+    let primary = (shard == 0).then_some(Primary { storage: storage.absolute_location()?, uuid, cluster_id });
+    let begin = Begin { next: replica.last() + 1, primary, moment };
+    Ok(Kind::Standby(standby::Op { kind: Some(standby::Kind::Begin(begin)) }))
+}
+
+/// Returns the op that undoes a seal, which belonged to the original cluster.
+fn unseal(replica: &Rebuild) -> anyhow::Result<Option<Kind>> {
+    let access = tables::shard_row(&replica.rows())?.access;
+    Ok(access.is_sealed().then(|| Kind::SealShard(op::SealShard { number: access.seal_number + 1 })))
+}
+
 /// Explains why a moment cannot be restored, and which ones can.
 fn cannot_restore(cluster: &StoredCluster, to: &str, damaged: &[Problem]) -> anyhow::Error {
     let mut text = format!("the backup of `{}` ({}) cannot be restored{to}", cluster.cluster_id, cluster.uuid);
@@ -96,8 +149,8 @@ fn cannot_restore(cluster: &StoredCluster, to: &str, damaged: &[Problem]) -> any
     anyhow!(text)
 }
 
-/// Returns the command that makes the restored rows a new cluster with the configured nodes.
-fn new_cluster(config: &Config, moment: i64, frozen: bool) -> Command {
+/// Returns the op that makes the restored rows a new cluster with the configured nodes.
+fn new_cluster(config: &Config, frozen: bool) -> Kind {
     let others = config.peers.iter().filter(|peer| peer.id != config.node_id);
     let own = state::Node {
         node_id: config.node_id,
@@ -109,16 +162,19 @@ fn new_cluster(config: &Config, moment: i64, frozen: bool) -> Command {
         peer_address: peer.address.clone(),
         ..state::Node::default()
     });
-    let restore = op::RestoreCluster {
+    Kind::RestoreCluster(op::RestoreCluster {
         cluster_id: config.cluster_id.clone(),
         uuid: uuid::Uuid::new_v4().to_string(),
         node_id: config.node_id,
         nodes: std::iter::once(own).chain(others).collect(),
         frozen,
-    };
+    })
+}
+
+fn command(kind: Kind, moment: i64) -> Command {
     let proposal = op::Proposal {
         time_and_seed: Some(op::TimeAndSeed { now: moment, seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
-        op: Some(op::Op { kind: Some(op::op::Kind::RestoreCluster(restore)) }),
+        op: Some(op::Op { kind: Some(kind) }),
         op_id: Bytes::copy_from_slice(&rand::random::<[u8; 8]>()),
         format: Format::NEWEST.number(),
         ..op::Proposal::default()

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::cluster::succession;
 use crate::raft::Origin;
 use crate::tls::{self, Connector};
 
@@ -91,6 +92,7 @@ impl Source {
         ensure!(greeting.node_id != 0, "it runs version 0.1.0, which has no backups");
         let uuid = Origin::parse(&greeting.origin).uuid.context("it does not belong to a cluster yet")?;
         ensure!(!status.frozen && !status.awaits_nodes, "it was restored, and only answers reads");
+        ensure!(succession::following(&status).is_none(), "it is a standby: back up its primary");
         let slots: u32 = status.shards.iter().map(|shard| shard.slots).sum();
         ensure!(slots == u32::from(statemachine::slot::SLOTS), "it is still starting");
         Ok((uuid, status))

@@ -16,7 +16,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart};
 
 use super::http::Connector;
 use crate::storage::blocking;
@@ -117,8 +117,16 @@ impl Storage {
 
     /// Lists all objects below a folder.
     pub(super) async fn list(&self, folder: &str) -> anyhow::Result<Vec<Object>> {
-        let prefix = Path::from(folder);
-        let (mut listed, mut objects) = (self.store.list(Some(&prefix)), Vec::new());
+        self.list_from(folder, "").await
+    }
+
+    /// Lists the objects below a folder whose names sort after `offset`.
+    pub(super) async fn list_from(&self, folder: &str, offset: &str) -> anyhow::Result<Vec<Object>> {
+        let (prefix, mut objects) = (Path::from(folder), Vec::new());
+        let mut listed = match offset {
+            "" => self.store.list(Some(&prefix)),
+            _ => self.store.list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{offset}"))),
+        };
         while let Some(found) = self.call(folder, listed.try_next()).await? {
             let Some(parts) = found.location.prefix_match(&prefix) else { continue };
             let name = parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
@@ -176,6 +184,29 @@ impl Storage {
         self.call(name, self.store.put(&Path::from(name), data.into())).await?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Writes an object unless it exists. Returns the contents that it has afterwards.
+    pub(super) async fn write_once(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
+        if let Some(found) = self.read(name).await? {
+            return Ok(found);
+        }
+        let created = async {
+            match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
+                Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        self.call(name, created).await?;
+        self.read(name).await?.with_context(|| format!("{self}/{name} was written, but is not there"))
+    }
+
+    /// Returns a location that means the same in every working directory.
+    pub(super) fn absolute_location(&self) -> anyhow::Result<String> {
+        match &self.folder {
+            Some(folder) => Ok(std::path::absolute(folder)?.display().to_string()),
+            None => Ok(self.location.clone()),
+        }
     }
 
     /// Starts uploading an object of a known size. The object becomes visible only when the upload is finished.

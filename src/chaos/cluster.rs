@@ -11,7 +11,8 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::schedule::{Fault, PossibleFaults};
+use super::schedule::{Area, Fault, PossibleFaults};
+use crate::config::location::region_of;
 use crate::tls::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +53,19 @@ impl Cluster {
         PossibleFaults {
             processes: self.nodes.values().all(|node| loopback(node) && is_node(node.pid)),
             cuts: self.nodes.values().all(|node| node.chaos),
+            zones: self.areas(Area::Zone).len(),
+            regions: self.areas(Area::Region).len(),
         }
+    }
+
+    /// Returns the nodes of each zone or region.
+    fn areas(&self, area: Area) -> BTreeMap<&str, Vec<u64>> {
+        let mut areas = BTreeMap::<_, Vec<_>>::new();
+        for node in self.nodes.values().filter(|node| !node.location.is_empty()) {
+            let name = if area == Area::Region { region_of(&node.location) } else { &node.location };
+            areas.entry(name).or_default().push(node.node_id);
+        }
+        areas
     }
 
     /// Returns the API address of every node, by node id.
@@ -113,12 +126,7 @@ impl Cluster {
             }
             Fault::CutOff(time) => {
                 let node = nth(random as usize);
-                let others = ids.iter().copied().filter(|id| *id != node).collect();
-                let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-                let request = admin::CutOffRequest { nodes: others, millis };
-                self.connect(&self.node(node)?.peer_address).await?.cut_off(request).await?;
-                // The node ends the partition by itself.
-                tokio::time::sleep(time).await;
+                self.cut_off(&[node], time).await?;
                 Ok(format!("cut node {node} off for {:.1} s", time.as_secs_f64()))
             }
             Fault::Stop(at) => {
@@ -134,7 +142,38 @@ impl Cluster {
                 Ok(format!("drain node {node} for {held:.1} s"))
             }
             Fault::Transfer => self.transfer(random).await,
+            Fault::CutOffArea(area, at, time) => {
+                let areas = self.areas(area);
+                let (name, nodes) = areas.iter().cycle().nth(at).context("no node has a location")?;
+                self.cut_off(nodes, time).await?;
+                Ok(format!("cut {name} off for {:.1} s", time.as_secs_f64()))
+            }
+            Fault::Delay(time) => self.delay_links(time, random).await,
         }
+    }
+
+    /// Cuts the nodes off from all others, and waits until they have ended the partition by themselves.
+    async fn cut_off(&self, nodes: &[u64], time: Duration) -> anyhow::Result<()> {
+        let others = self.nodes.keys().copied().filter(|id| !nodes.contains(id)).collect();
+        let request = admin::CutOffRequest { nodes: others, millis: u64::try_from(time.as_millis())? };
+        for &node in nodes {
+            self.connect(&self.node(node)?.peer_address).await?.cut_off(request.clone()).await?;
+        }
+        tokio::time::sleep(time).await;
+        Ok(())
+    }
+
+    /// Adds a tenth to a third of the heartbeat interval to every round trip. The cluster is configured for that much.
+    async fn delay_links(&self, time: Duration, random: u64) -> anyhow::Result<String> {
+        let heartbeat = self.nodes.values().map(|node| node.heartbeat_micros / 1000).min().unwrap_or_default();
+        let round_trip_millis = heartbeat * (10 + random % 24) / 100;
+        let (nodes, millis) = (self.nodes.keys().copied().collect(), u64::try_from(time.as_millis())?);
+        let request = admin::DelayLinksRequest { nodes, millis, round_trip_millis };
+        for node in self.nodes.values() {
+            self.connect(&node.peer_address).await?.delay_links(request.clone()).await?;
+        }
+        tokio::time::sleep(time).await;
+        Ok(format!("add {round_trip_millis} ms to round trips for {:.1} s", time.as_secs_f64()))
     }
 
     async fn drain(&self, node_id: u64, undo: bool) -> anyhow::Result<()> {

@@ -22,6 +22,12 @@ pub enum Schedule {
     Rolling,
     /// Mix all of the above that this cluster allows, and leadership transfers
     Mix,
+    /// Disconnect each zone in turn for 3 to 6 seconds; needs three zones, and `chaos = true` on all nodes
+    Zones,
+    /// Disconnect each region in turn for 3 to 6 seconds; needs three regions, and `chaos = true` on all nodes
+    Regions,
+    /// Slow down all links between nodes for 3 to 6 seconds; needs `chaos = true` on all nodes
+    Delays,
 }
 
 /// The kinds of faults that can be injected into the cluster under test.
@@ -31,6 +37,9 @@ pub struct PossibleFaults {
     pub processes: bool,
     /// True if every node has `chaos = true`, and so can simulate a network partition.
     pub cuts: bool,
+    /// The numbers of zones and regions that the nodes are in.
+    pub zones: usize,
+    pub regions: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,16 +52,29 @@ pub enum Fault {
     /// Drains the nth node for a while.
     Drain(usize, Duration),
     Transfer,
+    /// Cuts the nth zone or region off.
+    CutOffArea(Area, usize, Duration),
+    Delay(Duration),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Area {
+    Zone,
+    Region,
 }
 
 impl Schedule {
     /// Returns an endless sequence of faults, or why this schedule cannot run on the cluster.
     pub fn faults(self, seed: u64, possible: PossibleFaults) -> Result<Faults, String> {
         let processes = "kills and pauses need nodes that run on this machine";
-        let cuts = "partitions need `chaos = true` in the configuration of every node";
+        let cuts = "partitions and delays need `chaos = true` in the configuration of every node";
+        let too_few =
+            |area, count| format!("a cluster needs three {area}s to survive the loss of one; this one has {count}");
         match self {
             Self::KillLeaders | Self::Pauses if !possible.processes => Err(processes.into()),
-            Self::Partitions if !possible.cuts => Err(cuts.into()),
+            Self::Partitions | Self::Zones | Self::Regions | Self::Delays if !possible.cuts => Err(cuts.into()),
+            Self::Zones if possible.zones < 3 => Err(too_few("zone", possible.zones)),
+            Self::Regions if possible.regions < 3 => Err(too_few("region", possible.regions)),
             _ => Ok(Faults { schedule: self, possible, random: StdRng::seed_from_u64(seed), count: 0 }),
         }
     }
@@ -77,6 +99,9 @@ impl Iterator for Faults {
             Schedule::Partitions => self.cut(),
             Schedule::Rolling => self.roll(nth),
             Schedule::Mix => self.any(nth),
+            Schedule::Zones => Fault::CutOffArea(Area::Zone, nth, self.cut_time()),
+            Schedule::Regions => Fault::CutOffArea(Area::Region, nth, self.cut_time()),
+            Schedule::Delays => Fault::Delay(self.cut_time()),
         })
     }
 }
@@ -87,7 +112,11 @@ impl Faults {
     }
 
     fn cut(&mut self) -> Fault {
-        Fault::CutOff(Duration::from_millis(self.random.random_range(3000..=6000)))
+        Fault::CutOff(self.cut_time())
+    }
+
+    fn cut_time(&mut self) -> Duration {
+        Duration::from_millis(self.random.random_range(3000..=6000))
     }
 
     fn roll(&mut self, nth: usize) -> Fault {
@@ -119,7 +148,7 @@ impl Faults {
 mod tests {
     use super::*;
 
-    const ALL: PossibleFaults = PossibleFaults { processes: true, cuts: true };
+    const ALL: PossibleFaults = PossibleFaults { processes: true, cuts: true, zones: 3, regions: 1 };
 
     #[test]
     fn the_same_seed_gives_the_same_faults() {
@@ -134,8 +163,9 @@ mod tests {
 
     #[test]
     fn impossible_schedules_are_refused_and_impossible_faults_left_out() {
-        let none = PossibleFaults { processes: false, cuts: false };
-        for schedule in [Schedule::KillLeaders, Schedule::Pauses, Schedule::Partitions] {
+        let none = PossibleFaults { processes: false, cuts: false, ..ALL };
+        assert!(Schedule::Zones.faults(1, ALL).is_ok() && Schedule::Regions.faults(1, ALL).is_err());
+        for schedule in [Schedule::KillLeaders, Schedule::Pauses, Schedule::Partitions, Schedule::Delays] {
             assert!(schedule.faults(1, none).is_err(), "{schedule:?}");
         }
         let mut rolling = Schedule::Rolling.faults(1, none).expect("drains are possible everywhere");

@@ -27,6 +27,9 @@ pub(super) struct Args {
     /// Make the restored cluster permanently read-only.
     #[arg(long, requires = "restore")]
     frozen: bool,
+    /// Make the restored cluster a standby, which goes on to follow the backup.
+    #[arg(long, requires = "restore", conflicts_with_all = ["to", "frozen"])]
+    standby: bool,
     /// How long to wait for the nodes, in seconds or with a unit.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
@@ -36,7 +39,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let (to, cluster) = (args.to.unwrap_or_default(), args.cluster.unwrap_or_default());
-    let restore = args.restore.map(|storage| Restore { storage, to, cluster, frozen: args.frozen });
+    let restore =
+        args.restore.map(|storage| Restore { storage, to, cluster, frozen: args.frozen, standby: args.standby });
     let step = |line: &str| drop(args.output.step(line));
     args.output.result(&managed::init(&Config::load(&args.config)?, restore, args.timeout, step).await?)
 }

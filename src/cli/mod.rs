@@ -28,6 +28,7 @@ mod nexus;
 mod options;
 mod quarantine;
 mod server;
+mod standby;
 mod start_dev;
 mod stop;
 mod table;
@@ -67,6 +68,10 @@ enum Command {
     Cluster(cluster::Args),
     /// Back up a running cluster to a directory or an S3 bucket, and restore it to a point in time.
     Backup(backup::Args),
+    /// Keep a second cluster up to date from the continuous backup, and switch to it.
+    ///
+    /// A standby answers reads and serves the web UI, but gives out no task and fires no timer until it is promoted.
+    Standby(standby::Args),
     /// Move a namespace from Temporal into this cluster, with its open workflows.
     ///
     /// Run `check`, then `copy` while the source serves, then `finish`. Every step can be interrupted and run again. Exit
@@ -157,6 +162,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Cluster(args) => return cluster::run(args).await,
             Command::Bench(args) => crate::bench::run(*args).await,
             Command::Backup(args) => backup::run(args).await,
+            Command::Standby(args) => return standby::run(args).await,
             Command::Import(args) => return Box::pin(migration::import(*args)).await,
             Command::Export(args) => return Box::pin(migration::export(*args)).await,
             Command::Inspect(args) => inspect::run(&args),
@@ -243,6 +249,9 @@ mod tests {
             "everstep cluster join 3 --timeout 2m",
             "everstep cluster transfer 2 any",
             "everstep cluster drain 2 --undo",
+            "everstep cluster survive region --leaders eu-west,eu-central",
+            "everstep standby promote --force --yes",
+            "everstep dev --locations eu.a,us.a,ap.a --round-trip 40ms --backup DIR",
             "everstep chaos --schedule kill-leaders --seconds 30 --seed 7 --json",
             "everstep key create ci --permission default:write,orders:read --expires 90d",
             "everstep nexus allow payments orders billing",

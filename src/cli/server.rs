@@ -48,6 +48,23 @@ struct Kubernetes {
     /// Maximum time to keep serving after SIGTERM while a shard would lose its quorum without this node.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_argument, requires = "managed")]
     quorum_wait: Duration,
+    /// Region of this node. With --zone, it is the default for `location` in the configuration.
+    #[arg(long, value_name = "NAME", env = "EVERSTEP_REGION")]
+    region: Option<String>,
+    /// Zone of this node. Without --region, its region is called `default`.
+    #[arg(long, value_name = "NAME", env = "EVERSTEP_ZONE")]
+    zone: Option<String>,
+}
+
+impl Kubernetes {
+    /// Returns the location that the flags name. A pod's variables are empty if its machine has no such label.
+    fn location(&self) -> Option<String> {
+        let [region, zone] = [&self.region, &self.zone].map(|name| name.as_deref().filter(|name| !name.is_empty()));
+        match zone {
+            Some(zone) => Some(format!("{}.{zone}", region.unwrap_or("default"))),
+            None => region.map(str::to_owned),
+        }
+    }
 }
 
 #[derive(Subcommand)]
@@ -63,6 +80,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let file = args.config.expect("clap requires it without a subcommand");
     let mut config = Config::load(&file)?;
     let warnings = args.dynamic.apply(&mut config)?;
+    config.location = config.location.or_else(|| args.kubernetes.location());
     config.validate()?;
     telemetry::init(&config.log)?;
     log_start(&file, &config);
@@ -71,7 +89,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     if args.stop_on_stdin_eof {
         stop::on_stdin_eof(&stop);
     }
-    let Kubernetes { managed, probe, probe_metrics, quorum_wait } = args.kubernetes;
+    let Kubernetes { managed, probe, probe_metrics, quorum_wait, .. } = args.kubernetes;
     match managed {
         true => managed::run(config, managed::Options { file, probe, probe_metrics, quorum_wait }, stop).await,
         false => node::run(config, stop).await,
@@ -90,6 +108,7 @@ fn log_start(file: &Path, config: &Config) {
         data = full(&config.data_dir),
         cluster = config.cluster_id,
         node = config.node_id,
+        location = config.location,
         api = %listen.api,
         peer = %listen.peer,
         web = listen.web.map(tracing::field::display),

@@ -73,5 +73,15 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         at_home(path)
     });
     let directory = directory.transpose().context("--db-filename")?;
-    dev::run_plan(Plan { nodes: 1, directory, ports, config, restart: false, tls: false, warnings }).await
+    dev::run_plan(Plan {
+        nodes: 1,
+        directory,
+        ports,
+        config,
+        geography: Default::default(),
+        restart: false,
+        tls: false,
+        warnings,
+    })
+    .await
 }

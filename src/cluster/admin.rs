@@ -11,7 +11,7 @@ use proto::everstep::key::v1 as key;
 use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::{
-    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, Op, PreferLeader, RemoveNode, Resync, SwitchFormat,
+    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, PreferLeader, RemoveNode, Resync, SetSurvival, SwitchFormat,
 };
 use statemachine::time_zones::database;
 use statemachine::{state, tables, Rule};
@@ -19,7 +19,7 @@ use tokio::time::{sleep, Instant};
 use tonic::{Code, Request, Response, Status};
 
 use super::members::{self, Refusal, Rows};
-use super::{digests, time_zones, Router, Target};
+use super::{digests, time_zones, Router, Succession, Target, SYSTEM_SHARD};
 use crate::audit::AuditLog;
 use crate::listener::Client;
 use crate::raft::Origin;
@@ -30,6 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of an API key with its permissions.
 const KEY_BYTES_MAX: usize = 64 << 10;
 const PARTITION_MAX: Duration = Duration::from_secs(60);
+const DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long to recheck nodes that seem to be down before refusing an operator's request because of them. Such a node
 /// may only be slow or starting, or its connection may have broken.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
@@ -38,11 +39,12 @@ pub struct AdminService {
     router: Arc<Router>,
     /// The audit log for changes. `None` if auditing is off.
     audit: Option<Arc<AuditLog>>,
+    succession: Arc<dyn Succession>,
 }
 
 impl AdminService {
-    pub fn new(router: Arc<Router>, audit: Option<Arc<AuditLog>>) -> Self {
-        Self { router, audit }
+    pub fn new(router: Arc<Router>, audit: Option<Arc<AuditLog>>, succession: Arc<dyn Succession>) -> Self {
+        Self { router, audit, succession }
     }
 
     /// Reads the membership rows from the system shard, linearizably.
@@ -54,20 +56,11 @@ impl AdminService {
 
     /// Commits an op of the system shard and waits until it is applied on this node.
     async fn commit(&self, kind: Kind) -> Result<answer::Kind, Status> {
-        self.commit_in(Target::System, kind).await
+        self.commit_in(SYSTEM_SHARD, kind).await
     }
 
-    async fn commit_in(&self, shard: Target<'_>, kind: Kind) -> Result<answer::Kind, Status> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let unavailable = |error: super::RouteError| Status::unavailable(error.to_string());
-        let op = Op { kind: Some(kind) };
-        let committed = self.router.propose(shard, op, deadline).await.map_err(unavailable)?;
-        let answer = match committed.answer.kind {
-            Some(answer::Kind::Reject(reject)) => return Err(Status::new(Code::from_i32(reject.code), reject.message)),
-            answer => answer.ok_or_else(|| Status::internal("a committed op has no answer"))?,
-        };
-        self.router.wait_applied(committed.shard, committed.index, deadline).await.map_err(unavailable)?;
-        Ok(answer)
+    async fn commit_in(&self, shard: u32, kind: Kind) -> Result<answer::Kind, Status> {
+        self.router.commit(shard, kind, Instant::now() + REQUEST_TIMEOUT).await
     }
 
     /// Runs `check` on the membership rows and the cluster's status. If `check` refuses because nodes seem to be down,
@@ -88,8 +81,20 @@ impl AdminService {
         }
     }
 
-    async fn remove(&self, node_id: u64, replaced_by: Option<u64>) -> Result<admin::ChangeResponse, Status> {
-        let note = self.checked(|rows, status| members::removal(rows, status, node_id, replaced_by)).await?;
+    async fn remove(
+        &self,
+        node_id: u64,
+        replaced_by: Option<u64>,
+        ignore_goal: bool,
+    ) -> Result<admin::ChangeResponse, Status> {
+        let check = |rows: &Rows, status: &admin::ClusterStatusResponse| {
+            let note = members::removal(rows, status, node_id, replaced_by)?;
+            if !ignore_goal {
+                members::goal_without(rows, node_id)?;
+            }
+            Ok(note)
+        };
+        let note = self.checked(check).await?;
         self.commit(Kind::RemoveNode(RemoveNode { node_id, replaced_by: replaced_by.unwrap_or_default() })).await?;
         Ok(admin::ChangeResponse { note })
     }
@@ -119,6 +124,10 @@ impl AdminService {
 
 fn refused(why: String) -> Status {
     Status::failed_precondition(why)
+}
+
+fn no_chaos() -> Status {
+    refused("fault injection is disabled on this node; enable it with `chaos = true` in the configuration".into())
 }
 
 /// Implements the `Admin` trait by forwarding each RPC to the method of the same name. RPCs listed under `changes` are
@@ -167,6 +176,9 @@ serve! {
         replace_node(ReplaceNodeRequest) -> ChangeResponse;
         drain_node(DrainNodeRequest) -> ChangeResponse;
         transfer_leader(TransferLeaderRequest) -> ChangeResponse;
+        set_survival(SetSurvivalRequest) -> ChangeResponse;
+        seal_cluster(SealClusterRequest) -> ChangeResponse;
+        promote_standby(PromoteStandbyRequest) -> PromoteStandbyResponse;
         switch_format(SwitchFormatRequest) -> ChangeResponse;
         refuse_entry(RefuseEntryRequest) -> ChangeResponse;
         release_quarantined(ReleaseQuarantinedRequest) -> ChangeResponse;
@@ -177,6 +189,7 @@ serve! {
         limit_namespace(LimitNamespaceRequest) -> LimitNamespaceResponse;
         allow_callers(AllowCallersRequest) -> AllowCallersResponse;
         cut_off(CutOffRequest) -> CutOffResponse;
+        delay_links(DelayLinksRequest) -> CutOffResponse;
     }
 }
 
@@ -234,6 +247,7 @@ impl AdminService {
             peer_address: request.peer_address,
             api_address: request.api_address,
             web_address: request.web_address,
+            location: request.location,
         };
         self.commit(Kind::JoinNode(JoinNode { node: Some(node), incarnation: request.incarnation })).await?;
         // Reading the rows also updates the list of peers.
@@ -245,11 +259,11 @@ impl AdminService {
     }
 
     async fn remove_node(&self, request: admin::RemoveNodeRequest) -> Result<admin::ChangeResponse, Status> {
-        self.remove(request.node_id, None).await
+        self.remove(request.node_id, None, request.ignore_goal).await
     }
 
     async fn replace_node(&self, request: admin::ReplaceNodeRequest) -> Result<admin::ChangeResponse, Status> {
-        self.remove(request.node_id, Some(request.replaced_by)).await
+        self.remove(request.node_id, Some(request.replaced_by), false).await
     }
 
     async fn drain_node(&self, request: admin::DrainNodeRequest) -> Result<admin::ChangeResponse, Status> {
@@ -260,8 +274,7 @@ impl AdminService {
         }
         self.checked(|rows, status| members::draining(rows, status, node_id)).await?;
         self.commit(Kind::DrainNode(DrainNode { node_id, draining: true })).await?;
-        let shards = std::iter::once(super::SYSTEM_SHARD).chain(self.router.directory.data_shards());
-        let shards: Vec<u32> = shards.collect();
+        let shards: Vec<u32> = self.router.shards().collect();
         let leads_none = || {
             shards.iter().all(|&shard| self.router.directory.leader_of(shard).is_some_and(|leader| leader != node_id))
         };
@@ -277,6 +290,51 @@ impl AdminService {
         self.commit(Kind::PreferLeader(PreferLeader { shard, node_id })).await?;
         let leads = || node_id == 0 || self.router.directory.leader_of(shard) == Some(node_id);
         Ok(self.wait(leads, "the node does not lead the shard yet; it will once it has caught up").await)
+    }
+
+    async fn set_survival(&self, request: admin::SetSurvivalRequest) -> Result<admin::ChangeResponse, Status> {
+        self.require("survival goals", Rule::Locations)?;
+        let (rows, mut survival) = (self.rows().await?, request.survival.unwrap_or_default());
+        state::Loss::try_from(survival.goal)
+            .map_err(|_| Status::invalid_argument("this node does not know that goal"))?;
+        if request.keep_leader_regions {
+            survival.leader_regions.clone_from(&rows.survival.leader_regions);
+        }
+        members::survival(&rows, &survival).map_err(|refusal| refused(refusal.why()))?;
+        self.commit(Kind::SetSurvival(SetSurvival { survival: Some(survival) })).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    async fn seal_cluster(&self, request: admin::SealClusterRequest) -> Result<admin::ChangeResponse, Status> {
+        self.require("seals", Rule::Standby)?;
+        let (deadline, mut number) = (Instant::now() + REQUEST_TIMEOUT, 0);
+        for shard in self.router.shards() {
+            let rows = self.router.read(Target::Shard(shard), deadline).await;
+            let row = tables::shard_row(&rows.map_err(|error| Status::unavailable(error.to_string()))?);
+            let access = row.map_err(|fault| Status::internal(fault.to_string()))?.access;
+            if access.is_standby {
+                return Err(refused("this cluster is a standby: seal its primary, or promote it".into()));
+            }
+            number = number.max(access.seal_number);
+        }
+        let is_sealed = number % 2 == 1;
+        if request.undo && is_sealed {
+            match self.succession.withdraw_seal(number).await {
+                Err(error) if request.force => tracing::warn!(why = error.message(), "unsealing by force"),
+                withdrawn => withdrawn?,
+            }
+        }
+        self.router.set_seal(number + u32::from(is_sealed == request.undo), Instant::now() + REQUEST_TIMEOUT).await?;
+        let lacks_backup = !request.undo && self.router.backup_status().is_none();
+        let note = if lacks_backup { "without `backup.storage`, no standby learns of the seal" } else { "" };
+        Ok(admin::ChangeResponse { note: note.into() })
+    }
+
+    async fn promote_standby(
+        &self,
+        request: admin::PromoteStandbyRequest,
+    ) -> Result<admin::PromoteStandbyResponse, Status> {
+        self.succession.promote(request.force).await
     }
 
     async fn switch_format(&self, _request: admin::SwitchFormatRequest) -> Result<admin::ChangeResponse, Status> {
@@ -325,7 +383,7 @@ impl AdminService {
         self.require("releases from quarantine", Rule::Quarantine)?;
         let release = request.release.unwrap_or_default();
         let (subject, discard_messages) = (release.subject.clone().unwrap_or_default(), release.discard_messages);
-        self.commit_in(Target::Shard(request.shard), Kind::Release(release)).await?;
+        self.commit_in(request.shard, Kind::Release(release)).await?;
         let (namespace, what) = (self.router.directory.namespace_of(&subject), describe(&subject));
         tracing::info!(namespace, %what, discard_messages, "released from quarantine by an operator");
         Ok(admin::ChangeResponse::default())
@@ -334,7 +392,7 @@ impl AdminService {
     async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
         self.require("resyncs", Rule::Resync)?;
         for shard in self.router.directory.data_shards() {
-            self.commit_in(Target::Shard(shard), Kind::Resync(Resync {})).await?;
+            self.commit_in(shard, Kind::Resync(Resync {})).await?;
         }
         Ok(admin::ChangeResponse::default())
     }
@@ -351,7 +409,7 @@ impl AdminService {
         let (edition, note) = time_zones::edition_for(&version, force, &before).map_err(refused)?;
         let op = TimeZoneDatabase { edition: Some(edition), zones };
         for shard in before.shards.iter().filter(|shard| shard.edition != op.edition) {
-            self.commit_in(Target::Shard(shard.shard), Kind::TimeZones(op.clone())).await?;
+            self.commit_in(shard.shard, Kind::TimeZones(op.clone())).await?;
         }
         let after = time_zones::status(&self.router, Instant::now() + REQUEST_TIMEOUT).await?;
         if after.shards.iter().any(|shard| shard.edition != op.edition) {
@@ -423,14 +481,21 @@ impl AdminService {
 
     async fn cut_off(&self, request: admin::CutOffRequest) -> Result<admin::CutOffResponse, Status> {
         if !self.router.metadata.chaos {
-            return Err(refused(
-                "fault injection is disabled on this node; enable it with `chaos = true` in the configuration".into(),
-            ));
+            return Err(no_chaos());
         }
         let admin::CutOffRequest { nodes, millis } = request;
         let time = Duration::from_millis(millis).min(PARTITION_MAX);
         tracing::warn!(?nodes, ?time, "simulating a network partition, as requested");
         self.router.directory.peers.test_partition.start(&nodes, time);
+        Ok(admin::CutOffResponse {})
+    }
+
+    async fn delay_links(&self, request: admin::DelayLinksRequest) -> Result<admin::CutOffResponse, Status> {
+        let delays = self.router.directory.peers.test_delays.as_ref().ok_or_else(no_chaos)?;
+        let round_trip = Duration::from_millis(request.round_trip_millis).min(DELAY_MAX);
+        let time = Duration::from_millis(request.millis).min(PARTITION_MAX);
+        tracing::warn!(nodes = ?request.nodes, ?round_trip, ?time, "simulating slow links, as requested");
+        delays.start(&request.nodes, round_trip, time);
         Ok(admin::CutOffResponse {})
     }
 

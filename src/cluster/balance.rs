@@ -2,7 +2,8 @@
 //!
 //! If most of a shard's requests arrive through one node (see `callers`), that node should lead the shard. The
 //! remaining leaderships are spread evenly over the nodes. There is no coordinator: each node gives away only its own
-//! leaderships, one per round, and never to a lagging replica.
+//! leaderships, one per round, and never to a lagging replica. If leaders prefer some regions, they stay among
+//! equally preferred nodes; `members::driver` moves them there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,28 +14,46 @@ use tokio::time::{sleep_until, Instant};
 use super::callers::MainCaller;
 use super::{Router, SYSTEM_SHARD};
 use crate::periodic;
-use crate::raft::FollowerStatus;
+use crate::raft::{FollowerStatus, GroupStatus};
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
 const LAG_MAX: u64 = 100;
+/// Entries that may be on their way to a follower for each millisecond of `raft.round_trip`.
+const ENTRIES_PER_MILLISECOND: u64 = 10;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A follower of a shard, as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Follower {
-    pub(super) node: u64,
+struct Follower {
+    node: u64,
     lag: u64,
     silent_millis: Option<u64>,
 }
 
-impl From<&FollowerStatus> for Follower {
-    fn from(status: &FollowerStatus) -> Self {
-        Self { node: status.node, lag: status.lag, silent_millis: status.silent_millis }
+impl Follower {
+    /// Leaves out the lag and the silence that the distance between the nodes explains.
+    fn new(router: &Router, status: &FollowerStatus) -> Self {
+        let round_trip = u64::try_from(router.groups.config().round_trip.as_millis()).unwrap_or_default();
+        let lag = status.lag.saturating_sub(round_trip * ENTRIES_PER_MILLISECOND);
+        Self {
+            node: status.node,
+            lag,
+            silent_millis: status.silent_millis.map(|time| time.saturating_sub(round_trip * 2)),
+        }
     }
 }
 
-/// Returns whether the follower could take over leadership at once.
-pub(super) fn caught_up(follower: &Follower) -> bool {
+/// Returns the followers that could take over the leadership at once.
+pub(super) fn caught_up_followers<'a>(router: &'a Router, status: &'a GroupStatus) -> impl Iterator<Item = u64> + 'a {
+    status
+        .followers
+        .iter()
+        .map(|follower| Follower::new(router, follower))
+        .filter(caught_up)
+        .map(|follower| follower.node)
+}
+
+fn caught_up(follower: &Follower) -> bool {
     let silent = follower.silent_millis.map_or(Duration::MAX, Duration::from_millis);
     follower.lag < LAG_MAX && silent < SILENCE_MAX
 }
@@ -116,7 +135,9 @@ fn read_shards(router: &Router, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shar
     data.map(|group| {
         let status = group.status();
         let welcome = |node: u64| status.voters.contains(&node) && !avoided.contains(&node) && !router.is_far(node);
-        let followers = status.followers.iter().filter(|follower| welcome(follower.node));
+        let has_same_rank = |node: u64| rows.leader_rank(node) == rows.leader_rank(router.directory.this_node());
+        let followers =
+            status.followers.iter().filter(|follower| welcome(follower.node) && has_same_rank(follower.node));
         // Offer no successors if an operator has made this node the shard's preferred leader.
         let is_preferred = rows
             .placements
@@ -126,7 +147,7 @@ fn read_shards(router: &Router, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shar
             shard: status.shard,
             term: status.term,
             leader: status.leader,
-            followers: followers.filter(|_| !is_preferred).map(Follower::from).collect(),
+            followers: followers.filter(|_| !is_preferred).map(|follower| Follower::new(router, follower)).collect(),
             wanted: callers.get(&status.shard).and_then(|caller| caller.wanted(router.directory.this_node())),
         }
     })

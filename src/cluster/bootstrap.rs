@@ -18,11 +18,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use rand::RngCore;
-use statemachine::{op, state, tables, Format};
+use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::members::{self, Admission};
-use super::{origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
+use super::{access, origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
 use crate::raft::{Group, OpenError, Origin};
 use crate::storage::StoreError;
 
@@ -101,6 +101,9 @@ pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), Boo
     // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
     tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(router)).await.ok();
     router.tasks.spawn("time zones", time_zones::keep_up_to_date(router.clone()));
+    tokio::time::timeout(PROPOSE_TIMEOUT, access::update_led_shards(router)).await.ok();
+    router.tasks.spawn("slots and seals", access::keep_up_to_date(router.clone()));
+    router.tasks.spawn("location", store_location(router.clone(), plan.clone()));
     router.tasks.spawn("check for another cluster", standstill::stop_if_superseded(router.clone()));
     if router.directory.standstill().is_none() {
         return create_namespaces(router, plan).await;
@@ -302,7 +305,15 @@ fn first_namespaces(plan: &Bootstrap) -> Vec<RegisterNamespaceRequest> {
     }
 }
 
-/// Stores this node's addresses in the system shard if they have changed.
+/// Stores this node's location once the cluster's format has locations.
+async fn store_location(router: Arc<Router>, plan: Bootstrap) {
+    router.directory.until_format_has(Rule::Locations).await;
+    if let Err(error) = put_node(&router, &plan).await {
+        tracing::error!(%error, "cannot store the location of this node");
+    }
+}
+
+/// Stores this node's addresses and location in the system shard if they have changed.
 async fn put_node(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let own = &router.metadata.node;
     loop {
@@ -311,7 +322,9 @@ async fn put_node(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), Bootstra
         if !member.incarnation.is_empty() && member.incarnation != router.metadata.incarnation {
             return Err(BootstrapError::Refused(members::other_directory(own.node_id)));
         }
-        if tables::nodes(&rows)?.contains(own) && !member.incarnation.is_empty() {
+        let location =
+            if router.directory.format().has(Rule::Locations) { own.location.clone() } else { String::new() };
+        if tables::nodes(&rows)?.contains(&state::Node { location, ..own.clone() }) && !member.incarnation.is_empty() {
             return Ok(());
         }
         let put = op::PutNode { node: Some(own.clone()), incarnation: router.metadata.incarnation.clone() };

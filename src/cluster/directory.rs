@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use statemachine::{state, tables, Format, Kv, Rule};
+use statemachine::tables::Access;
+use statemachine::{slot_of, state, tables, Format, Kv, Rule};
 use tokio::sync::watch;
 
 use super::members::Rows;
@@ -39,6 +40,7 @@ struct ClusterMap {
     slots: Option<SlotMap>,
     ranges: Vec<state::SlotRange>,
     rows: Arc<Rows>,
+    access: Access,
     standstill: Option<Standstill>,
 }
 
@@ -86,9 +88,24 @@ impl Directory {
         self.map().format()
     }
 
+    pub async fn until_format_has(&self, rule: Rule) {
+        let mut changed = self.row_versions.watch_cluster();
+        while !self.format().has(rule) && changed.changed().await.is_ok() {}
+    }
+
     /// Returns why the cluster is read-only, or `None` if it accepts writes.
     pub fn standstill(&self) -> Option<Standstill> {
         self.map().standstill
+    }
+
+    /// Returns which ops the system shard accepts. The data shards follow it.
+    pub fn access(&self) -> Access {
+        self.map().access
+    }
+
+    /// Returns the UUID that tells this cluster from all others, once this node knows it.
+    pub fn uuid(&self) -> Option<String> {
+        self.peers.identity().origin().uuid.clone()
     }
 
     /// Waits until this shard's time has reached `time`, which comes from another shard.
@@ -129,11 +146,13 @@ impl Directory {
         match target {
             Target::System => SYSTEM_SHARD,
             Target::Shard(shard) => shard,
-            Target::Workflow { namespace_id, workflow_id } => {
-                let map = self.map();
-                map.slots.as_ref().map_or(SYSTEM_SHARD, |slots| slots.shard_of(namespace_id, workflow_id))
-            }
+            Target::Workflow { namespace_id, workflow_id } => self.owner_of(slot_of(namespace_id, workflow_id)),
         }
+    }
+
+    /// Returns the shard that owns a slot according to this node's slot map.
+    pub fn owner_of(&self, slot: u16) -> u32 {
+        self.map().slots.as_ref().map_or(SYSTEM_SHARD, |slots| slots.owner_of(slot))
     }
 
     /// Returns members and placements, as last read by this node.
@@ -226,10 +245,11 @@ fn read_map(rows: &dyn Kv, version: u64) -> Option<ClusterMap> {
     let read = || -> Result<ClusterMap, statemachine::Fault> {
         let ranges = tables::slot_ranges(rows)?;
         let cluster = tables::cluster(rows)?.map(Arc::new);
-        let rows = Arc::new(Rows::read(rows)?);
+        let (access, rows) = (tables::shard_row(rows)?.access, Arc::new(Rows::read(rows)?));
         Ok(ClusterMap {
             version,
-            standstill: cluster.as_ref().and_then(|cluster| Standstill::of(cluster, &rows)),
+            standstill: cluster.as_ref().and_then(|cluster| Standstill::of(cluster, &rows, access)),
+            access,
             cluster,
             slots: SlotMap::from_ranges(&ranges),
             ranges,

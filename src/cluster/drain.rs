@@ -8,9 +8,12 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
-use super::balance::{caught_up, Follower};
+use super::balance::caught_up_followers;
 use super::Router;
-use crate::raft::{Group, GroupStatus};
+use crate::raft::Group;
+
+/// Time for one transfer, on top of the round trips that it takes.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Flag that is set when this node starts to shut down.
 #[derive(Clone)]
@@ -52,12 +55,13 @@ pub async fn drain(router: &Arc<Router>, time_limit: Duration) {
     let possible_leaders = possible_leaders(router).await;
     let mut refused: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     while Instant::now() < deadline {
-        let plan = plan(&led(), &possible_leaders, &refused);
+        let plan = plan(router, &led(), &possible_leaders, &refused);
         if plan.is_empty() {
             return;
         }
         let transfers = plan.into_iter().map(|(group, to)| async move {
-            let moved = timeout(Duration::from_millis(500), group.transfer_leader(to)).await;
+            let moved =
+                timeout(TRANSFER_TIMEOUT + router.groups.config().round_trip * 3, group.transfer_leader(to)).await;
             (group.shard(), to, matches!(moved, Ok(Ok(()))))
         });
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -82,28 +86,25 @@ async fn possible_leaders(router: &Arc<Router>) -> BTreeSet<u64> {
     others.map(|node| node.node_id).collect()
 }
 
-/// Chooses a new leader for each group, spread evenly. Leaves out groups that no voter can take over.
+/// Chooses a new leader for each group, in the best region and spread evenly. Leaves out groups that no voter can take over.
 fn plan(
+    router: &Router,
     led: &[Arc<Group>],
     possible_leaders: &BTreeSet<u64>,
     refused: &BTreeMap<u32, BTreeSet<u64>>,
 ) -> Vec<(Arc<Group>, u64)> {
     let mut assigned: BTreeMap<u64, usize> = BTreeMap::new();
-    let mut plan = Vec::new();
+    let (rows, mut plan) = (router.directory.rows(), Vec::new());
     for group in led {
         let status = group.status();
         let excluded = refused.get(&status.shard);
-        let open = caught_up_voters(&status).into_iter().filter(|node| possible_leaders.contains(node));
+        let open = caught_up_followers(router, &status);
+        let open = open.filter(|node| status.voters.contains(node) && possible_leaders.contains(node));
         let open = open.filter(|node| !excluded.is_some_and(|excluded| excluded.contains(node)));
-        if let Some(to) = open.min_by_key(|node| assigned.get(node).copied().unwrap_or_default()) {
+        if let Some(to) = open.min_by_key(|node| (rows.leader_rank(*node), assigned.get(node).copied())) {
             *assigned.entry(to).or_default() += 1;
             plan.push((group.clone(), to));
         }
     }
     plan
-}
-
-fn caught_up_voters(status: &GroupStatus) -> Vec<u64> {
-    let followers = status.followers.iter().filter(|follower| status.voters.contains(&follower.node));
-    followers.map(Follower::from).filter(caught_up).map(|follower| follower.node).collect()
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::problems::shard_name;
 use super::tasks::Tasks;
-use super::{round_trips, RouteError, Router, SYSTEM_SHARD};
+use super::{round_trips, survival, RouteError, Router, Standstill, SYSTEM_SHARD};
 use crate::periodic;
 use crate::raft::GroupStatus;
 
@@ -38,6 +38,8 @@ enum Trouble {
 pub struct Troubles {
     since: BTreeMap<Trouble, Instant>,
     lasting: BTreeSet<Trouble>,
+    /// When each node was last found silent for several seconds.
+    last_silent: BTreeMap<u64, Instant>,
 }
 
 /// The start or end of a lasting problem, to be logged.
@@ -59,7 +61,20 @@ impl Troubles {
         let new = lasting.difference(&self.lasting).copied().map(Change::Began);
         let changes = new.chain(self.lasting.difference(&lasting).copied().map(Change::Ended)).collect();
         self.lasting = lasting;
+        self.last_silent.extend(self.silent_nodes().into_iter().map(|node| (node, now)));
         changes
+    }
+
+    /// Returns the members that have not responded for at least `time`.
+    pub(super) fn silent_for(&self, time: Duration) -> BTreeSet<u64> {
+        let lasts =
+            |node: &u64| self.since.get(&Trouble::SilentNode(*node)).is_some_and(|since| since.elapsed() >= time);
+        self.silent_nodes().into_iter().filter(lasts).collect()
+    }
+
+    /// Returns the nodes that were silent for several seconds within the last `time`.
+    pub(super) fn silent_within(&self, time: Duration) -> BTreeSet<u64> {
+        self.last_silent.iter().filter(|(_, last)| last.elapsed() < time).map(|(node, _)| *node).collect()
     }
 
     /// Returns the members that have not responded for several seconds.
@@ -154,6 +169,23 @@ pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
         metrics::gauge!("everstep_peer_round_trip_seconds").set(longest.unwrap_or_default());
         metrics::gauge!("everstep_peers_down").set(troubles.silent_nodes().len() as f64);
         metrics::gauge!("everstep_shards_without_leader").set(troubles.leaderless_shards().len() as f64);
+        let lag = router.standby_status().map_or(0, |standby| standby.lag);
+        metrics::gauge!("everstep_standby").set(u8::from(router.directory.access().is_standby));
+        metrics::gauge!("everstep_standby_lag_seconds").set(Duration::from_nanos(lag.unsigned_abs()));
+        metrics::gauge!("everstep_sealed").set(u8::from(router.directory.standstill() == Some(Standstill::Sealed)));
+        report_survival(&router, &groups, &others, &troubles);
+    }
+}
+
+fn report_survival(router: &Router, groups: &[GroupStatus], others: &[NodeStatus], troubles: &Troubles) {
+    let rows = router.directory.rows();
+    let mut up = &rows.nodes - &troubles.silent_nodes();
+    up.retain(|node| !others.iter().any(|other| other.node_id == *node && other.disk_full));
+    let survived = rows.locations.survived(&groups.iter().map(|group| group.voters.clone()).collect::<Vec<_>>(), &up);
+    for loss in survival::LOSSES {
+        let name = survival::name(loss);
+        metrics::gauge!("everstep_survives", "loss" => name).set(u8::from(survived.contains(&loss)));
+        metrics::gauge!("everstep_survival_goal", "loss" => name).set(u8::from(rows.survival.goal() == loss));
     }
 }
 

@@ -68,12 +68,16 @@ struct EncodedProposal {
     reservations: Vec<op::Reservation>,
     #[prost(uint32, tag = "6")]
     format: u32,
+    #[prost(uint32, optional, tag = "9")]
+    slot: Option<u32>,
 }
 
 /// An op to be proposed, encoded once for all attempts.
 #[derive(Debug, Clone)]
 pub(super) struct EncodedOp {
     pub(super) shard: u32,
+    /// The slot by which the op was routed. A shard that does not own it refuses the op.
+    pub(super) slot: Option<u16>,
     pub(super) op: Bytes,
     pub(super) op_id: Bytes,
     /// The run whose workflow task the op completes.
@@ -101,13 +105,25 @@ impl EncodedOp {
         };
         let format = op_metadata::switched_format(op).unwrap_or(format);
         let op = proto::buffer::encode(op);
-        Self { shard, op, op_id: Bytes::copy_from_slice(&op_id), run, query_results, hints, format, work, caller: 0 }
+        Self {
+            shard,
+            slot: None,
+            op,
+            op_id: Bytes::copy_from_slice(&op_id),
+            run,
+            query_results,
+            hints,
+            format,
+            work,
+            caller: 0,
+        }
     }
 
     /// Builds the request that forwards this op to the leader of `term`.
     pub(super) fn to_peer(&self, term: u64) -> ProposeRequest {
         ProposeRequest {
             shard: self.shard,
+            slot: self.slot.map(u32::from),
             op: self.op.clone(),
             op_id: self.op_id.clone(),
             run: self.run.clone(),
@@ -126,6 +142,7 @@ impl EncodedOp {
     pub(super) fn from_peer(request: ProposeRequest, format: Format) -> Self {
         Self {
             shard: request.shard,
+            slot: request.slot.and_then(|slot| u16::try_from(slot).ok()),
             op: request.op,
             op_id: request.op_id,
             run: request.run,
@@ -175,6 +192,7 @@ impl Proposer {
             op: call.op.clone(),
             op_id: call.op_id.clone(),
             limits: self.limits,
+            slot: call.slot.filter(|_| call.format.has(Rule::SlotRanges)).map(u32::from),
             reservations,
         };
         let (proposal, work) = (Command::new(proposal.encode_to_vec().into(), call.format), call.work);
@@ -224,6 +242,11 @@ impl Proposer {
     }
 }
 
+/// Returns whether an entry was committed without being looked at, so that it has started no task.
+fn was_skipped(answer: &op::Answer) -> bool {
+    answer.entry_refused || answer.read_only || answer.moved
+}
+
 /// Proposes in a spawned task, so that reserved pollers are released even if the caller is cancelled.
 async fn propose_reserved(
     reserved: Arc<dyn Reservations>,
@@ -234,7 +257,7 @@ async fn propose_reserved(
         let proposed = proposing.await;
         match &proposed {
             Err(ProposeError::Unknown { .. }) => reserved.outcome_unknown(ids),
-            _ => reserved.release(&ids, proposed.as_ref().is_ok_and(|applied| !applied.answer.entry_refused)),
+            _ => reserved.release(&ids, proposed.as_ref().is_ok_and(|applied| !was_skipped(&applied.answer))),
         }
         proposed
     });
@@ -258,6 +281,7 @@ mod tests {
             limits: Some(limits),
             reservations: vec![op::Reservation { id: 4, ..Default::default() }],
             format: call.format.number(),
+            slot: Some(0),
         };
         let read = op::Proposal::decode(encoded.encode_to_vec().as_slice()).expect("it is a proposal");
         let expected = op::Proposal {
@@ -267,6 +291,7 @@ mod tests {
             limits: Some(limits),
             reservations: vec![op::Reservation { id: 4, ..Default::default() }],
             format: 2,
+            slot: Some(0),
             ..Default::default()
         };
         assert_eq!(read, expected);

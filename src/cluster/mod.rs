@@ -13,6 +13,8 @@
 //!   health    ─► reports nodes and shards that have been unavailable for some seconds
 //!   lifecycle ─► decides when a node that Kubernetes runs joins, creates a cluster and stops
 //!   failed_entries ─► lets the replicas agree on an entry that none of them can apply
+//!   survival  ─► says which losses of nodes, zones and regions the cluster survives
+//!   access, succession ─► tell the shards their slots; seal the cluster for a switch to its standby
 //!   time_zones ─► brings the latest time zone database to every data shard
 //! ```
 //!
@@ -21,6 +23,7 @@
 //! which every node replicates. An op is retried with the same op id until its deadline: the caller sees an election as
 //! latency, not as an error.
 
+mod access;
 mod admin;
 mod at_risk;
 mod backup_status;
@@ -51,6 +54,7 @@ mod proposal_stream_test;
 mod quarantined;
 mod read_barrier;
 mod recover;
+mod retries;
 mod round_trips;
 mod router;
 mod row_versions;
@@ -59,8 +63,11 @@ pub mod sessions;
 mod slots;
 mod standstill;
 mod status;
+pub mod succession;
+pub mod survival;
 mod target;
 pub mod tasks;
+mod test_delays;
 mod test_partition;
 mod time_zones;
 mod verdict;
@@ -86,4 +93,5 @@ pub use service::ClusterService;
 pub use slots::SlotMap;
 pub use standstill::Standstill;
 pub use status::NodeMetadata;
+pub use succession::Succession;
 pub use target::{Buffered, Committed, Queries, QueryResults, Target, SYSTEM_SHARD};

@@ -14,7 +14,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::node_addresses::NodeAddresses;
+use super::test_delays::TestDelays;
 use super::test_partition::TestPartition;
+use crate::config::location::region_of;
 use crate::raft::{Identity, PeerDirectory};
 use crate::tls::Connector;
 use crate::transport::{self, Settings};
@@ -45,6 +47,8 @@ pub struct Peers {
     /// Nodes whose last RPC failed, with the time of the failure.
     suspects: Mutex<HashMap<u64, Instant>>,
     pub(super) test_partition: Arc<TestPartition>,
+    /// `None` unless tests may delay links.
+    pub(super) test_delays: Option<Arc<TestDelays>>,
     connector: Connector,
 }
 
@@ -65,6 +69,7 @@ impl Peers {
             channels: Mutex::new(HashMap::new()),
             suspects: Mutex::new(HashMap::new()),
             test_partition: Arc::default(),
+            test_delays: None,
             connector: Connector::default(),
         })
     }
@@ -72,6 +77,11 @@ impl Peers {
     /// Opens all connections with this connector.
     pub fn with_connector(self, connector: Connector) -> Self {
         Self { connector, ..self }
+    }
+
+    /// Lets tests delay this node's links, and simulates a round trip to the nodes of other regions.
+    pub fn with_test_delays(self, between_regions: Option<Duration>) -> Self {
+        Self { test_delays: between_regions.map(|time| Arc::new(TestDelays::new(time))), ..self }
     }
 
     pub fn connector(&self) -> &Connector {
@@ -106,7 +116,11 @@ impl Peers {
             nodes.retain(|id, _| *id == this_node || is_member(*id));
             addresses.retain(is_member);
         }
+        let own = nodes.get(&this_node).map(|node| node.location.clone()).unwrap_or_default();
         for mut row in rows.into_iter().filter(|row| row.node_id != this_node) {
+            if let Some(delays) = &self.test_delays {
+                delays.note_region(row.node_id, region_of(&row.location) != region_of(&own));
+            }
             addresses.set_stored(row.node_id, &row.peer_address);
             if let Some(address) = addresses.current(row.node_id) {
                 row.peer_address = address;
@@ -177,7 +191,7 @@ impl Peers {
                 return Ok(channel.clone());
             }
         }
-        let channel = transport::channel(&address, SETTINGS, self.connector.opener());
+        let channel = transport::channel(&address, SETTINGS, self.opener(node));
         let channel = channel.map_err(|error| Status::unavailable(format!("node {node}: {error}")))?;
         channels.insert((node, traffic), (address, channel.clone()));
         Ok(channel)
@@ -202,8 +216,11 @@ impl PeerDirectory for Peers {
         self.test_partition.is_cut(node)
     }
 
-    fn opener(&self) -> transport::Open {
-        self.connector.opener()
+    fn opener(&self, node: u64) -> transport::Open {
+        match &self.test_delays {
+            Some(delays) => delays.around(node, self.connector.opener()),
+            None => self.connector.opener(),
+        }
     }
 }
 

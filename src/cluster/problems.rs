@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::everstep::admin::v1::{ClusterStatusResponse, FollowerStatus, NodeStatus, ReplicaStatus, ShardStatus};
 use statemachine::quarantine::describe;
 
-use super::{round_trips, Standstill};
+use super::{round_trips, survival, Standstill};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
@@ -89,6 +89,10 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems = lacking_redundancy(status);
         problems.extend(missing_link(status));
     }
+    let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
+    problems.extend(
+        missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
+    );
     problems
 }
 
@@ -256,7 +260,7 @@ mod tests {
             problems(&ClusterStatusResponse { cluster_id: "c".into(), nodes, ..Default::default() })
         };
         assert_eq!(problems_at(155_000), [""; 0]);
-        let settings = r#"raft.heartbeat = "450ms", raft.election_min = "675ms" and raft.election_max = "990ms""#;
+        let settings = r#"raft.round_trip = "210ms""#;
         let problem =
             format!("a round trip between the nodes 1 and 2 takes 203 ms; that needs {settings} on all nodes");
         assert_eq!(problems_at(203_000), [problem]);

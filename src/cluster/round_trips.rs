@@ -40,11 +40,9 @@ pub(super) fn is_too_long(round_trip: Duration, heartbeat: Duration) -> bool {
     round_trip * 10 > heartbeat * 9
 }
 
-/// Returns the Raft settings to recommend for a round-trip time, with a margin for jitter.
+/// Returns the setting to recommend for a round-trip time.
 pub(super) fn settings_for(round_trip: Duration) -> String {
-    let heartbeat = (round_trip.as_millis() * 2).next_multiple_of(50);
-    let (min, max) = (heartbeat * 3 / 2, heartbeat * 11 / 5);
-    format!("raft.heartbeat = \"{heartbeat}ms\", raft.election_min = \"{min}ms\" and raft.election_max = \"{max}ms\"")
+    format!("raft.round_trip = \"{}ms\"", round_trip.as_millis().next_multiple_of(10))
 }
 
 #[cfg(test)]

@@ -5,6 +5,9 @@
 //! succeeds, the caller must get `RouteError::Unknown`, even if the last attempt was clearly refused: the earlier entry
 //! may still be committed.
 //!
+//! The slot map is only a hint. If a shard answers that it does not own the slot, the router reads the map again and
+//! tries the new owner, still with the same op id.
+//!
 //! Reads are served by the local replica after a read barrier. Only the read index comes from the leader.
 
 use std::sync::Arc;
@@ -16,31 +19,29 @@ use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
-use rand::Rng;
-use statemachine::{budget, op, Rule};
+use statemachine::{budget, op, tables, Rule};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at, Instant};
+use tonic::Status;
 
 use super::failed_entries::{decide_failed_entries, Undecided};
 use super::health::Troubles;
 use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
+use super::retries::{another_leader, Retries};
 use super::round_trips::RoundTrips;
 use super::status::NodeMetadata;
 use super::tasks::Tasks;
 use super::{
-    Buffered, Committed, Directory, Draining, LeaderHooks, QueryResults, Reservations, RouteError, Target, SYSTEM_SHARD,
+    Buffered, Committed, Directory, Draining, LeaderHooks, QueryResults, Reservations, RouteError, Standstill, Target,
+    SYSTEM_SHARD,
 };
-use crate::raft::{Group, Groups, Leadership, OpenError, ProposeError, ReadError, ReadView, Work};
+use crate::raft::{Group, Groups, OpenError, ProposeError, ReadError, ReadView, Work};
 use crate::telemetry::traces;
 
-/// Maximum delay between two attempts. The delay grows exponentially from `RETRY_DELAY_MIN`, with jitter.
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
-/// Maximum age of a leader hint from another node. A fresh hint is followed once; later attempts use the leader that
-/// the local replica knows.
-const HINT_LIFETIME: Duration = Duration::from_millis(50);
+/// Pause before an op or a read is routed again, after its shard has refused the slot.
+const MOVED_DELAY: Duration = Duration::from_millis(20);
 
 pub struct RouterOptions {
     pub directory: Arc<Directory>,
@@ -66,6 +67,8 @@ pub struct Router {
     pub(super) round_trips: RoundTrips,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(super) backup: Mutex<Option<BackupStatus>>,
+    /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
+    pub(super) standby_error: Mutex<String>,
     pub(super) tasks: Tasks,
     limits: statemachine::limits::Limits,
 }
@@ -95,6 +98,7 @@ impl Router {
             undecided: Undecided::default(),
             round_trips: RoundTrips::default(),
             backup: Mutex::default(),
+            standby_error: Mutex::default(),
             tasks: options.tasks,
             limits: options.limits,
         })
@@ -143,22 +147,50 @@ impl Router {
         let caller = if matches!(op.kind, Some(op::op::Kind::Deliver(_))) { 0 } else { self.directory.this_node() };
         let call = self.check_ready(target).map(|()| {
             let call = EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format());
-            EncodedOp { caller, ..call }
+            EncodedOp { caller, slot: target.slot(), ..call }
         });
         if let Some(refused) = call.as_ref().ok().and_then(|call| self.refusal(op, call)) {
             return Box::pin(std::future::ready(refused));
         }
         Box::pin(async move {
-            let call = call.as_ref().map_err(RouteError::clone)?;
-            let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
+            let (mut call, mut unknown) = (call?, None);
             loop {
-                let committed = traces::step("propose", shard, self.commit_at_leader(call, deadline)).await?;
+                let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
+                let committing = self.commit_at_leader(&call, deadline, &mut unknown);
+                let committed = traces::step("propose", shard, committing).await?;
+                if let Some(slot) = call.slot.filter(|_| committed.answer.moved) {
+                    let owner = Box::pin(self.find_owner(slot, deadline)).await;
+                    call.shard =
+                        owner.map_err(|error| unknown.clone().map_or(error, |why| RouteError::Unknown { why }))?;
                 // An op that needs several entries is proposed until it is finished.
-                if !committed.answer.repeat || Instant::now() >= deadline {
+                } else if !committed.answer.repeat || Instant::now() >= deadline {
                     return Ok(committed);
                 }
             }
         })
+    }
+
+    /// Commits an op and waits until this node has applied it. A Reject is an error.
+    pub async fn commit(&self, shard: u32, kind: op::op::Kind, deadline: Instant) -> Result<op::answer::Kind, Status> {
+        let unavailable = |error: RouteError| Status::unavailable(error.to_string());
+        let op = op::Op { kind: Some(kind) };
+        let committed = self.propose(Target::Shard(shard), op, deadline).await.map_err(unavailable)?;
+        let answer = match committed.answer.kind {
+            Some(op::answer::Kind::Reject(reject)) => return Err(Status::new(reject.code.into(), reject.message)),
+            answer => answer.ok_or_else(|| Status::internal("a committed op has no answer"))?,
+        };
+        self.wait_applied(shard, committed.index, deadline).await.map_err(unavailable)?;
+        Ok(answer)
+    }
+
+    /// Returns a slot's owner according to the latest slot map, after a shard has refused the slot.
+    async fn find_owner(&self, slot: u16, deadline: Instant) -> Result<u32, RouteError> {
+        sleep(MOVED_DELAY).await;
+        if Instant::now() + MOVED_DELAY >= deadline {
+            return Err(RouteError::unavailable(format!("slot {slot} is moving to another shard")));
+        }
+        self.read_barrier(SYSTEM_SHARD, deadline).await?;
+        Ok(self.directory.owner_of(slot))
     }
 
     /// Returns the op's outcome if it is refused without being proposed, because the cluster is read-only or the op is
@@ -179,8 +211,12 @@ impl Router {
         }))
     }
 
-    async fn commit_at_leader(&self, call: &EncodedOp, deadline: Instant) -> Result<Committed, RouteError> {
-        let mut unknown = None;
+    async fn commit_at_leader(
+        &self,
+        call: &EncodedOp,
+        deadline: Instant,
+        unknown: &mut Option<String>,
+    ) -> Result<Committed, RouteError> {
         let outcome = self
             .retry_at_leader(
                 call.shard,
@@ -202,12 +238,15 @@ impl Router {
                         }
                     }
                 },
-                &mut unknown,
+                unknown,
             )
             .await;
-        match (outcome, unknown) {
-            (Some(Ok(committed)), _) => Ok(committed),
+        match (outcome, unknown.clone()) {
+            (Some(Ok(committed)), _) if !committed.answer.read_only => Ok(committed),
             (_, Some(why)) => Err(RouteError::Unknown { why: self.waits_at_entry(call.shard).unwrap_or(why) }),
+            (Some(Ok(_)), None) => {
+                Err(RouteError::unavailable(self.directory.standstill().unwrap_or(Standstill::Sealed).explain()))
+            }
             (Some(Err(error)), None) => Err(error),
             (None, None) => Err(RouteError::unavailable(self.no_leader(call.shard))),
         }
@@ -218,9 +257,11 @@ impl Router {
     pub(crate) async fn propose_locally(&self, shard: u32, op: op::Op) -> Result<Committed, ProposeError> {
         let group = self.groups.group(shard).filter(|_| self.directory.standstill_for(&op).is_none());
         let group = group.ok_or(ProposeError::NotLeader { leader: None })?;
-        self.proposer
-            .propose(&group, &EncodedOp::new(shard, &op, QueryResults::new(), self.directory.format()), None)
-            .await
+        let call = EncodedOp::new(shard, &op, QueryResults::new(), self.directory.format());
+        match self.proposer.propose(&group, &call, None).await? {
+            committed if committed.answer.read_only => Err(ProposeError::NotLeader { leader: None }),
+            committed => Ok(committed),
+        }
     }
 
     async fn propose_here(&self, group: Arc<Group>, call: &EncodedOp, term: u64) -> Attempt<Committed> {
@@ -271,10 +312,17 @@ impl Router {
     /// began.
     pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
         self.check_ready(target)?;
-        let shard = self.directory.shard_of(target);
-        let attributes = || vec![KeyValue::new("everstep.shard", i64::from(shard))];
-        traces::step("read barrier", attributes, self.barriers.pass(self, shard, deadline)).await?;
-        self.directory.local(shard).ok_or_else(|| RouteError::unavailable(format!("shard {shard} is not on this node")))
+        let mut shard = self.directory.shard_of(target);
+        loop {
+            let attributes = || vec![KeyValue::new("everstep.shard", i64::from(shard))];
+            traces::step("read barrier", attributes, self.barriers.pass(self, shard, deadline)).await?;
+            let rows = self.directory.local(shard);
+            let rows = rows.ok_or_else(|| RouteError::unavailable(format!("shard {shard} is not on this node")))?;
+            let has_moved = |slot: &u16| tables::shard_row(&rows).is_ok_and(|row| !row.access.owns(u32::from(*slot)));
+            let Some(slot) = target.slot().filter(has_moved) else { return Ok(rows) };
+            drop(rows);
+            shard = Box::pin(self.find_owner(slot, deadline)).await?;
+        }
     }
 
     /// Passes one read barrier: gets the read index from the leader and waits until it is applied here.
@@ -432,104 +480,4 @@ pub(super) fn refused_at_connect(status: &tonic::Status) -> bool {
         cause = error.source();
     }
     status.code() == tonic::Code::FailedPrecondition
-}
-
-/// Waits until a node other than `leader` leads, possibly in the same term.
-async fn another_leader(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
-    let before = *leadership.borrow();
-    let later = |now: &Leadership| *now != before && now.leader.is_some_and(|now| now != leader);
-    if leadership.wait_for(later).await.is_err() {
-        std::future::pending::<()>().await;
-    }
-}
-
-/// Retry state for one op or read: which node to try next, and how long to back off first.
-struct Retries {
-    deadline: Instant,
-    count: u32,
-    hint: Option<(u64, Instant)>,
-}
-
-impl Retries {
-    fn new(deadline: Instant) -> Self {
-        Self { deadline, count: 0, hint: None }
-    }
-
-    /// Returns the node to try: the latest leader hint, or the leader known to the local replica. Waits until one
-    /// exists.
-    async fn leader(&mut self, leadership: &mut watch::Receiver<Leadership>) -> Option<u64> {
-        if let Some((leader, until)) = self.hint.take() {
-            if Instant::now() < until {
-                return Some(leader);
-            }
-        }
-        let known = timeout_at(self.deadline, leadership.wait_for(|now| now.leader.is_some())).await.ok()?;
-        known.ok()?.leader
-    }
-
-    fn hint(&mut self, asked: u64, leader: Option<u64>) {
-        let other = leader.filter(|&leader| leader != asked);
-        self.hint = other.map(|leader| (leader, Instant::now() + HINT_LIFETIME));
-    }
-
-    /// Backs off before the next attempt, but returns early when a different leader becomes known. Returns false at the
-    /// deadline.
-    async fn pause(&mut self, asked: u64, leadership: &mut watch::Receiver<Leadership>) -> bool {
-        let most = RETRY_DELAY_MIN.saturating_mul(1 << self.count.min(5)).min(RETRY_DELAY_MAX);
-        self.count += 1;
-        let pause = rand::rng().random_range(most / 2..=most);
-        let changed = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != asked));
-        tokio::select! {
-            () = sleep(pause) => {}
-            _ = changed => {}
-        }
-        Instant::now() < self.deadline
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_hint_is_followed_once_and_then_the_local_replica() {
-        let (sender, mut leadership) = watch::channel(Leadership { term: 3, leader: Some(1) });
-        let mut retries = Retries::new(Instant::now() + Duration::from_secs(1));
-        retries.hint(1, Some(2));
-        assert_eq!(retries.leader(&mut leadership).await, Some(2));
-        assert_eq!(retries.leader(&mut leadership).await, Some(1));
-        retries.hint(1, Some(1));
-        assert_eq!(retries.hint, None);
-        drop(sender);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_call_does_not_wait_for_a_leader_that_was_replaced() {
-        for (next, ends) in [
-            (Leadership { term: 5, leader: None }, false),
-            (Leadership { term: 6, leader: Some(1) }, false),
-            (Leadership { term: 5, leader: Some(3) }, true),
-            (Leadership { term: 6, leader: Some(3) }, true),
-        ] {
-            let (sender, mut leadership) = watch::channel(Leadership { term: 5, leader: Some(1) });
-            let mut moved = Box::pin(another_leader(1, &mut leadership));
-            assert!(tokio::time::timeout(RETRY_DELAY_MAX, &mut moved).await.is_err(), "nothing happened");
-            sender.send_replace(next);
-            assert_eq!(tokio::time::timeout(RETRY_DELAY_MAX, moved).await.is_ok(), ends, "{next:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_leader_ends_the_pause_and_no_leader_ends_at_the_deadline() {
-        let (sender, mut leadership) = watch::channel(Leadership { term: 3, leader: Some(1) });
-        let mut retries = Retries::new(Instant::now() + Duration::from_secs(1));
-        retries.count = 10;
-        sender.send_replace(Leadership { term: 4, leader: Some(2) });
-        let before = Instant::now();
-        assert!(retries.pause(1, &mut leadership).await);
-        assert_eq!(Instant::now(), before);
-        sender.send_replace(Leadership { term: 5, leader: None });
-        assert_eq!(retries.leader(&mut leadership).await, None);
-        assert_eq!(Instant::now(), before + Duration::from_secs(1));
-    }
 }

@@ -1,6 +1,6 @@
 //! The slot map: which shard owns each slot. A workflow's slot is a hash of its namespace id and workflow id.
 
-use statemachine::{slot_of, state, SLOTS};
+use statemachine::{state, SLOTS};
 
 /// Shard of each slot, read from the slot ranges in the system shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,8 +28,8 @@ impl SlotMap {
             .collect()
     }
 
-    pub fn shard_of(&self, namespace_id: &str, workflow_id: &str) -> u32 {
-        self.shards[usize::from(slot_of(namespace_id, workflow_id))]
+    pub fn owner_of(&self, slot: u16) -> u32 {
+        self.shards[usize::from(slot % SLOTS)]
     }
 }
 

@@ -1,4 +1,7 @@
-//! The read-only state of a restored cluster: it fires no timers, dispatches no tasks and serves only reads.
+//! The read-only states of a cluster, in which it fires no timers, dispatches no tasks and serves only reads.
+//!
+//! A standby is read-only until it is promoted, and a sealed cluster until it is unsealed. In both, each shard's own
+//! log refuses writes too (`statemachine::access`), so a node that learns of the state late does no harm.
 //!
 //! A cluster restored with `--frozen` stays read-only forever. Any other restored cluster is read-only until a majority
 //! of its nodes has joined and every shard has a second voter.
@@ -10,7 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use statemachine::{op, op_metadata, state, Reject};
+use statemachine::tables::Access;
+use statemachine::{access, op, op_metadata, state, Reject};
 
 use super::members::{self, Rows};
 use super::{Directory, RouteError, Router};
@@ -22,10 +26,12 @@ const GREET_INTERVAL: Duration = Duration::from_secs(3);
 pub enum Standstill {
     Frozen,
     AwaitsNodes,
+    Standby,
+    Sealed,
 }
 
 impl Standstill {
-    pub(super) fn of(cluster: &state::Cluster, rows: &Rows) -> Option<Self> {
+    pub(super) fn of(cluster: &state::Cluster, rows: &Rows, access: Access) -> Option<Self> {
         let has_joined = |node: &&u64| rows.members.get(node).is_some_and(|member| !member.incarnation.is_empty());
         let has_majority = rows.nodes.iter().filter(has_joined).count() * 2 > rows.nodes.len();
         match cluster {
@@ -33,7 +39,8 @@ impl Standstill {
             state::Cluster { restored: true, .. } if !has_majority || has_a_single_voter(rows) => {
                 Some(Self::AwaitsNodes)
             }
-            _ => None,
+            _ if access.is_standby => Some(Self::Standby),
+            _ => access.is_sealed().then_some(Self::Sealed),
         }
     }
 
@@ -44,15 +51,17 @@ impl Standstill {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined: start them with \
                  empty data directories"
             }
+            Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
+            Self::Sealed => "the cluster is sealed for a switch to its standby, and answers only reads",
         }
     }
 
-    /// Returns the outcome of an op during the standstill: a final Reject if the cluster is frozen, or a retryable
-    /// error if it is waiting for nodes.
+    /// Returns the outcome of an op during the standstill: a final Reject if the cluster is frozen, and else a retryable
+    /// error, so that workers keep their results.
     pub(super) fn refusal(self) -> Result<Reject, RouteError> {
         match self {
             Self::Frozen => Ok(Reject::failed_precondition(self.explain())),
-            Self::AwaitsNodes => Err(RouteError::unavailable(self.explain())),
+            Self::AwaitsNodes | Self::Standby | Self::Sealed => Err(RouteError::unavailable(self.explain())),
         }
     }
 }
@@ -70,7 +79,18 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 impl Directory {
     /// Returns the standstill that blocks this op, if any. Ops that manage the cluster itself are never blocked.
     pub(super) fn standstill_for(&self, op: &op::Op) -> Option<Standstill> {
-        self.standstill().filter(|_| !op_metadata::is_about_cluster(op))
+        let (standstill, kind) = (self.standstill()?, op.kind.as_ref()?);
+        let passes = match standstill {
+            Standstill::Frozen | Standstill::AwaitsNodes => op_metadata::is_about_cluster(kind),
+            Standstill::Standby | Standstill::Sealed => access::accepts(self.access(), kind),
+        };
+        (!passes).then_some(standstill)
+    }
+
+    /// Waits until the cluster stops accepting writes.
+    pub async fn until_standstill(&self) {
+        let mut changed = self.row_versions.watch_cluster();
+        while self.standstill().is_none() && changed.changed().await.is_ok() {}
     }
 
     /// Waits until the cluster accepts writes.
@@ -116,7 +136,7 @@ mod tests {
                 |node_id| (node_id, state::Member { node_id, incarnation: vec![1].into(), ..Default::default() });
             let rows =
                 Rows { nodes: (1..=nodes).collect(), members: (1..=joined).map(member).collect(), ..Rows::default() };
-            Standstill::of(&state::Cluster { restored, frozen, ..Default::default() }, &rows)
+            Standstill::of(&state::Cluster { restored, frozen, ..Default::default() }, &rows, Access::default())
         };
         for (nodes, joined) in [(1, 1), (3, 2), (5, 3)] {
             assert_eq!(with(nodes, joined, true, false), None);
@@ -145,7 +165,7 @@ mod tests {
             };
             let members = [member(1, state::MemberState::Active), member(2, second)].into();
             let rows = Rows { nodes: [1, 2].into(), members, placements: [(1, place)].into(), ..Rows::default() };
-            Standstill::of(&state::Cluster { restored: true, ..Default::default() }, &rows).is_some()
+            Standstill::of(&state::Cluster { restored: true, ..Default::default() }, &rows, Access::default()).is_some()
         };
         assert!(waits(state::MemberState::Active, &[1], 2) && waits(state::MemberState::Active, &[1, 2], 1));
         assert!(!waits(state::MemberState::Active, &[1, 2], 2));

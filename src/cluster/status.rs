@@ -35,6 +35,7 @@ pub struct NodeMetadata {
     /// Number of nodes that the configuration names: this one and its `peers`.
     pub configured_nodes: u32,
     pub node: state::Node,
+    pub placement: crate::config::Placement,
 }
 
 impl Router {
@@ -65,6 +66,8 @@ impl Router {
             log_sync_micros: micros(self.groups.log_sync_time()),
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),
+            location: metadata.node.location.clone(),
+            standby_error: self.standby_error.lock().clone(),
             configured_nodes: metadata.configured_nodes,
             heartbeat_micros: micros(self.groups.config().heartbeat),
         }
@@ -90,6 +93,9 @@ impl Router {
             quarantined_count,
             frozen: self.directory.standstill() == Some(Standstill::Frozen),
             awaits_nodes: self.directory.standstill() == Some(Standstill::AwaitsNodes),
+            sealed: self.directory.standstill() == Some(Standstill::Sealed),
+            standby: self.standby_status(),
+            survival: Some(rows.survival.clone()),
             cluster_id: self.directory.cluster().map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             shards: shards(&nodes, &slots, &rows),
             nodes,
@@ -100,7 +106,8 @@ impl Router {
 
     /// Returns the timeout for a small RPC to a node, after which the node counts as down.
     pub(super) fn answer_timeout(&self, node: u64) -> Duration {
-        ANSWER_TIMEOUT + self.round_trips.to(node).unwrap_or_default().min(ANSWER_TIMEOUT)
+        let measured = self.round_trips.to(node).unwrap_or_default().min(ANSWER_TIMEOUT);
+        ANSWER_TIMEOUT + measured.max(self.groups.config().round_trip)
     }
 
     pub(super) async fn status_of(&self, node: state::Node) -> admin::NodeStatus {
@@ -122,6 +129,7 @@ impl Router {
                 peer_address: node.peer_address,
                 api_address: node.api_address,
                 web_address: node.web_address,
+                location: node.location,
                 ..Default::default()
             },
         }

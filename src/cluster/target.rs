@@ -21,6 +21,14 @@ impl<'a> Target<'a> {
     pub fn of_task(task: &'a op::TaskRef) -> Self {
         Self::Workflow { namespace_id: &task.namespace_id, workflow_id: &task.workflow_id }
     }
+
+    /// Returns the slot by which the target is routed, unless it names a shard.
+    pub(super) fn slot(self) -> Option<u16> {
+        match self {
+            Self::Workflow { namespace_id, workflow_id } => Some(statemachine::slot_of(namespace_id, workflow_id)),
+            Self::System | Self::Shard(_) => None,
+        }
+    }
 }
 
 /// Answers to queries that were sent with a workflow task, by query id.

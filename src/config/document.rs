@@ -25,6 +25,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
         Web::TEXTS,
         Audit::TEXTS,
         RaftConfig::TEXTS,
+        super::Placement::TEXTS,
         StorageConfig::TEXTS,
         Limits::TEXTS,
         Frontend::TEXTS,
@@ -148,6 +149,7 @@ mod tests {
     fn every_key_is_documented_once() {
         let absent = [
             "advertise",
+            "location",
             "listen.web",
             "listen.http",
             "listen.metrics",

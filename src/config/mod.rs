@@ -27,6 +27,7 @@ pub mod dynamic;
 pub mod file;
 pub mod hosts;
 pub mod limits;
+pub mod location;
 mod login;
 mod nexus;
 pub mod sections;
@@ -42,6 +43,7 @@ pub use callbacks::{AllowedAddress, Callbacks};
 pub use deployments::Deployments;
 pub use file::at_home;
 pub use limits::Limits;
+pub use location::Placement;
 pub use login::Login;
 pub use nexus::Nexus;
 pub use sections::{Batches, Bootstrap, Features, Frontend, Log, LogFormat, NamespaceSeed, SearchAttributeKind};
@@ -66,14 +68,18 @@ setting::section! {
         data_dir: PathBuf = "everstep-data".into();
         /// `host:port` at which other nodes reach this node's peer port. Default: the address in `peers`, or `listen.peer`.
         advertise: Option<String> = None;
+        /// Where this node runs: `"region.zone"`, or only a region ([zones and regions](zones-and-regions.md)).
+        location: Option<String> = None;
         /// Number of shards (Raft groups) that hold workflows. Fixed when the cluster is created; a later change is
         /// ignored with a warning.
         data_shards: u32 = 3;
         /// [Memory](disk-and-files.md#memory) that this node may use, at least 256MiB. 0: the limit of its cgroup (container or systemd
         /// unit), or else the memory of the machine.
         memory_bytes: usize as "setting::amount" = 0;
-        /// Allow `everstep chaos` to cut this node off from others ([chaos](chaos.md)). Not for production.
+        /// Allow `everstep chaos` to cut this node off from others, and to delay its links ([chaos](chaos.md)). Not for production.
         chaos: bool = false;
+        /// With `chaos`: simulate this round trip to the nodes of other regions.
+        chaos_round_trip: std::time::Duration as "setting::duration" = std::time::Duration::ZERO;
         /// Peer addresses (`host:port`) of nodes in an existing cluster, which this node asks to join at its first
         /// start. Cannot be combined with `peers` ([membership](membership.md)).
         join: Vec<String> = Vec::new();
@@ -87,6 +93,7 @@ setting::section! {
         login: Login = Login::default();
         audit: Audit = Audit::default();
         raft: RaftConfig = RaftConfig::default();
+        placement: Placement = Placement::default();
         storage: StorageConfig = StorageConfig::default();
         limits: Limits = Limits::default();
         frontend: Frontend = Frontend::default();

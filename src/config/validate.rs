@@ -16,6 +16,8 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!(!config.data_dir.as_os_str().is_empty(), "data_dir: must not be empty");
     let shards = config.data_shards;
     ensure!((1..=1024).contains(&shards), "data_shards: must be between 1 and 1024, not {shards}");
+    config.location.as_deref().map_or(Ok(()), super::location::check).map_err(|why| anyhow!("location: {why}"))?;
+    ensure!(config.chaos || config.chaos_round_trip.is_zero(), "chaos_round_trip: needs `chaos = true`");
     check_listen(config)?;
     check_peers(config)?;
     let has_memory = config.memory_bytes == 0 || config.memory_bytes >= super::MEMORY_BYTES_MIN;
@@ -40,6 +42,7 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
         config.bootstrap.check_minimums(),
         config.log.check_minimums(),
         config.backup.check_minimums(),
+        config.placement.check_minimums(),
         config.traces.check_minimums(),
     ];
     sections.into_iter().collect::<Result<(), String>>().map_err(Error::msg)?;
@@ -152,6 +155,8 @@ mod tests {
             ("join = [\"a:1\"]\n[[peers]]\nid = 1\naddress = \"b:1\"", "join: cannot be combined with peers"),
             ("[raft]\nelection_max = \"100ms\"", "raft.election_max: must be more than"),
             ("[raft]\nheartbeat = \"200ms\"", "raft.election_min: must be at least 1.4 times raft.heartbeat"),
+            ("[raft]\nround_trip = \"1s\"", "raft.round_trip: must be at most 500ms"),
+            ("location = \"eu west\"", "location: \"eu west\" is not `region.zone`"),
             ("[log]\nlevel = \"loud\"", "log.level: "),
             ("[callbacks]\nconcurrent = 0", "callbacks.concurrent: must be 1 or more, not 0"),
             (

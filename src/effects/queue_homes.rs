@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
 use statemachine::deployment::version::task_queue_of;
-use statemachine::QueueKey;
+use statemachine::{QueueKey, Rule, SLOTS};
 
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{Directory, Traffic};
@@ -30,6 +30,13 @@ impl QueueHomes {
                 }
             });
         }
+        let (directory, after_switch) = (self.directory.clone(), matching.clone());
+        if !directory.format().has(Rule::SlotRanges) {
+            tasks.spawn("homes after the format switch", async move {
+                directory.until_format_has(Rule::SlotRanges).await;
+                after_switch.homes_moved();
+            });
+        }
         matching.homes_moved();
     }
 }
@@ -40,9 +47,18 @@ fn hash(queue: &QueueKey) -> u64 {
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
+fn mixed_hash(queue: &QueueKey) -> u64 {
+    hash(queue) ^ (hash(queue) >> 32)
+}
+
+/// Returns the slot whose owner's leader is the queue's home.
+fn slot_of(queue: &QueueKey) -> u16 {
+    u16::try_from(mixed_hash(queue) % u64::from(SLOTS)).unwrap_or_default()
+}
+
+/// Returns the queue's shard as the versions before format 3 compute it. All nodes of a cluster must agree.
 fn shard_of(queue: &QueueKey, data_shards: u32) -> Option<u32> {
-    let mixed = hash(queue) ^ (hash(queue) >> 32);
-    let nth = mixed.checked_rem(u64::from(data_shards))?;
+    let nth = mixed_hash(queue).checked_rem(u64::from(data_shards))?;
     u32::try_from(nth).ok().map(|nth| nth + 1)
 }
 
@@ -56,8 +72,10 @@ impl Topology for QueueHomes {
     }
 
     fn home(&self, queue: &QueueKey) -> Option<u64> {
-        let data_shards = self.directory.cluster()?.data_shards;
-        self.directory.leader_of(shard_of(queue, data_shards)?)
+        self.directory.leader_of(match self.directory.format().has(Rule::SlotRanges) {
+            true => self.directory.owner_of(slot_of(queue)),
+            false => shard_of(queue, self.directory.cluster()?.data_shards)?,
+        })
     }
 
     fn leader_of(&self, shard: u32) -> Option<u64> {
@@ -96,7 +114,7 @@ mod tests {
 
     #[test]
     fn queues_spread_over_the_data_shards() {
-        let mut hit = [0; 4];
+        let (mut hit, mut thirds) = ([0; 4], [0; 3]);
         for at in 0..3000 {
             let queue = QueueKey {
                 namespace_id: "32049b68-7872-4094-8e63-d0dd59896a83".into(),
@@ -104,8 +122,9 @@ mod tests {
                 name: format!("queue-{at}"),
             };
             hit[shard_of(&queue, 3).expect("there are shards") as usize] += 1;
+            thirds[usize::from(slot_of(&queue)) * 3 / usize::from(SLOTS)] += 1;
         }
         assert_eq!(hit[0], 0);
-        assert!(hit[1..].iter().all(|&count| (800..1200).contains(&count)), "{hit:?}");
+        assert!(hit[1..].iter().chain(&thirds).all(|&count| (800..1200).contains(&count)), "{hit:?} {thirds:?}");
     }
 }

@@ -30,7 +30,7 @@ const LANES_MAX: usize = 512;
 const STICKY_TASKS_MAX: usize = 64;
 
 /// Offers new ready tasks, and scans the ready table for old ones. Runs while this node leads the shard.
-pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut arriving: mpsc::Receiver<Task>) {
+pub(super) async fn offer_ready_tasks(shard: u32, context: &LeaderContext, arriving: &mut mpsc::Receiver<Task>) {
     let mut table = ReadyTable::anew();
     let mut home_moves = context.matching.home_moves();
     let mut next_scan = std::pin::pin!(sleep(Duration::ZERO));
@@ -47,7 +47,7 @@ pub(super) async fn offer_ready_tasks(shard: u32, context: LeaderContext, mut ar
                 context.matching.offer(std::mem::take(&mut batch));
             }
             () = &mut next_scan, if table.waiting => {
-                scan(shard, &context, &mut table);
+                scan(shard, context, &mut table);
                 next_scan.as_mut().reset(Instant::now() + if table.is_anew { SHORT_SCAN_INTERVAL } else { SCAN_INTERVAL });
             }
             Ok(()) = home_moves.changed() => {

@@ -149,52 +149,65 @@ pub struct LeaderContext {
 /// Starts the background tasks of every shard that this node begins to lead. Runs until dropped.
 pub async fn lead_shards(context: LeaderContext, tasks: Tasks, mut led: mpsc::Receiver<LedShard>) {
     while let Some(led) = led.recv().await {
-        if context.router.directory.standstill().is_none() {
-            led.start(&tasks, &context);
-            continue;
-        }
-        let (later, context) = (tasks.clone(), context.clone());
-        tasks.spawn_until("end of a standstill", &led.stop.clone(), async move {
-            context.router.directory.until_running().await;
-            led.start(&later, &context);
-        });
+        tasks.spawn_until("work of a leader", &led.stop.clone(), led.work(tasks.clone(), context.clone()));
     }
 }
 
 impl LedShard {
-    /// Starts deadlines, dispatch of ready tasks, outbox and callbacks. The system shard also sweeps namespaces; data
+    /// Does the leader's work whenever the cluster accepts writes.
+    async fn work(mut self, tasks: Tasks, context: LeaderContext) {
+        let directory = &context.router.directory;
+        loop {
+            directory.until_running().await;
+            let stop = self.stop.child_token();
+            self.start(&stop, &tasks, &context);
+            tokio::select! {
+                () = offer_ready_tasks(self.shard, &context, &mut self.ready) => return,
+                () = directory.until_standstill() => stop.cancel(),
+            }
+        }
+    }
+
+    /// Starts deadlines, outbox and callbacks. The system shard also sweeps namespaces; data
     /// shards process batch operations and backfill the list index.
-    fn start(self, tasks: &Tasks, context: &LeaderContext) {
-        let Self { shard, alarm, ready, outbox, callbacks, nexus, batches, namespaces, routing, own_routing, stop } =
-            self;
-        tasks.spawn_until("ready tasks", &stop, offer_ready_tasks(shard, context.clone(), ready));
+    fn start(&self, stop: &CancellationToken, tasks: &Tasks, context: &LeaderContext) {
+        let (shard, alarm) = (self.shard, self.alarm.clone());
+        let [outbox, callbacks, nexus, batches, namespaces, routing, own_routing] = [
+            &self.outbox,
+            &self.callbacks,
+            &self.nexus,
+            &self.batches,
+            &self.namespaces,
+            &self.routing,
+            &self.own_routing,
+        ]
+        .map(Arc::clone);
         let router = context.router.clone();
-        tasks.restart_until("deadlines", &stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
+        tasks.restart_until("deadlines", stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
         let router = context.router.clone();
-        tasks.restart_until("outbox", &stop, move || deliver(shard, router.clone(), outbox.clone()));
+        tasks.restart_until("outbox", stop, move || deliver(shard, router.clone(), outbox.clone()));
         let (router, sender) = (context.router.clone(), context.callbacks.clone());
-        tasks.restart_until("callbacks", &stop, move || {
+        tasks.restart_until("callbacks", stop, move || {
             send_due(shard, router.clone(), sender.clone(), callbacks.clone())
         });
         let (router, process) = (context.router.clone(), context.batches.clone());
         if shard == SYSTEM_SHARD {
-            tasks.restart_until("sweeps of namespaces", &stop, move || sweep(router.clone(), namespaces.clone()));
+            tasks.restart_until("sweeps of namespaces", stop, move || sweep(router.clone(), namespaces.clone()));
             let (router, settings) = (context.router.clone(), context.config.deployments.clone());
-            tasks.restart_until("drainage of versions", &stop, move || {
+            tasks.restart_until("drainage of versions", stop, move || {
                 check_drainage(router.clone(), settings.clone(), routing.clone())
             });
         } else {
             let (of_nexus, sender) = (router.clone(), context.nexus.clone());
-            tasks.restart_until("Nexus requests", &stop, move || {
+            tasks.restart_until("Nexus requests", stop, move || {
                 send_due(shard, of_nexus.clone(), sender.clone(), nexus.clone())
             });
             let (copier, mover) = (router.clone(), router.clone());
-            tasks.restart_until("copies of routing", &stop, move || {
-                copy_routing(shard, copier.clone(), routing.clone())
-            });
-            tasks.restart_until("rerouting", &stop, move || reroute_tasks(shard, mover.clone(), own_routing.clone()));
-            tasks.restart_until("batch operations", &stop, move || process(shard, batches.clone()));
-            tasks.restart_until("index of lists", &stop, move || make_postings(shard, router.clone()));
+            tasks
+                .restart_until("copies of routing", stop, move || copy_routing(shard, copier.clone(), routing.clone()));
+            tasks.restart_until("rerouting", stop, move || reroute_tasks(shard, mover.clone(), own_routing.clone()));
+            tasks.restart_until("batch operations", stop, move || process(shard, batches.clone()));
+            tasks.restart_until("index of lists", stop, move || make_postings(shard, router.clone()));
         }
     }
 }

@@ -18,14 +18,14 @@ use crate::reads::trend::Trend;
 use crate::web::{Inspect, Services};
 
 /// Builds the web UI's services, and starts a task that records the backlog history until `stop` is cancelled.
-pub(super) fn services(parts: &ApiParts, stop: &CancellationToken) -> Services {
+pub(super) fn services(parts: &ApiParts, admin: Arc<AdminService>, stop: &CancellationToken) -> Services {
     let frontend = Arc::new(Frontend::new(parts.clone()));
     let backlogs = Arc::new(BacklogHistory::default());
     tokio::spawn(stop.clone().run_until_cancelled_owned(backlogs.clone().record(parts.router.clone())));
     Services {
         workflows: Arc::new(WorkflowService::new(frontend.clone())),
         operators: Arc::new(OperatorService::new(frontend.clone())),
-        admin: Arc::new(AdminService::new(parts.router.clone(), parts.audit.clone())),
+        admin,
         inspect: Arc::new(Inspector { frontend, backlogs }),
         authenticator: parts.authenticator.clone(),
         audit: parts.audit.clone(),

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::{Group, Groups};
 
-/// Time between the elections of two followers. It is enough for several round trips and syncs of a vote.
+/// Time between the elections of two followers. It is enough for the syncs of a vote. The 1.5 round trips
+/// until the others hear of the vote come on top.
 const TURN_INTERVAL: Duration = Duration::from_millis(60);
 /// Time between two attempts of a follower. The lease ends at slightly different times on each voter, so the first attempt may be early.
 const RETRY_DELAY: Duration = Duration::from_millis(40);
@@ -29,7 +30,8 @@ pub(super) fn connection_lost(groups: &Groups, node: u64) {
 
 async fn run_election(group: Weak<Group>, lost: u64) {
     let Some((last_contact, term, wait)) = group.upgrade().map(|group| {
-        let wait = (group.config.election_max + TURN_INTERVAL * place(&group, lost)).saturating_sub(group.silence());
+        let turn = TURN_INTERVAL + group.config.round_trip * 3 / 2;
+        let wait = (group.config.election_max + turn * place(&group, lost)).saturating_sub(group.silence());
         (group.last_contact(), group.leadership.borrow().term, wait)
     }) else {
         return;
@@ -44,8 +46,9 @@ async fn run_election(group: Weak<Group>, lost: u64) {
         if group.raft.trigger().elect(true).await.is_err() {
             return;
         }
+        let delay = RETRY_DELAY + group.config.round_trip;
         drop(group);
-        tokio::time::sleep(RETRY_DELAY).await;
+        tokio::time::sleep(delay).await;
     }
 }
 

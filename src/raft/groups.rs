@@ -73,15 +73,15 @@ impl Groups {
         sink: Arc<dyn EffectSink>,
         peers: Arc<dyn PeerDirectory>,
     ) -> Result<Arc<Self>, OpenError> {
-        let identity = options.identity;
+        let (identity, config) = (options.identity, options.raft.for_round_trip());
         let resources = Resources::new(options.storage);
         let (log_dir, shared) = (options.data_dir.join("log"), resources.clone());
         let log = run_blocking(move || LogStore::open(&log_dir, &shared)).await?;
         let stop = CancellationToken::new();
         let groups = Arc::new(Self {
-            peers: Peers::new(identity.clone(), peers, group::answer_timeout(&options.raft)),
+            peers: Peers::new(identity.clone(), peers, group::answer_timeout(&config)),
             identity,
-            config: options.raft,
+            config,
             binary: options.binary,
             state_dir: options.data_dir.join("state"),
             disk: DiskWatch::start(&options.data_dir, resources.config.disk_reserve_bytes),

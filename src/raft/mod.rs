@@ -108,8 +108,8 @@ pub trait PeerDirectory: Send + Sync + 'static {
         false
     }
 
-    /// Returns what opens connections to the nodes. The cluster simulation has its own network.
-    fn opener(&self) -> transport::Open {
+    /// Returns what opens connections to a node. The cluster simulation has its own network.
+    fn opener(&self, _node: u64) -> transport::Open {
         transport::tcp()
     }
 }

@@ -18,9 +18,14 @@ pub struct RaftOptions {
     pub binary: Binary,
 }
 
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
+
 setting::section! {
     /// Timing and sizes of every group; docs/internals/adr/0002-idle-cost.md explains the defaults.
     pub struct RaftConfig: "raft." {
+        /// Longest round trip between two nodes, for a cluster over several regions. It raises `heartbeat` to 2 round
+        /// trips, `election_min` to 3 and `election_max` to 4.4, and lengthens the other timeouts between nodes.
+        round_trip: Duration as "setting::duration" = Duration::ZERO;
         /// Interval between a leader's heartbeats. It must be longer than a round trip between nodes.
         heartbeat: Duration as "setting::duration" = Duration::from_millis(180), min Duration::from_millis(5);
         /// Shortest election timeout, counted from the end of the leader's lease.
@@ -45,9 +50,26 @@ setting::section! {
 }
 
 impl RaftConfig {
+    /// Returns the settings with timers that are long enough for `round_trip`.
+    pub(super) fn for_round_trip(&self) -> Self {
+        Self {
+            heartbeat: self.heartbeat.max(self.round_trip * 2),
+            election_min: self.election_min.max(self.round_trip * 3),
+            election_max: self.election_max.max(self.round_trip * 22 / 5),
+            ..self.clone()
+        }
+    }
+
     /// Refuses values that cannot work. The error names the key.
     pub fn check(&self) -> Result<(), String> {
         self.check_minimums()?;
+        if self.round_trip > ROUND_TRIP_MAX {
+            return Err("raft.round_trip: must be at most 500ms; use a standby cluster for a longer distance".into());
+        }
+        self.for_round_trip().check_timers()
+    }
+
+    fn check_timers(&self) -> Result<(), String> {
         // openraft refuses a shorter election timeout: it must exceed the heartbeat interval plus a timer tick and
         // `heartbeat_min_interval` (see `groups.rs`).
         if self.election_min * 5 < self.heartbeat * 7 {

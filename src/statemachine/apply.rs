@@ -6,14 +6,14 @@
 //! [`crate::quarantine`].
 
 use crate::budget::{Budget, Cost};
-use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask};
+use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer};
 use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
+use crate::{access, migration, nexus, quarantine, resync, standby, time_zones, visibility, workflow};
 use crate::{
     activity, batch, callback, deadline, deployment, namespace, outbox, schedule, standalone, system, tables, update,
 };
-use crate::{migration, nexus, quarantine, resync, time_zones, visibility, workflow};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
@@ -39,30 +39,50 @@ impl Outcome {
 
 /// Applies one proposal to `txn`. Depends on nothing but the stored rows and the proposal. A Reject leaves no writes.
 pub fn apply(txn: &mut Txn<'_>, proposal: &Proposal) -> Result<Outcome, Fault> {
+    apply_from(txn, proposal, Source::OwnLog)
+}
+
+/// The log that a proposal comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    OwnLog,
+    /// A standby replays its primary's log.
+    Primary,
+}
+
+pub(crate) fn apply_from(txn: &mut Txn<'_>, proposal: &Proposal, source: Source) -> Result<Outcome, Fault> {
     txn.set_savepoint();
     txn.suspect.clear();
-    let tables::ShardRow { time: now, format } = shard_row_for(proposal, tables::shard_row(txn)?)?;
+    let shard = tables::shard_row(txn)?;
+    let tables::ShardRow { time: now, format, .. } = shard_row_for(proposal, shard)?;
     #[cfg(feature = "bug-local-clock-in-apply")]
     let now = now + local_clock_error();
     let mut ctx = Context::new(txn, now, format, proposal);
+    ctx.shard = shard;
     if ctx.has(Rule::EntryBudget) {
         ctx.txn.budget = Budget::new(Cost::of_entry(&ctx.limits));
     }
-    let outcome = apply_in(&mut ctx, proposal);
+    let outcome = apply_in(&mut ctx, proposal, source);
     let spent = std::mem::take(&mut txn.budget).spent();
     outcome.map(|outcome| Outcome { spent, ..outcome })
 }
 
-fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal) -> Result<Outcome, Fault> {
+fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal, source: Source) -> Result<Outcome, Fault> {
     let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else {
         return Ok(Outcome::refused(unknown()));
     };
     if let Some(refusal) = &proposal.refusal {
         ctx.txn.budget = Budget::default();
+        if source == Source::OwnLog {
+            quarantine::record_refusal(ctx, refusal)?;
+        }
         let decided = quarantine::refuse_entry(ctx, kind, refusal);
         let mut outcome = keep_or_roll_back(ctx, decided)?;
         outcome.answer.entry_refused = true;
         return Ok(outcome);
+    }
+    if let Some(answer) = access::refusal(ctx.shard.access, kind, proposal.slot) {
+        return Ok(Outcome { answer, effects: Vec::new(), spent: Cost::default() });
     }
     let mut outcome = match decide_within_budget(ctx, kind) {
         Err(Stop::Fault(Fault::OverBudget)) => {
@@ -71,7 +91,7 @@ fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal) -> Result<Outcome, F
         }
         decided => keep_or_roll_back(ctx, decided)?,
     };
-    if ctx.has(Rule::WaitingTasksStartWithOps) {
+    if ctx.has(Rule::WaitingTasksStartWithOps) && !ctx.shard.access.is_read_only() {
         start_waiting_tasks(ctx, &proposal.reservations, &mut outcome)?;
     }
     Ok(outcome)
@@ -103,8 +123,8 @@ fn keep_or_roll_back(ctx: &mut Context<'_, '_>, decided: Decided<answer::Kind>) 
     let (reserved, repeat) = (std::mem::take(&mut ctx.reserved), std::mem::take(&mut ctx.repeat));
     match decided {
         Ok(kind) => {
-            tables::put_shard_row(ctx.txn, tables::ShardRow { time: ctx.now, format: ctx.format });
-            let answer = Answer { kind: Some(kind), reserved, repeat, entry_refused: false };
+            tables::put_shard_row(ctx.txn, tables::ShardRow { time: ctx.now, format: ctx.format, ..ctx.shard });
+            let answer = Answer { kind: Some(kind), reserved, repeat, ..Default::default() };
             Ok(Outcome { answer, effects: ctx.txn.set_savepoint(), spent: Cost::default() })
         }
         Err(Stop::Reject(reject)) => {
@@ -154,7 +174,7 @@ pub fn shard_row_for(proposal: &Proposal, shard: tables::ShardRow) -> Result<tab
     // Replicas agree to refuse an entry only if all of them know `Rule::Quarantine`, so a refusal may raise the format
     // to that rule's.
     let format = if proposal.refusal.is_some() { format.max(Rule::Quarantine.since()) } else { format };
-    Ok(tables::ShardRow { time: outbox::not_before_sent(proposed.max(shard.time), format, proposal), format })
+    Ok(tables::ShardRow { time: outbox::not_before_sent(proposed.max(shard.time), format, proposal), format, ..shard })
 }
 
 /// Refuses an op that this node's version or the shard's format does not know.
@@ -176,6 +196,9 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Deployment(_) => Some(Rule::WorkerDeployments),
         Kind::Nexus(_) => Some(Rule::Nexus),
         Kind::Migration(_) => Some(Rule::Migration),
+        Kind::Standby(_) | Kind::SealShard(_) => Some(Rule::Standby),
+        Kind::AssignSlots(_) => Some(Rule::SlotRanges),
+        Kind::SetSurvival(_) => Some(Rule::Locations),
         _ => None,
     }
 }
@@ -229,6 +252,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::PauseWorkflow(op) => within_limits(ctx, |ctx| workflow::pause::pause(ctx, op.try_into()?)),
         Kind::UnpauseWorkflow(op) => within_limits(ctx, |ctx| workflow::pause::unpause(ctx, op.try_into()?)),
         Kind::UpdateWorkflowOptions(op) => within_limits(ctx, |ctx| workflow::options::decide(ctx, op.try_into()?)),
+        Kind::Tick(_) if ctx.shard.access.is_sealed() => Ok(answer::Kind::Tick(TickAnswer::default())),
         Kind::Tick(op) => deadline::tick(ctx, op),
         Kind::ChangeRetention(op) => workflow::retention::change(ctx, op),
         Kind::DropNamespace(op) => namespace::drop(ctx, op),
@@ -242,6 +266,10 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::Deployment(op) => deployment::decide(ctx, op),
         Kind::Nexus(op) => nexus::decide(ctx, op),
         Kind::Migration(op) => migration::decide(ctx, op.try_into()?),
+        Kind::Standby(op) => standby::decide(ctx, op),
+        Kind::SealShard(op) => Ok(access::seal(ctx, op)),
+        Kind::AssignSlots(op) => access::assign_slots(ctx, op),
+        Kind::SetSurvival(op) => system::cluster::set_survival(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

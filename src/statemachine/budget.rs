@@ -184,8 +184,9 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
         Some(Kind::CompleteWorkflowTask(_) | Kind::Schedule(_) | Kind::Batch(_) | Kind::Migration(_))
     );
     let most = limits.entry_steps / if has_lists { 6 } else { 30 };
-    // An encoded byte adds at most 3 to the weight, so a short op need not be weighed.
-    if encoded.len() as u64 * 3 <= most {
+    // An encoded byte adds at most 3 to the weight, so a short op need not be weighed. A standby's op holds entries that
+    // its primary has weighed.
+    if encoded.len() as u64 * 3 <= most || matches!(op.kind, Some(Kind::Standby(_))) {
         return Ok(());
     }
     match Shape::OP.weigh(encoded) {

@@ -1,6 +1,7 @@
 //! The inputs for deciding an op: the transaction, the time, a source of ids and the limits.
 
 use crate::limits::Limits;
+use crate::tables::ShardRow;
 use crate::time::MILLISECOND;
 use crate::{op, txn, Fault, Format, QueueKey, Reject, Rule, Txn};
 
@@ -12,6 +13,8 @@ pub struct Context<'a, 'b> {
     /// The format under which the op is applied. Never older than the format of the shard's previous entries.
     pub format: Format,
     pub limits: Limits,
+    /// The shard's row before this entry. An op that succeeds may change its access.
+    pub(crate) shard: ShardRow,
     /// Identifies the client's request. All retries of a request have the same op id.
     pub op_id: Vec<u8>,
     /// Parked pollers that can receive tasks created by this op.
@@ -47,6 +50,7 @@ impl<'a, 'b> Context<'a, 'b> {
             now,
             format,
             limits: Limits::from_proposal(proposal.limits.as_ref()),
+            shard: ShardRow::default(),
             op_id: proposal.op_id.to_vec(),
             reservations: proposal.reservations.clone(),
             reserved: Vec::new(),

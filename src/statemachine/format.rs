@@ -200,6 +200,14 @@ rules! {
     // Backups
     /// The cluster's record says whether the cluster was restored from a backup, and whether it is frozen.
     RestoreIsRecorded since V3;
+
+    // Zones and regions
+    /// Nodes have locations, and the cluster has a survival goal.
+    Locations since V3;
+    /// A cluster can be sealed, and can be the standby of another.
+    Standby since V3;
+    /// A data shard knows its slots and refuses the ops of others. A task queue's home follows the slot map.
+    SlotRanges since V3;
 }
 
 /// A format version. New rules are added to the newest format until a release freezes it.

@@ -22,6 +22,7 @@
 
 #![cfg_attr(not(test), deny(clippy::string_slice, clippy::indexing_slicing))]
 
+pub mod access;
 pub mod activity;
 pub mod apply;
 pub mod batch;
@@ -55,6 +56,7 @@ pub mod rfc3339;
 pub mod schedule;
 pub mod slot;
 pub mod standalone;
+pub mod standby;
 pub mod system;
 pub mod tables;
 pub mod task_queue;

@@ -51,22 +51,30 @@ pub fn completed_run(op: &op::Op) -> Option<RunRef> {
 }
 
 /// Returns whether the op concerns only the cluster itself (nodes, shard placement, format, API keys) and no user data.
-pub fn is_about_cluster(op: &op::Op) -> bool {
+pub fn is_about_cluster(kind: &op::op::Kind) -> bool {
+    use op::op::Kind;
+    is_about_members(kind) || matches!(kind, Kind::Key(_) | Kind::SealShard(_) | Kind::AssignSlots(_))
+}
+
+/// Returns whether the op concerns only this cluster's nodes and its role. A standby takes no such op from its primary.
+pub fn is_about_members(kind: &op::op::Kind) -> bool {
     use op::op::Kind;
     matches!(
-        op.kind,
-        Some(
-            Kind::PutNode(_)
-                | Kind::JoinNode(_)
-                | Kind::RemoveNode(_)
-                | Kind::FinishNode(_)
-                | Kind::DrainNode(_)
-                | Kind::PlaceShard(_)
-                | Kind::SettleShard(_)
-                | Kind::PreferLeader(_)
-                | Kind::SwitchFormat(_)
-                | Kind::Key(_)
-        )
+        kind,
+        Kind::InitCluster(_)
+            | Kind::PutNode(_)
+            | Kind::JoinNode(_)
+            | Kind::RemoveNode(_)
+            | Kind::FinishNode(_)
+            | Kind::DrainNode(_)
+            | Kind::PlaceShard(_)
+            | Kind::SettleShard(_)
+            | Kind::PreferLeader(_)
+            | Kind::SetSurvival(_)
+            | Kind::SwitchFormat(_)
+            | Kind::RecoverCluster(_)
+            | Kind::RestoreCluster(_)
+            | Kind::Standby(_)
     )
 }
 
@@ -80,7 +88,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         K::Standalone(op) => standalone_purpose(op),
         K::Nexus(op) => crate::nexus::purpose(op),
         K::Migration(op) => crate::migration::purpose(op),
-        K::Deployment(_) => Purpose::Running,
+        K::Deployment(_) | K::Standby(_) => Purpose::Running,
         K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
         | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,
         K::ChangeSearchAttributes(_) | K::RequestCancelWorkflow(_) | K::ResetSticky(_) | K::StartTask(_)
@@ -97,7 +105,8 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::Tick(_) | K::ChangeRetention(_) | K::AckOutbox(_) | K::EndSweep(_) | K::DropNamespace(_)
         | K::JoinNode(_) | K::RemoveNode(_) | K::FinishNode(_) | K::DrainNode(_) | K::PlaceShard(_)
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
-        | K::Release(_) | K::Resync(_) | K::TimeZones(_) => Purpose::Upkeep,
+        | K::Release(_) | K::Resync(_) | K::TimeZones(_) | K::SealShard(_) | K::AssignSlots(_)
+        | K::SetSurvival(_) => Purpose::Upkeep,
     }
 }
 

@@ -32,7 +32,7 @@ fn write_payload(store: &StateStore, index: u64) {
 fn switch_to_format_2(store: &StateStore, index: u64) {
     let rows = store.read_view();
     let mut txn = Txn::new(&rows);
-    put_shard_row(&mut txn, ShardRow { time: 1, format: Format::V2 });
+    put_shard_row(&mut txn, ShardRow { time: 1, format: Format::V2, ..Default::default() });
     let writes = txn.into_writes();
     store.write(writes.iter().map(|(key, value)| (key, value.as_ref())), id(index), None, 100).expect("rows are taken");
 }

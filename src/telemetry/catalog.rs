@@ -124,6 +124,23 @@ pub const ALL: &[Metric] = &[
     gauge("everstep_data_format", Unit::Count, "Data format that the cluster uses."),
     gauge("everstep_peers_down", Unit::Count, "Cluster members that do not respond to this node."),
     gauge(
+        "everstep_survives",
+        Unit::Count,
+        "1 if the cluster now survives the `loss`: node, two-nodes, zone or region.",
+    ),
+    gauge(
+        "everstep_survival_goal",
+        Unit::Count,
+        "1 for the `loss` that `everstep cluster survive` has set as the goal.",
+    ),
+    gauge("everstep_standby", Unit::Count, "1 while the cluster is a standby."),
+    gauge(
+        "everstep_standby_lag_seconds",
+        Unit::Seconds,
+        "How far a standby is behind its primary; 0 on other clusters.",
+    ),
+    gauge("everstep_sealed", Unit::Count, "1 while the cluster is sealed and refuses writes."),
+    gauge(
         "everstep_shards_without_leader",
         Unit::Count,
         "Shards whose leader this node cannot reach; requests for their workflows wait.",

@@ -196,11 +196,14 @@ impl admin::admin_server::Admin for Hostile {
     ) -> Result<Answer<admin::ClusterStatusResponse>, Status> {
         let replica = ShardReplica { node_id: 2, applied: 1, lag: 9, up: true, learner: false };
         Ok(Answer::new(admin::ClusterStatusResponse {
-            frozen: false,
-            awaits_nodes: false,
             cluster_id: HOSTILE.into(),
             nodes: vec![
-                NodeStatus { node_id: 1, api_address: HOSTILE.into(), ..NodeStatus::default() },
+                NodeStatus {
+                    node_id: 1,
+                    api_address: HOSTILE.into(),
+                    location: HOSTILE.into(),
+                    ..NodeStatus::default()
+                },
                 NodeStatus { node_id: 2, up: true, member: "joining".into(), ..NodeStatus::default() },
             ],
             shards: vec![ShardStatus { shard: 1, replicas: vec![replica], ..ShardStatus::default() }],
@@ -208,6 +211,8 @@ impl admin::admin_server::Admin for Hostile {
             format: 1,
             quarantined: vec![quarantined()],
             quarantined_count: 1,
+            survival: Some(statemachine::state::Survival { goal: 0, leader_regions: vec![HOSTILE.into()] }),
+            ..Default::default()
         }))
     }
 

@@ -174,8 +174,13 @@ class Kubelet:
         for source in spec.get("envFrom", []):
             environment |= self.secret(source["secretRef"]["name"])
         for variable in spec.get("env", []):
-            is_name = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") == "metadata.name"
-            environment[variable["name"]] = pod["metadata"]["name"] if is_name else variable["value"]
+            field = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
+            if field is None:
+                environment[variable["name"]] = variable["value"]
+            elif label := re.fullmatch(r"metadata\.labels\['(.*)'\]", field):
+                environment[variable["name"]] = pod["metadata"]["labels"].get(label[1], "")
+            else:
+                environment[variable["name"]] = pod["metadata"][field.removeprefix("metadata.")]
         return environment
 
     def start(self, pod, container):

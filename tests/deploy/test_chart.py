@@ -254,6 +254,23 @@ def test_values_that_would_do_nothing_are_refused_and_settings_reach_the_nodes(r
     assert len(json.loads(release.everstep("cluster", "status", "--json").stdout)["shards"]) == 2
 
 
+def test_pods_learn_their_locations_from_labels_or_values(release):
+    def status():
+        return json.loads(release.everstep("cluster", "status", "--json").stdout)
+
+    release.helm("template", succeeds=False, locations=["eu.a"])
+    release.helm("install", podLabels={"topology.kubernetes.io/region": "eu", "topology.kubernetes.io/zone": "a"})
+    release.await_whole(1, 2, 3)
+    assert [node["location"] for node in status()["nodes"]] == ["eu.a"] * 3
+    before = release.ready()
+    release.upgrade(locations=["eu.a", "eu.b", "eu.c"], requireSpread=["zone"])
+    until("all pods are new", lambda: all(release.ready().get(pod) not in (None, before[pod]) for pod in PODS))
+    release.await_whole(1, 2, 3)
+    assert status()["survives"] == ["node", "zone"]
+    spread = release.pods()["orders-0"]["spec"]["topologySpreadConstraints"]
+    assert [rule["whenUnsatisfiable"] for rule in spread] == ["ScheduleAnyway", "DoNotSchedule"]
+
+
 def test_a_new_cluster_gets_no_clients_while_one_volume_has_its_only_copy(release):
     release.helm("install", init=False)
     release.assert_no_cluster(*PODS)

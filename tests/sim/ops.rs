@@ -4,7 +4,7 @@
 //! fail until its step makes the core accept it, in every format that has it.
 
 use prost::Message;
-use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone};
+use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone, standby};
 use statemachine::op::{op::Kind, Op};
 use statemachine::{Format, Rule};
 
@@ -65,6 +65,7 @@ ops! {
     PlaceShard by PlaceShard;
     SettleShard by SettleShard;
     PreferLeader by PreferLeader;
+    SetSurvival since Locations by SetSurvival;
     RecoverCluster by RecoverCluster;
     RestoreCluster by RestoreCluster;
     SwitchFormat by ConfirmFormat;
@@ -95,6 +96,7 @@ ops! {
     UpdateActivityOptions by UpdateActivityOptions;
     Release since Quarantine by Release;
     Resync since Resync by Resync;
+    SealShard since Standby by SealCluster;
     // Workers
     StartTask by PollWorkflow;
     CompleteWorkflowTask by CompleteTask;
@@ -112,6 +114,7 @@ ops! {
     DropNamespace by Sweep;
     MakePostings since ListIndex by MakePostings;
     TimeZones since TimeZonesAreData by TimeZones;
+    AssignSlots since SlotRanges by AssignSlots;
     SettleCallback by SettleCallback;
     Deliver by Deliver;
     AckOutbox by Acknowledge;
@@ -196,6 +199,14 @@ ops! {
         CancelOperation = RequestCancel by EndOperation;
         TerminateOperation = Terminate by EndOperation;
         DeleteOperation = Delete by EndOperation;
+    }
+    Standby in standby since Standby {
+        BeginStandby = Begin by Standby;
+        Replay = Replay by Standby;
+        AdvanceStandby = Advance by Standby;
+        CutStandby = Cut by Standby;
+        EndStandby = End by Standby;
+        Fenced = Fenced by Standby;
     }
     Key in key since ApiKeys {
         CreateKey = Create by CreateKey;

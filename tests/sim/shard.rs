@@ -47,6 +47,8 @@ pub struct Shard {
     /// Index of the first entry in `log`.
     first: u64,
     followers: Vec<Follower>,
+    /// The rows of a standby's shard, and the entries that it has not replayed.
+    pub standby: Option<(MemoryKv, Vec<Rc<Proposal>>)>,
 }
 
 impl Shard {
@@ -70,6 +72,9 @@ impl Shard {
 
     pub fn write(&mut self, proposal: Rc<Proposal>, outcome: Rc<Outcome>, writes: Writes) {
         self.kv.write(writes);
+        if let Some((_, entries)) = &mut self.standby {
+            entries.push(proposal.clone());
+        }
         self.log.push_back(Entry { proposal, outcome });
     }
 

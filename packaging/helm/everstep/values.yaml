@@ -6,6 +6,10 @@ imagePullSecrets: []
 clusterId: everstep
 # Before you lower it, remove the nodes of the last pods with `everstep cluster remove`.
 nodes: 3
+# Pods are spread over regions and zones where possible. With `zone` or `region` in this list, a pod waits rather than break the spread.
+requireSpread: []
+# The location of each pod, such as [eu.a, eu.b, eu.c]. Only needed before Kubernetes 1.35, which tells each pod its region and zone.
+locations: []
 
 storage: { size: 20Gi, className: "" }
 resources: { requests: { cpu: "1", memory: 1Gi }, limits: { memory: 4Gi } }
@@ -36,8 +40,9 @@ ipv6: false
 
 # `helm install` runs a Job that creates the cluster. With `helm template` or Argo CD, set it to false once the cluster exists.
 init: true
-# That Job restores a backup instead. The values are the flags of `everstep backup restore`.
-restore: { storage: "", to: "", cluster: "", frozen: false }
+# That Job restores a backup instead. The values are the flags of `everstep backup restore`. With `standby`, the cluster
+# goes on to follow the backup.
+restore: { storage: "", to: "", cluster: "", frozen: false, standby: false }
 
 # Longest time for which a terminating pod goes on serving, because a shard would lose its quorum without it.
 quorumWaitSeconds: 86400

@@ -213,6 +213,9 @@ pub(super) async fn wait<T: Answer>(
     if namespace.migration.is_some() && !Box::pin(gate::opens(frontend, namespace, times.poll)).await {
         return Ok(empty(frontend, begun).await);
     }
+    if !is_unsealed(frontend, times.poll).await {
+        return Ok(empty(frontend, begun).await);
+    }
     direct_to_version(frontend, &mut request).await?;
     loop {
         let (more_pollers, backlog);
@@ -240,6 +243,24 @@ pub(super) async fn wait<T: Answer>(
             return Ok(answer);
         }
     }
+}
+
+/// Holds a poll while the cluster is sealed, because matching may still have tasks that cannot start. Returns false if
+/// the poll's time is over first.
+async fn is_unsealed(frontend: &Frontend, deadline: Instant) -> bool {
+    let router = &frontend.router;
+    if router.directory.standstill() != Some(crate::cluster::Standstill::Sealed) {
+        return true;
+    }
+    let waiting = async {
+        let draining = router.draining();
+        tokio::select! {
+            () = router.directory.until_running() => true,
+            () = draining.wait() => false,
+            () = tokio::time::sleep_until(deadline) => false,
+        }
+    };
+    Box::pin(waiting).await
 }
 
 /// Makes a versioned worker's poll wait in its version's queue, and registers the task queue with that version.

@@ -55,20 +55,20 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct Location {
+pub(super) struct Location {
     /// Backup storage: a directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and
     /// if needed AWS_REGION and AWS_ENDPOINT_URL.
     #[arg(long, value_name = "LOCATION", env = "EVERSTEP_BACKUP")]
-    storage: String,
+    pub(super) storage: String,
 }
 
 #[derive(clap::Args)]
-struct Stored {
+pub(super) struct Stored {
     #[command(flatten)]
-    location: Location,
+    pub(super) location: Location,
     /// UUID or name of the cluster, if the storage holds backups of several clusters.
     #[arg(long, value_name = "UUID")]
-    cluster: Option<String>,
+    pub(super) cluster: Option<String>,
 }
 
 #[derive(clap::Args)]
@@ -181,7 +181,10 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
 }
 
 /// Runs `work`, and periodically prints the number of bytes transferred to standard error.
-async fn with_progress(storage: Arc<Storage>, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+pub(super) async fn with_progress(
+    storage: Arc<Storage>,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     let begun = Instant::now();
     let progress = tokio::spawn(async move {
         let mut before = (0, 0);
@@ -246,7 +249,12 @@ impl Verify {
 impl Restore {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let config = Config::load(&self.config)?;
-        let options = RestoreOptions { cluster: self.stored.cluster.as_deref(), moment: self.to, frozen: self.frozen };
+        let options = RestoreOptions {
+            cluster: self.stored.cluster.as_deref(),
+            moment: self.to,
+            frozen: self.frozen,
+            standby: false,
+        };
         let restored = backup::restore(storage, options, &config).await;
         let restored = restored.with_context(|| format!("cannot restore into {}", config.data_dir.display()))?;
         let damaged: Vec<String> = restored.damaged.iter().map(ToString::to_string).collect();

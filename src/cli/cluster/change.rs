@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use tonic::{Response, Status};
 
-use super::Nodes;
+use super::{refusal, Nodes};
 use crate::cli::confirm::Confirm;
 use crate::config::duration;
 use crate::output::Output;
@@ -15,13 +15,13 @@ use crate::output::Output;
 const STATUS_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(clap::Args)]
-struct Waiting {
+pub(super) struct Waiting {
     /// Return as soon as the change is recorded. The cluster completes it in the background.
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
     /// How long to wait for the change, in seconds or with a unit. A timeout does not cancel the change.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 #[derive(clap::Args)]
@@ -124,7 +124,7 @@ impl Join {
 
 impl Remove {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
-        let request = admin::RemoveNodeRequest { node_id: self.node };
+        let request = admin::RemoveNodeRequest { node_id: self.node, ignore_goal: false };
         let begun = report(self.nodes.any().await?.remove_node(request).await, &format!("node {} leaves", self.node))?;
         wait_until_removed(&self.nodes, self.node, &self.waiting, begun, output).await
     }
@@ -191,12 +191,8 @@ impl Refuse {
     }
 }
 
-fn report(answer: Result<Response<admin::ChangeResponse>, Status>, done: &str) -> anyhow::Result<String> {
-    let explain = |status: Status| match status.code() {
-        tonic::Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
-        _ => anyhow!("{}", status.message()),
-    };
-    let note = answer.map_err(explain)?.into_inner().note;
+pub(super) fn report(answer: Result<Response<admin::ChangeResponse>, Status>, done: &str) -> anyhow::Result<String> {
+    let note = answer.map_err(refusal)?.into_inner().note;
     Ok(if note.is_empty() { done.into() } else { format!("{done}; note: {note}") })
 }
 
@@ -218,7 +214,7 @@ async fn wait_until_removed(
 
 /// Polls the cluster's status until `done` returns true, and prints each shard's progress when it changes. Keeps
 /// polling while no node responds. `before` is the error message for a timeout at which no shard is changing.
-async fn wait(
+pub(super) async fn wait(
     nodes: &Nodes,
     timeout: Duration,
     done: &dyn Fn(&ClusterStatusResponse) -> bool,

@@ -22,7 +22,9 @@ mod audit;
 mod change;
 mod recover;
 mod scrub;
+mod seal;
 mod status;
+mod survive;
 mod time_zones;
 mod zoneinfo;
 
@@ -31,7 +33,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for one address to return the cluster's status before trying the next address.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Exit code of `status` if the cluster has a problem.
-const UNHEALTHY: u8 = 2;
+pub(super) const UNHEALTHY: u8 = 2;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -51,8 +53,8 @@ enum Command {
     /// Exit code 1: no node responds.
     ///
     /// Exit code 2: the cluster is not healthy. A node is down, stopping, out of disk space or lagging; a shard lacks
-    /// voters or a leader; a replica has stopped or is stuck at a log entry; or the latency between two nodes is too
-    /// high.
+    /// voters or a leader; a replica has stopped or is stuck at a log entry; the latency between two nodes is too
+    /// high; or the cluster misses its survival goal.
     ///
     /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
     Status {
@@ -65,6 +67,14 @@ enum Command {
     Remove(change::Remove),
     /// Replace a node, whether it is running or down: move its replicas to a node that has joined, then remove it.
     Replace(change::Replace),
+    /// Set the loss that the cluster should survive, and the regions that its leaders prefer.
+    ///
+    /// The cluster then places its voters to reach the goal, and refuses to remove a node that the goal needs.
+    Survive(survive::Survive),
+    /// Stop all writes, so that a standby can be promoted without losing any. Reads go on.
+    Seal(seal::Seal),
+    /// Accept writes again after `seal`. Refused if a standby has been promoted.
+    Unseal(seal::Unseal),
     /// Make a node the preferred leader of a shard.
     Transfer(change::Transfer),
     /// Switch the cluster to the newest data format that every node supports.
@@ -133,6 +143,9 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Join(join) => join.run(output).await,
         Command::Remove(remove) => remove.run(output).await,
         Command::Replace(replace) => replace.run(output).await,
+        Command::Survive(survive) => survive.run(output).await,
+        Command::Seal(seal) => seal.run().await,
+        Command::Unseal(unseal) => unseal.run().await,
         Command::Transfer(transfer) => transfer.run().await,
         Command::Upgrade(upgrade) => upgrade.run().await,
         Command::Resync(resync) => resync.run().await,
@@ -154,7 +167,7 @@ impl Nodes {
         Ok(self.first().await?.0)
     }
 
-    async fn status(&self) -> anyhow::Result<ClusterStatusResponse> {
+    pub(super) async fn status(&self) -> anyhow::Result<ClusterStatusResponse> {
         Ok(self.first().await?.1)
     }
 
@@ -175,7 +188,7 @@ impl Nodes {
             .collect()
     }
 
-    async fn first(&self) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
+    pub(super) async fn first(&self) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
         let connector = self.tls.connector(Some(&PeerTls::default().name))?;
         let mut failures = Vec::new();
         for address in &self.address {
@@ -186,6 +199,14 @@ impl Nodes {
             }
         }
         bail!("no node answers: {}", failures.join("; "))
+    }
+}
+
+/// Converts a node's refusal of a command into the command's error.
+pub(super) fn refusal(status: Status) -> anyhow::Error {
+    match status.code() {
+        Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
+        _ => anyhow!("{}", status.message()),
     }
 }
 

@@ -7,9 +7,9 @@ use serde_json::{json, Value};
 use statemachine::time::SECOND;
 
 use crate::backup::format_time;
-use crate::cli::quarantine;
 use crate::cli::table::table;
-use crate::cluster::{now, problems, NodeState};
+use crate::cli::{quarantine, standby};
+use crate::cluster::{now, problems, succession, survival, NodeState};
 use crate::version;
 
 pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
@@ -21,6 +21,11 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
         "shards": status.shards.iter().map(shard_json).collect::<Vec<_>>(),
         "problems": problems(status),
         "frozen": status.frozen,
+        "sealed": status.sealed,
+        "standby": standby::to_json(status),
+        "survives": survival::survived(status).into_iter().map(survival::name).collect::<Vec<_>>(),
+        "survival_goal": survival::goal(status).map(survival::name),
+        "leader_regions": status.survival.iter().flat_map(|survival| &survival.leader_regions).collect::<Vec<_>>(),
         "backup": backup_of(status).map(|backup| json!({
             "time": (backup.time > 0).then(|| format_time(backup.time)),
             "age_seconds": age(backup).map(|age| age.as_secs()),
@@ -38,6 +43,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "state": NodeState::of(node).name(),
         "draining": node.draining || node.kept_drained,
         "member": node.member,
+        "location": Some(&node.location).filter(|location| !location.is_empty()),
         "disk_full": node.disk_full,
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
@@ -110,6 +116,10 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
             round_trips(status, node),
         ]);
     }
+    if status.nodes.iter().any(|node| !node.location.is_empty()) {
+        let locations = std::iter::once("LOCATION").chain(status.nodes.iter().map(|node| node.location.as_str()));
+        nodes.iter_mut().zip(locations).for_each(|(row, location)| row.insert(2, location.into()));
+    }
     let mut shards = vec![["SHARD", "LEADER", "TERM", "COMMITTED", "REPLICAS (lag)"].map(String::from).to_vec()];
     for shard in &status.shards {
         let name = if shard.shard == 0 { "system".into() } else { shard.shard.to_string() };
@@ -117,13 +127,14 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         shards.push(vec![name, leader, shard.term.to_string(), shard.committed.to_string(), replicas(shard)]);
     }
     format!(
-        "Cluster {}{}, as node {} sees it{}\n\n{}\n{}\n{}\n{}{}",
+        "Cluster {}{}, as node {} sees it{}\n\n{}\n{}\n{}\n{}\n{}{}",
         status.cluster_id,
         if status.frozen { " (frozen: it only answers reads)" } else { "" },
         status.answered_by,
         format(status),
         table(&nodes),
         table(&shards),
+        succession::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
         backup(status),
         quarantined(status),
         problem_list(&problems(status))
@@ -150,6 +161,9 @@ fn backup(status: &ClusterStatusResponse) -> String {
             false => "No continuous backup.".into(),
         };
     };
+    if succession::following(status).is_some() {
+        return "The backup of this cluster begins at its promotion.".into();
+    }
     let state = match age(backup) {
         Some(age) => format!("can be restored to {} ({} s ago)", format_time(backup.time), age.as_secs()),
         None => "has no moment that is known to be restorable".into(),
@@ -275,7 +289,7 @@ mod tests {
         assert!(to_table(&status).contains("No continuous backup.") && to_json(&status)["backup"].is_null());
         status.nodes[1].backup = Some(BackupStatus { time: now(), ..Default::default() });
         status.nodes[0].backup =
-            Some(BackupStatus { time: now() - 7200 * SECOND, error: "denied".into(), copied: vec![] });
+            Some(BackupStatus { time: now() - 7200 * SECOND, error: "denied".into(), ..Default::default() });
         assert!(to_table(&status).contains("(7200 s ago), and FAILS: denied"), "{}", to_table(&status));
         assert_eq!(to_json(&status)["backup"]["error"], "denied");
     }

@@ -103,7 +103,16 @@ mod tests {
         let ip = Ipv4Addr::LOCALHOST.into();
         let ports = FrontPorts { ip, web_ip: ip, api: 1, web: None, http: None, admin: None, metrics: None };
         let config = Config::default();
-        let plan = Plan { nodes: 2, directory: None, ports, config, restart: true, tls: false, warnings: Vec::new() };
+        let plan = Plan {
+            nodes: 2,
+            directory: None,
+            ports,
+            config,
+            geography: Default::default(),
+            restart: true,
+            tls: false,
+            warnings: Vec::new(),
+        };
         Arc::new(Fleet::new(Layout::prepare(&plan).expect("prepared")))
     }
 

@@ -205,6 +205,7 @@ fn configs(plan: &Plan, root: &Path, state: &State) -> Vec<Config> {
         node_id: node.id,
         data_dir: root.join(format!("node-{}", node.id)),
         advertise: Some(reachable(node.peer).to_string()),
+        location: (1..).zip(&plan.geography.locations).find(|(id, _)| *id == node.id).map(|(_, at)| at.clone()),
         chaos: true,
         listen: Listen { api: node.api, peer: node.peer, web: node.web, http: node.http, metrics: node.metrics },
         peers: if plan.nodes == 1 { Vec::new() } else { peers.clone() },
@@ -262,7 +263,16 @@ mod tests {
     fn plan(nodes: u64, directory: Option<PathBuf>) -> Plan {
         let ip = Ipv4Addr::LOCALHOST.into();
         let ports = FrontPorts { ip, web_ip: ip, api: 1, web: Some(2), http: Some(3), admin: None, metrics: None };
-        Plan { nodes, directory, ports, config: Config::default(), restart: true, tls: false, warnings: Vec::new() }
+        Plan {
+            nodes,
+            directory,
+            ports,
+            config: Config::default(),
+            geography: Default::default(),
+            restart: true,
+            tls: false,
+            warnings: Vec::new(),
+        }
     }
 
     #[test]

@@ -11,11 +11,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{ensure, Context};
 
 use super::{options, stop};
-use crate::config::{address, at_home, Config};
+use crate::backup::{self, RestoreOptions, Storage};
+use crate::config::{address, at_home, duration, Config};
+use crate::storage::identity;
 use crate::{node, telemetry};
 
 mod balancer;
@@ -28,11 +31,25 @@ mod supervisor;
 
 use layout::Layout;
 
+const NODES_MAX: u64 = 9;
+
 #[derive(clap::Args)]
 pub struct Args {
-    /// Number of nodes. With more than one, each node runs in its own process.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=9))]
-    nodes: u64,
+    /// Number of nodes. With more than one, each node runs in its own process. Default: 1, or one for each location.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
+    nodes: Option<u64>,
+    /// Locations of the nodes, such as eu.a,eu.b,eu.c for three zones of one region.
+    #[arg(long, value_name = "REGION.ZONE", value_delimiter = ',')]
+    locations: Vec<String>,
+    /// Simulate this round trip between nodes in different regions, such as 40ms.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, requires = "locations")]
+    round_trip: Option<Duration>,
+    /// Back up to this directory every second, so that a standby can follow.
+    #[arg(long, value_name = "DIR")]
+    backup: Option<String>,
+    /// Make a new cluster the standby of the cluster that backs up to this directory.
+    #[arg(long, value_name = "DIR")]
+    standby_of: Option<String>,
     /// Keep the data in this directory. Default: a temporary directory that is deleted at exit.
     #[arg(long, value_name = "DIR")]
     db: Option<PathBuf>,
@@ -107,10 +124,20 @@ pub(super) struct Plan {
     pub ports: FrontPorts,
     /// Settings shared by all nodes.
     pub config: Config,
+    pub geography: Geography,
     pub restart: bool,
     pub tls: bool,
     /// Warnings about the flags, to be logged once logging is set up.
     pub warnings: Vec<String>,
+}
+
+/// Where the nodes pretend to be, and which cluster they follow.
+#[derive(Default)]
+pub(super) struct Geography {
+    /// One for each node, or none.
+    locations: Vec<String>,
+    /// The backup storage of the primary, for a standby.
+    standby_of: Option<String>,
 }
 
 /// Free disk space that a development node keeps in reserve. Smaller than a server's reserve, because a developer's
@@ -139,7 +166,17 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let restart = !args.no_restart;
     let directory = args.db.map(at_home).transpose().context("--db")?;
-    run_plan(Plan { nodes: args.nodes, directory, ports, config, restart, tls: args.tls, warnings }).await
+    let located = args.locations.len() as u64;
+    let nodes = args.nodes.unwrap_or(located.max(1));
+    ensure!(located == 0 || located == nodes, "--locations names {located} nodes, but --nodes is {nodes}");
+    ensure!(nodes <= NODES_MAX, "--locations names more than {NODES_MAX} nodes");
+    config.chaos_round_trip = args.round_trip.unwrap_or_default();
+    config.raft.round_trip = config.chaos_round_trip;
+    if let Some(storage) = args.backup {
+        (config.backup.storage, config.backup.log_every) = (Some(storage), Duration::from_secs(1));
+    }
+    let geography = Geography { locations: args.locations, standby_of: args.standby_of };
+    run_plan(Plan { nodes, directory, ports, config, geography, restart, tls: args.tls, warnings }).await
 }
 
 pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
@@ -151,9 +188,21 @@ pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
     // Each forwarded connection needs two file descriptors, and the nodes inherit this process's limit.
     node::files::raise_limit();
     let layout = Layout::prepare(&plan)?;
+    if let Some((primary, first)) = plan.geography.standby_of.as_deref().zip(layout.configs.first()) {
+        create_standby(primary, first).await.context("--standby-of")?;
+    }
     if plan.nodes == 1 {
         single::run(layout, stop).await
     } else {
         supervisor::run(plan, layout, stop).await
     }
+}
+
+/// Fills the first node's data directory from the primary's backup, unless an earlier start has filled it.
+async fn create_standby(storage: &str, first: &Config) -> anyhow::Result<()> {
+    if !identity::has_replicas(&first.data_dir)? {
+        let options = RestoreOptions { standby: true, ..RestoreOptions::default() };
+        backup::restore(&Storage::open_existing(storage)?, options, first).await?;
+    }
+    Ok(())
 }

@@ -28,6 +28,13 @@ pub(super) async fn serving(layout: &Layout, address: SocketAddr) {
     }
 }
 
+/// Waits until a node accepts connections on its peer port.
+pub(super) async fn listening(address: SocketAddr) {
+    while tokio::net::TcpStream::connect(reachable(address)).await.is_err() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
 /// Waits until every shard has its voters. A new cluster serves requests a moment earlier, but could not yet survive the
 /// killed node that users try next.
 pub(super) async fn replicated(layout: &Layout) {
@@ -91,7 +98,10 @@ pub(super) fn announce(layout: &Layout, state: &State, started: Instant) {
         nodes => {
             for node in nodes {
                 let pid = node.pid.map_or_else(|| "down".into(), |pid| format!("pid {pid}"));
-                println!("Node {}:   {pid}, API {}, peers {}", node.id, node.api, node.peer);
+                let config = layout.configs.iter().find(|config| config.node_id == node.id);
+                let location =
+                    config.and_then(|config| Some(format!(", in {}", config.location.as_ref()?))).unwrap_or_default();
+                println!("Node {}:   {pid}, API {}, peers {}{location}", node.id, node.api, node.peer);
             }
         }
     }

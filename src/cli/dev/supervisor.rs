@@ -34,6 +34,7 @@ pub(super) async fn run(plan: Plan, mut layout: Layout, stop: CancellationToken)
             id,
             fleet: Arc::clone(&fleet),
             restart: plan.restart,
+            follows_first: id > 1 && plan.geography.standby_of.is_some(),
             log_format: plan.config.log.format,
             stop: stop.clone(),
         };
@@ -90,6 +91,8 @@ struct NodeSupervisor {
     id: u64,
     fleet: Arc<Fleet>,
     restart: bool,
+    /// True if this node, when it has no data, must not start before node 1, which has the standby's data.
+    follows_first: bool,
     log_format: LogFormat,
     stop: CancellationToken,
 }
@@ -99,6 +102,9 @@ impl NodeSupervisor {
         let id = self.id;
         let mut restarts = 0;
         let mut was_ready = false;
+        if self.stop.run_until_cancelled(self.wait_for_first()).await.transpose()?.is_none() {
+            return Ok(());
+        }
         loop {
             let mut child = self.spawn()?;
             // Taken out of `child`, because `Child::wait` closes standard input, which would stop the node.
@@ -129,6 +135,17 @@ impl NodeSupervisor {
                 return Ok(());
             }
         }
+    }
+
+    async fn wait_for_first(&self) -> anyhow::Result<()> {
+        let layout = self.fleet.layout();
+        let own = layout.configs.iter().find(|config| config.node_id == self.id);
+        if let Some((first, own)) = layout.configs.first().zip(own).filter(|_| self.follows_first) {
+            if !crate::storage::identity::has_replicas(&own.data_dir)? {
+                ready::listening(first.listen.peer).await;
+            }
+        }
+        Ok(())
     }
 
     fn spawn(&self) -> anyhow::Result<Child> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, Instant};
 
-use super::greet::{ask, ANSWER_TIMEOUT};
+use super::greet::{answer_timeout, ask};
 use crate::cluster::{clock, Router};
 use crate::periodic;
 
@@ -34,7 +34,7 @@ pub(super) async fn watch_clock(router: Arc<Router>) {
     }
 }
 
-/// Compares the clocks. Returns once a majority agrees on a time, or after half a second. `more` has peer addresses to
+/// Compares the clocks. Returns once a majority agrees on a time, or when a greeting times out. `more` has peer addresses to
 /// ask in addition to those of known nodes.
 pub(in crate::cluster) async fn compare_clocks(router: &Router, more: &[String]) {
     let this_node = router.directory.this_node();
@@ -42,15 +42,19 @@ pub(in crate::cluster) async fn compare_clocks(router: &Router, more: &[String])
     let addresses: BTreeSet<String> = known.map(|node| node.peer_address).chain(more.iter().cloned()).collect();
     let own = clock::Reading::take();
     let asked = addresses.iter().map(|address| async move { own.ahead(time(address, router).await) });
-    let ahead = collect_answers(asked, addresses.len() + 1).await;
+    let ahead = collect_answers(asked, addresses.len() + 1, answer_timeout(router)).await;
     clock::compare(own, &ahead, addresses.len() + 1);
 }
 
 /// Collects the other nodes' clock offsets until a majority agrees or the timeout expires. An unresponsive node does
 /// not delay the other responses.
-async fn collect_answers<F: Future<Output = i64>>(asked: impl Iterator<Item = F>, nodes: usize) -> Vec<i64> {
+async fn collect_answers<F: Future<Output = i64>>(
+    asked: impl Iterator<Item = F>,
+    nodes: usize,
+    timeout: Duration,
+) -> Vec<i64> {
     let asked: FuturesUnordered<F> = asked.collect();
-    let mut answers = asked.take_until(Box::pin(sleep(ANSWER_TIMEOUT)));
+    let mut answers = asked.take_until(Box::pin(sleep(timeout)));
     let mut ahead = Vec::new();
     while clock::majority_time(&ahead, nodes).is_none() {
         let Some(answer) = answers.next().await else { break };
@@ -82,7 +86,7 @@ mod tests {
                     None => std::future::pending().await,
                 }
             };
-            collect_answers(answers.iter().map(one), answers.len() + 1)
+            collect_answers(answers.iter().map(one), answers.len() + 1, RETRY_DELAY)
         };
         let (hour, began) = (3600 * 1_000_000_000, tokio::time::Instant::now());
         assert_eq!(collected(&[]).await, [0; 0]);
@@ -95,6 +99,6 @@ mod tests {
         );
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!(collected(&[None, None, Some(7), None]).await, [7]);
-        assert_eq!(began.elapsed(), ANSWER_TIMEOUT);
+        assert_eq!(began.elapsed(), RETRY_DELAY);
     }
 }

@@ -6,7 +6,7 @@
 //! first hands over to a remaining voter. A step that could cost the quorum waits. The next step is always computed
 //! from the placement and the group's current state, so a new leader continues where the old leader stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use statemachine::op::{op, Op, SettleShard};
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::planner::Rows;
-use crate::cluster::balance::{caught_up, Follower};
+use crate::cluster::balance::caught_up_followers;
 use crate::cluster::{Router, Target};
 use crate::periodic;
 use crate::raft::{ChangeError, DiskState, Group, GroupStatus};
@@ -36,6 +36,10 @@ struct DesiredGroup {
     settled: bool,
     preferred: Option<u64>,
     avoided: BTreeSet<u64>,
+    /// For each node, the position of its region among those that leaders prefer.
+    ranks: BTreeMap<u64, usize>,
+    /// Lets the shards of one leader go to different nodes.
+    shard: u32,
 }
 
 /// Current state of a group, as seen by its leader.
@@ -47,6 +51,8 @@ struct CurrentGroup {
     learners: BTreeSet<u64>,
     /// Other members that have caught up.
     ready: BTreeSet<u64>,
+    /// Members that were down a short time ago.
+    unstable: BTreeSet<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,24 +96,29 @@ fn change_voters(desired: &DesiredGroup, current: &CurrentGroup) -> Step {
     }
     let leaves = !desired.voters.contains(&current.leader) && !current.joint;
     let successors = desired.voters.intersection(&current.voters).filter(|node| current.ready.contains(node));
-    match successors.min_by_key(|node| (desired.avoided.contains(node), **node)) {
+    match successors.min_by_key(|node| (desired.avoided.contains(node), desired.ranks.get(node), **node)) {
         Some(&to) if leaves => Step::HandOver(to),
         _ => Step::ChangeVoters(desired.voters.clone()),
     }
 }
 
-/// Returns a transfer of leadership to the preferred node, or away from a node that is drained or leaving.
+/// Returns a transfer of leadership: to the preferred node, away from a node that is drained or leaving, or to a stable
+/// node in a region that leaders prefer.
 fn lead_elsewhere(desired: &DesiredGroup, current: &CurrentGroup) -> Option<Step> {
     let welcome =
         |node: &u64| current.voters.contains(node) && !desired.avoided.contains(node) && *node != current.leader;
-    let preferred = desired.preferred.filter(welcome);
-    let anyone = || current.ready.iter().copied().find(welcome);
-    let to = match preferred {
-        Some(node) if current.ready.contains(&node) => Some(node),
-        _ if desired.avoided.contains(&current.leader) => anyone(),
-        _ => None,
-    };
-    to.map(Step::HandOver)
+    let mut successors: Vec<u64> = current.ready.iter().copied().filter(welcome).collect();
+    if let Some(preferred) = desired.preferred.filter(|node| successors.contains(node)) {
+        return Some(Step::HandOver(preferred));
+    }
+    let rank = |node: &u64| desired.ranks.get(node);
+    if !desired.avoided.contains(&current.leader) {
+        let may_move = desired.preferred != Some(current.leader);
+        successors.retain(|node| may_move && rank(node) < rank(&current.leader) && !current.unstable.contains(node));
+    }
+    let best = successors.iter().map(rank).min()?;
+    successors.retain(|node| rank(node) == best);
+    Some(Step::HandOver(successors[desired.shard as usize % successors.len()]))
 }
 
 /// Drives the membership changes of all shards that this node leads. Runs until dropped.
@@ -193,6 +204,8 @@ fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {
     let voters: BTreeSet<u64> = place.voters.iter().copied().collect();
     Some(DesiredGroup {
         members: rows.nodes.union(&voters).copied().collect(),
+        ranks: rows.nodes.iter().map(|&node| (node, rows.leader_rank(node))).collect(),
+        shard,
         voters,
         version: place.version,
         settled: place.settled == place.version,
@@ -202,9 +215,11 @@ fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {
 }
 
 fn observe(router: &Router, group: &Group) -> CurrentGroup {
-    let GroupStatus { voters, joint, learners, followers, .. } = group.status();
-    let ready = followers.iter().map(Follower::from).filter(caught_up).map(|follower| follower.node).collect();
-    CurrentGroup { leader: router.directory.this_node(), voters, joint, learners, ready }
+    let status = group.status();
+    let ready = caught_up_followers(router, &status).collect();
+    let unstable = router.troubles.borrow().silent_within(router.metadata.placement.return_after);
+    let GroupStatus { voters, joint, learners, .. } = status;
+    CurrentGroup { leader: router.directory.this_node(), voters, joint, learners, ready, unstable }
 }
 
 #[cfg(test)]
@@ -226,7 +241,13 @@ mod tests {
     }
 
     fn current(voters: &[u64], learners: &[u64], ready: &[u64]) -> CurrentGroup {
-        CurrentGroup { leader: 1, voters: set(voters), learners: set(learners), ready: set(ready), joint: false }
+        CurrentGroup {
+            leader: 1,
+            voters: set(voters),
+            learners: set(learners),
+            ready: set(ready),
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -267,6 +288,20 @@ mod tests {
         let desired = desired_voters(&[2, 3, 4], &[1, 2, 3, 4]);
         assert_eq!(next(&desired, &current(&[1, 2, 3], &[4], &[3, 4])), Some(Step::HandOver(3)));
         assert_eq!(next(&desired, &current(&[1], &[2, 3, 4], &[2, 3, 4])), Some(Step::ChangeVoters(set(&[2, 3, 4]))));
+    }
+
+    #[test]
+    fn leadership_goes_to_the_best_region_that_is_stable() {
+        let mut desired = desired_voters(&[1, 2, 3], &[1, 2, 3]);
+        desired.ranks = BTreeMap::from([(1, 2), (2, 1), (3, 0)]);
+        let mut now = current(&[1, 2, 3], &[], &[2, 3]);
+        assert_eq!(next(&desired, &now), Some(Step::HandOver(3)));
+        now.unstable = set(&[3]);
+        assert_eq!(next(&desired, &now), Some(Step::HandOver(2)));
+        desired.preferred = Some(1);
+        assert_eq!(next(&desired, &now), None);
+        (desired.preferred, now.ready) = (None, set(&[3]));
+        assert_eq!(next(&desired, &now), None);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::cluster::{Router, SYSTEM_SHARD};
 use crate::periodic;
 use crate::raft::Origin;
 
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.
 const GREETINGS_MAX: usize = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,8 +81,13 @@ async fn ask_again(address: &str, router: &Router) -> Option<GreetResponse> {
     None
 }
 
+/// Returns the timeout of a greeting. With TLS, a call on a new connection takes four round trips.
+pub(super) fn answer_timeout(router: &Router) -> Duration {
+    ANSWER_TIMEOUT + router.groups.config().round_trip * 4
+}
+
 pub(super) async fn ask(address: &str, router: &Router) -> Option<GreetResponse> {
-    match timeout(ANSWER_TIMEOUT, greet_address(address, router)).await {
+    match timeout(answer_timeout(router), greet_address(address, router)).await {
         Ok(Answer::Greeting(answer)) => Some(answer),
         Ok(Answer::Nobody | Answer::Silence) | Err(_) => None,
     }
@@ -90,7 +95,8 @@ pub(super) async fn ask(address: &str, router: &Router) -> Option<GreetResponse>
 
 pub(super) async fn greet_address(address: &str, router: &Router) -> Answer {
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return Answer::Nobody };
-    let Ok(Ok(channel)) = timeout(ANSWER_TIMEOUT, router.directory.peers.connector().connect(&endpoint)).await else {
+    let Ok(Ok(channel)) = timeout(answer_timeout(router), router.directory.peers.connector().connect(&endpoint)).await
+    else {
         return Answer::Nobody;
     };
     let request = GreetRequest {
@@ -99,7 +105,7 @@ pub(super) async fn greet_address(address: &str, router: &Router) -> Answer {
         incarnation: router.metadata.incarnation.clone(),
         origin: router.directory.peers.identity().origin().to_string(),
     };
-    match timeout(ANSWER_TIMEOUT, AdminClient::new(channel).greet(request)).await {
+    match timeout(answer_timeout(router), AdminClient::new(channel).greet(request)).await {
         Ok(Ok(answer)) => Answer::Greeting(answer.into_inner()),
         Ok(Err(_)) => Answer::Nobody,
         Err(_) => Answer::Silence,

@@ -32,6 +32,7 @@ pub(in crate::cluster) async fn join(
         api_address: node.api_address.clone(),
         web_address: node.web_address.clone(),
         incarnation: router.metadata.incarnation.clone(),
+        location: node.location.clone(),
         format: Format::NEWEST.number(),
     };
     tracing::info!(node = node.node_id, ?addresses, "asking to join the cluster");

@@ -28,7 +28,7 @@ pub(super) use format::newest_of_all;
 pub(super) use greet::{greet, outnumbered};
 pub(super) use join::join;
 pub(super) use planner::Rows;
-pub(super) use request_checks::{draining, removal, transfer, Refusal};
+pub(super) use request_checks::{draining, goal_without, removal, survival, transfer, Refusal};
 
 use std::sync::Arc;
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
-use statemachine::state::{Member, MemberState, Placement};
+use statemachine::state::{Member, MemberState, Placement, Survival};
 use statemachine::{tables, Fault, Kv};
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
+use crate::cluster::survival::Locations;
 use crate::cluster::{Router, Target, SYSTEM_SHARD};
 use crate::periodic;
 
@@ -30,15 +31,20 @@ pub(in crate::cluster) struct Rows {
     pub(in crate::cluster) members: BTreeMap<u64, Member>,
     pub(in crate::cluster) placements: BTreeMap<u32, Placement>,
     pub(in crate::cluster) data_shards: u32,
+    pub(in crate::cluster) locations: Locations,
+    pub(in crate::cluster) survival: Survival,
 }
 
 impl Rows {
     pub(in crate::cluster) fn read(rows: &dyn Kv) -> Result<Self, Fault> {
+        let (nodes, cluster) = (tables::nodes(rows)?, tables::cluster(rows)?.unwrap_or_default());
         Ok(Self {
-            nodes: tables::nodes(rows)?.into_iter().map(|node| node.node_id).collect(),
+            nodes: nodes.iter().map(|node| node.node_id).collect(),
+            locations: nodes.into_iter().map(|node| (node.node_id, node.location)).collect(),
             members: tables::members(rows)?.into_iter().map(|member| (member.node_id, member)).collect(),
             placements: tables::placements(rows)?.into_iter().map(|place| (place.shard, place)).collect(),
-            data_shards: tables::cluster(rows)?.map_or(0, |cluster| cluster.data_shards),
+            data_shards: cluster.data_shards,
+            survival: cluster.survival.unwrap_or_default(),
         })
     }
 
@@ -52,6 +58,12 @@ impl Rows {
         self.members.values().filter(avoided).map(|member| member.node_id).collect()
     }
 
+    /// Returns the position of the node's region among those that leaders prefer. All other regions come last.
+    pub(in crate::cluster) fn leader_rank(&self, node: u64) -> usize {
+        let regions = &self.survival.leader_regions;
+        regions.iter().position(|region| self.locations.region(node) == Some(region)).unwrap_or(regions.len())
+    }
+
     fn is_settled(&self, shard: u32) -> bool {
         self.placements.get(&shard).is_some_and(|place| place.settled == place.version)
     }
@@ -62,6 +74,9 @@ impl Rows {
             eligible: self.nodes.iter().copied().filter(|&node| self.state(node) != MemberState::Leaving).collect(),
             voters_now: self.placements.iter().map(|(&shard, place)| (shard, reachable(place, &up))).collect(),
             up,
+            dead: BTreeSet::new(),
+            locations: self.locations.clone(),
+            survival: self.survival.clone(),
             replaced_by: leaving.map(|member| (member.node_id, member.replaced_by)).collect(),
             leaders,
         }
@@ -131,7 +146,8 @@ fn log_op(kind: &Kind) {
 fn next(router: &Router, rows: &Rows) -> Option<Kind> {
     let voters = |shard: u32| router.groups.group(shard).map(|group| group.status().voters);
     let leaders = (0..=rows.data_shards).filter_map(|shard| Some((shard, router.directory.leader_of(shard)?)));
-    next_op(rows, leaders.collect(), up(router), &voters)
+    let (up, silent) = (up(router), router.troubles.borrow().silent_for(router.metadata.placement.replace_after));
+    next_op(rows, &PlanInput { dead: &silent - &up, ..rows.plan_input(leaders.collect(), up) }, &voters)
 }
 
 /// Returns the nodes that are up. Every node has a replica of the system shard, so its leader is in contact with all of
@@ -145,12 +161,7 @@ fn up(router: &Router) -> BTreeSet<u64> {
 }
 
 /// Returns the next op towards the state that operators requested.
-fn next_op(
-    rows: &Rows,
-    leaders: BTreeMap<u32, u64>,
-    up: BTreeSet<u64>,
-    voters: &dyn Fn(u32) -> Option<BTreeSet<u64>>,
-) -> Option<Kind> {
+fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<BTreeSet<u64>>) -> Option<Kind> {
     if rows.data_shards == 0 {
         return None;
     }
@@ -162,8 +173,7 @@ fn next_op(
             return Some(place(shard, &voters, 0));
         }
     }
-    let plan_input = rows.plan_input(leaders, up);
-    let planned = plan(&plan_input);
+    let planned = plan(plan_input);
     for (&shard, voters) in &planned {
         let placement = &rows.placements[&shard];
         let before = voters_of(placement);
@@ -197,7 +207,8 @@ mod tests {
     /// Applies the planner's ops as the state machine would, assuming that Raft groups change instantly.
     fn settle(rows: &mut Rows) -> Vec<String> {
         let mut story = Vec::new();
-        while let Some(kind) = next_op(rows, BTreeMap::new(), rows.nodes.clone(), &|_| Some(BTreeSet::from([1, 2, 3])))
+        while let Some(kind) =
+            next_op(rows, &rows.plan_input(BTreeMap::new(), rows.nodes.clone()), &|_| Some(BTreeSet::from([1, 2, 3])))
         {
             assert!(story.len() < 50, "{story:?}");
             match kind {
@@ -250,7 +261,7 @@ mod tests {
         rows.nodes.extend([4, 5]);
         rows.members.extend([member(4, MemberState::Joining, 0), member(5, MemberState::Joining, 0)]);
         let up = BTreeSet::from([1, 2, 3, 5]);
-        while let Some(kind) = next_op(&rows, BTreeMap::new(), up.clone(), &|_| None) {
+        while let Some(kind) = next_op(&rows, &rows.plan_input(BTreeMap::new(), up.clone()), &|_| None) {
             match kind {
                 Kind::PlaceShard(op) => {
                     assert!(!op.voters.contains(&4), "{op:?}");
@@ -278,7 +289,7 @@ mod tests {
         assert!(rows.placements.values().all(|place| reachable(place, &BTreeSet::from([1])).len() == 1));
         rows.nodes.insert(4);
         rows.members.extend([member(4, MemberState::Joining, 0)]);
-        let next = |rows: &Rows| next_op(rows, BTreeMap::new(), rows.nodes.clone(), &|_| None);
+        let next = |rows: &Rows| next_op(rows, &rows.plan_input(BTreeMap::new(), rows.nodes.clone()), &|_| None);
         assert_eq!(next(&rows), None);
         rows.members.extend([member(3, MemberState::Leaving, 0)]);
         assert!(matches!(next(&rows), Some(Kind::PlaceShard(PlaceShard { shard: 0, .. }))));

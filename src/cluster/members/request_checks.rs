@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::everstep::admin::v1::ClusterStatusResponse;
-use statemachine::state::MemberState;
+use statemachine::state::{MemberState, Survival};
 
 use super::plan::plan;
 use super::planner::Rows;
@@ -74,6 +74,38 @@ pub(in crate::cluster) fn removal(
         2 => "two nodes are left: the cluster does not survive the loss of one".into(),
         _ => String::new(),
     })
+}
+
+/// Refuses to remove a node that the survival goal needs.
+pub(in crate::cluster) fn goal_without(rows: &Rows, node: u64) -> Result<(), Refusal> {
+    let mut staying = rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible;
+    match staying.remove(&node).then(|| rows.locations.shortage(rows.survival.goal(), &staying)).flatten() {
+        Some(why) => Err(Refusal::Always(format!(
+            "the survival goal needs node {node}: {why}; add a node first, or lower the goal with `everstep cluster survive`"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a goal that the nodes cannot reach, and newly preferred regions that have no node.
+pub(in crate::cluster) fn survival(rows: &Rows, wanted: &Survival) -> Result<(), Refusal> {
+    let nodes = rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible;
+    if let Some(why) = rows.locations.shortage(wanted.goal(), &nodes) {
+        return Err(Refusal::Always(why));
+    }
+    let regions: BTreeSet<&str> = nodes.iter().filter_map(|&node| rows.locations.region(node)).collect();
+    for (at, region) in wanted.leader_regions.iter().enumerate() {
+        if wanted.leader_regions[..at].contains(region) {
+            return Err(Refusal::Always(format!("the region {region:?} is named twice")));
+        }
+        if !regions.contains(region.as_str()) && !rows.survival.leader_regions.contains(region) {
+            let known = if regions.is_empty() { "none".into() } else { Vec::from_iter(regions).join(", ") };
+            return Err(Refusal::Always(format!(
+                "no node is in the region {region:?}; the nodes' regions are: {known}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to drain a node if no other node could lead one of its shards.
@@ -196,6 +228,22 @@ mod tests {
         );
         assert_eq!(refused(4, &[1, 2], 3, Some(4)), while_down("node 4 is down: it cannot take the place of node 3"));
         assert_eq!(refused(1, &[1], 1, None), always("node 1 is the only one"));
+    }
+
+    #[test]
+    fn goals_and_removals_must_fit_the_locations() {
+        use statemachine::state::Loss;
+        let goal = |goal: Loss, regions: &[&str]| Survival {
+            goal: goal.into(),
+            leader_regions: regions.iter().map(|region| (*region).into()).collect(),
+        };
+        let locations = (1..).zip(["eu.a", "eu.b", "us.a", "us.a"].map(String::from)).collect();
+        let rows = Rows { locations, survival: goal(Loss::Zone, &[]), ..rows(4) };
+        assert_eq!([1, 2, 3, 4].map(|node| goal_without(&rows, node).is_ok()), [false, false, true, true]);
+        assert_eq!(survival(&rows, &goal(Loss::Zone, &["us", "eu"])), Ok(()));
+        for refused in [goal(Loss::Region, &[]), goal(Loss::Node, &["eu.a"]), goal(Loss::Node, &["eu", "eu"])] {
+            assert!(survival(&rows, &refused).is_err(), "{refused:?}");
+        }
     }
 
     #[test]

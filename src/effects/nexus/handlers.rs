@@ -43,6 +43,9 @@ pub async fn dispatch(
     mut request: Request,
     deadline: Instant,
 ) -> Result<Reply, Failure> {
+    if let Some(standstill) = router.directory.standstill() {
+        return Err(unavailable(standstill.explain()));
+    }
     let version = {
         let rows = router.directory.local(SYSTEM_SHARD).ok_or_else(|| unavailable("this node is starting"))?;
         let routing = Stored(&rows).routing(namespace_id, TaskType::Nexus, queue).map_err(unavailable)?;

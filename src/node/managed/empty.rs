@@ -109,12 +109,13 @@ impl EmptyNode<'_> {
         Ok(InitResponse { report })
     }
 
-    /// Runs `everstep backup restore` as a child process, which inherits this node's credentials. Returns the child's
+    /// Runs `everstep backup restore` or `everstep standby create` as a child process, which inherits this node's credentials. Returns the child's
     /// output.
     async fn restore(&self, restore: Restore) -> anyhow::Result<String> {
         tracing::info!(storage = restore.storage, "restoring a backup");
         let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
-        command.args(["backup", "restore", "--config"]).arg(self.file).args(flags(&restore));
+        command.args(if restore.standby { ["standby", "create"] } else { ["backup", "restore"] });
+        command.arg("--config").arg(self.file).args(flags(&restore));
         let output =
             command.stdin(Stdio::null()).kill_on_drop(true).output().await.context("cannot run the restore")?;
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -70,7 +70,7 @@ impl Connection {
         let channel = match &state.open {
             Some((known, channel)) if *known == address => channel.clone(),
             Some(_) | None => {
-                let channel = transport::channel(&address, SETTINGS, self.directory.opener())?;
+                let channel = transport::channel(&address, SETTINGS, self.directory.opener(self.target))?;
                 state.epoch += 1;
                 state.open = Some((address, channel.clone()));
                 channel

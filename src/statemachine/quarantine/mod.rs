@@ -31,16 +31,15 @@ use subject::Role;
 
 use crate::op::{answer, op::Kind};
 use crate::reject::{code, Decided};
-use crate::{op_metadata, tables, text, Context, Effect, Reject};
+use crate::{op_metadata, tables, text, Context, Effect, Fault, Reject};
 
 /// Number of refused entries that a shard remembers, so that replicas that were offline can learn of the refusals.
 const REFUSED_ENTRIES_KEPT: u64 = 10_000;
 /// Maximum length of a stored failure reason. A panic message may contain a whole payload.
 pub const REASON_BYTES_MAX: usize = 500;
 
-/// Applies a log entry that the replicas have agreed to refuse: skips its op, and quarantines the subject that it
-/// failed on.
-pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -> Decided<answer::Kind> {
+/// Records that the replicas have agreed to refuse an entry of the shard's own log.
+pub fn record_refusal(ctx: &mut Context<'_, '_>, refusal: &Refusal) -> Result<(), Fault> {
     let mut totals = tables::quarantine_totals(ctx.txn)?;
     totals.refused_entries += 1;
     totals.last_refused = refusal.index;
@@ -50,6 +49,16 @@ pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -
         tables::delete_oldest_refused_entry(ctx.txn)?;
     }
     ctx.txn.effect(Effect::EntryRefused(Box::new(refusal.clone())));
+    Ok(())
+}
+
+/// Applies a log entry that the replicas have agreed to refuse: skips its op, and quarantines the subject that it
+/// failed on.
+pub fn refuse_entry(ctx: &mut Context<'_, '_>, kind: &Kind, refusal: &Refusal) -> Decided<answer::Kind> {
+    if matches!(kind, Kind::Standby(_)) {
+        // A quarantine that the primary does not have would make later entries end differently here.
+        return Ok(failed(&refusal.reason).into());
+    }
     for other in &refusal.others {
         impose(ctx, &other.subject.clone().unwrap_or_default(), &refusal.op, &other.reason, Role::Work)?;
     }

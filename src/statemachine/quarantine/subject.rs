@@ -228,13 +228,14 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::DropNamespace(_)
         | Kind::MakePostings(_) => None,
         Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) => None,
+        Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) => None,
         // The system shard has no subjects.
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,
         Kind::DrainNode(_) | Kind::PlaceShard(_) | Kind::SettleShard(_) | Kind::PreferLeader(_) | Kind::Key(_) => None,
         Kind::SwitchFormat(_) | Kind::RecoverCluster(_) | Kind::RestoreCluster(_) | Kind::EndSweep(_) => None,
         Kind::RegisterNamespace(_) | Kind::UpdateNamespace(_) | Kind::DeprecateNamespace(_) => None,
         Kind::DeleteNamespace(_) | Kind::SetNamespaceLimits(_) | Kind::ChangeSearchAttributes(_) => None,
-        Kind::UpdateQueueConfig(_) => None,
+        Kind::UpdateQueueConfig(_) | Kind::SetSurvival(_) => None,
     }
 }
 

@@ -1,9 +1,9 @@
-//! Initialises a cluster, stores its nodes' addresses and switches its format.
+//! Initialises a cluster, stores its nodes' addresses, and sets its format and its survival goal.
 
 use super::{members, namespace};
-use crate::op::{answer, Done, InitCluster, PutNode, SwitchFormat};
+use crate::op::{answer, Done, InitCluster, PutNode, SetSurvival, SwitchFormat};
 use crate::reject::Decided;
-use crate::{tables, Context, Effect, Reject};
+use crate::{state, tables, Context, Effect, Reject, Rule};
 
 /// Writes the cluster's identity, key, slot map, nodes and first namespaces. Does nothing if the cluster exists.
 pub fn init(ctx: &mut Context<'_, '_>, op: &InitCluster) -> Decided<answer::Kind> {
@@ -17,7 +17,7 @@ pub fn init(ctx: &mut Context<'_, '_>, op: &InitCluster) -> Decided<answer::Kind
         tables::put_slot_range(ctx.txn, range);
     }
     for node in &op.nodes {
-        tables::put_node(ctx.txn, node);
+        store_node(ctx, node);
     }
     namespace::create_system(ctx);
     for request in &op.namespaces {
@@ -44,9 +44,22 @@ pub fn switch_format(ctx: &mut Context<'_, '_>, op: &SwitchFormat) -> Decided<an
 pub fn put_node(ctx: &mut Context<'_, '_>, op: &PutNode) -> Decided<answer::Kind> {
     if let Some(node) = &op.node {
         members::check_incarnation(ctx, node.node_id, &op.incarnation)?;
-        tables::put_node(ctx.txn, node);
+        store_node(ctx, node);
         members::remember_incarnation(ctx, node.node_id, &op.incarnation)?;
         ctx.txn.effect(Effect::ClusterChanged);
     }
+    Ok(answer::Kind::Done(Done {}))
+}
+
+/// Writes a node's row, without the location if older nodes would drop it.
+pub(super) fn store_node(ctx: &mut Context<'_, '_>, node: &state::Node) {
+    let location = if ctx.has(Rule::Locations) { node.location.clone() } else { String::new() };
+    tables::put_node(ctx.txn, &state::Node { location, ..node.clone() });
+}
+
+pub fn set_survival(ctx: &mut Context<'_, '_>, op: &SetSurvival) -> Decided<answer::Kind> {
+    let cluster = tables::cluster(ctx.txn)?.ok_or_else(|| Reject::failed_precondition("there is no cluster yet"))?;
+    tables::put_cluster(ctx.txn, &state::Cluster { survival: op.survival.clone(), ..cluster });
+    ctx.txn.effect(Effect::ClusterChanged);
     Ok(answer::Kind::Done(Done {}))
 }

@@ -23,7 +23,7 @@ pub fn join(ctx: &mut Context<'_, '_>, op: &JoinNode) -> Decided<answer::Kind> {
         return refuse(format!("node {} already has the address {}", other.node_id, node.peer_address));
     }
     let is_new = !known.iter().any(|known| known.node_id == id);
-    tables::put_node(ctx.txn, &node);
+    super::cluster::store_node(ctx, &node);
     remember_incarnation(ctx, id, &op.incarnation)?;
     if is_new {
         let mut row = member(ctx, id)?;

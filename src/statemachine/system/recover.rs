@@ -17,6 +17,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
     cluster.uuid.clone_from(&op.uuid);
     // Switch to the entry's format: the surviving node knows it, and no other node is left to ask.
     cluster.feature_level = ctx.format.number();
+    cluster.survival = None;
     tables::put_cluster(ctx.txn, &cluster);
     for node in tables::nodes(ctx.txn)? {
         let is_left = node.node_id == op.node_id;

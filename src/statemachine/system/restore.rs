@@ -20,6 +20,11 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer:
     if ctx.has(Rule::RestoreIsRecorded) {
         (cluster.restored, cluster.frozen) = (true, op.frozen);
     }
+    // The goal was set for other nodes, and the promotion was that of another cluster.
+    cluster.survival = None;
+    if ctx.has(Rule::Standby) && !ctx.shard.access.is_standby {
+        tables::delete_standby(ctx.txn);
+    }
     tables::put_cluster(ctx.txn, &cluster);
     for node in tables::nodes(ctx.txn)? {
         tables::delete_node(ctx.txn, node.node_id);
@@ -28,7 +33,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer:
         tables::delete_member(ctx.txn, member.node_id);
     }
     for node in &op.nodes {
-        tables::put_node(ctx.txn, node);
+        super::cluster::store_node(ctx, node);
     }
     place_on_one(ctx, op.node_id)?;
     ctx.txn.effect(Effect::ClusterChanged);

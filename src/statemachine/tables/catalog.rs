@@ -114,6 +114,7 @@ tables! {
     OperationExecution = 110, Owned, Some(Shape::OPERATION_EXECUTION);
     OperationRequest = 111, Owned, Some(Shape::OPERATION_REQUEST);
     OperationId = 112, Owned, None;
+    Standby = 120, Owned, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

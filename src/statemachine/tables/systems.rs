@@ -1,5 +1,4 @@
-//! Tables of the system shard, and the row with time and format that every shard has. Key layouts after
-//! [0xFFFF][table]:
+//! Tables of the system shard. Key layouts after [0xFFFF][table]:
 //!
 //! | table         | key            | value             |
 //! |---------------|----------------|-------------------|
@@ -10,7 +9,6 @@
 //! | NamespaceName | name           | id 16             |
 //! | QueueConfig   | namespace id 16, task type u8, name | state::QueueConfig |
 //! | SystemCall    | 0, op id / 1, number u64 | state::SystemCall / op id |
-//! | ShardTime     | (none)         | time of the last op, ns u64 |
 //! | NamespaceHere | namespace id 16 | state::NamespaceHere, on data shards |
 
 use prost::Message;
@@ -18,7 +16,7 @@ use prost::Message;
 use super::rows::{decode, read, read_all};
 use super::{id_bytes, id_text, prefix_end, KeyWriter, Table};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Format, Kv, QueueKey, Rule, Txn};
+use crate::{state, Fault, Kv, QueueKey, Txn};
 
 /// Number of answers kept for retries. A request is retried for up to half a minute, so this suffices for dozens per
 /// second.
@@ -182,37 +180,4 @@ pub fn put_system_call(txn: &mut Txn<'_>, row: &state::SystemCall) -> Result<(),
     txn.put(by_number(number), row.op_id.to_vec());
     txn.put(key(Table::SystemCall).u8(0).raw(&row.op_id).done(), row.encode_to_vec());
     Ok(())
-}
-
-/// Time and format of the last op applied on this shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ShardRow {
-    pub time: i64,
-    pub format: Format,
-}
-
-/// Returns the time and format of the last op. The time takes eight bytes. From format 2 on, four bytes with the format
-/// follow, so that a binary that knows only format 1 does not open the shard.
-pub fn shard_row(kv: &dyn Kv) -> Result<ShardRow, Fault> {
-    let Some(bytes) = kv.get(&key(Table::ShardTime).done())? else { return Ok(ShardRow::default()) };
-    let damaged = || Fault::corrupt("shard time row", "wrong length");
-    let (time, format) = bytes.split_first_chunk::<8>().ok_or_else(damaged)?;
-    let format = match format {
-        [] => Format::OLDEST,
-        format => Format::from_number(u32::from_be_bytes(format.try_into().map_err(|_| damaged())?))?,
-    };
-    Ok(ShardRow { time: i64::from_be_bytes(*time), format })
-}
-
-pub fn put_shard_row(txn: &mut Txn<'_>, row: ShardRow) {
-    let mut value = row.time.to_be_bytes().to_vec();
-    if row.format.has(Rule::FormatIsStored) {
-        value.extend(row.format.number().to_be_bytes());
-    }
-    txn.put(key(Table::ShardTime).done(), value);
-}
-
-/// Returns the time of the last op applied on this shard.
-pub fn shard_time(kv: &dyn Kv) -> Result<i64, Fault> {
-    shard_row(kv).map(|row| row.time)
 }

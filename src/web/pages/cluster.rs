@@ -11,7 +11,7 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::forms::{button, drastic, hidden, request_id};
 use super::parts::{label, taken};
-use crate::cluster::{problems, NodeState};
+use crate::cluster::{problems, succession, survival, NodeState};
 use crate::version;
 use crate::web::format::{bytes, counted};
 use crate::web::input::Fields;
@@ -27,7 +27,8 @@ pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage
     let body = html! {
         h1 { "Cluster " (status.cluster_id) }
         @if problems.is_empty() { p { (label("green", "Healthy")) " as node " (status.answered_by) " sees it." } }
-        @for problem in &problems { p.note { (problem) } }
+        @for problem in succession::role(&status).iter().chain(&problems) { p.note { (problem) } }
+        p #survival { (survival::summary(&status)) }
         (super::quarantine::table(&status))
         h2 { "Nodes" }
         div.scroll tabindex="0" { table {
@@ -59,7 +60,7 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
     html! {
         tr id={ "node-" (id) } {
             td.count { (id) }
-            td { (label(colour, state.name())) }
+            td { (label(colour, state.name())) @if !node.location.is_empty() { " in " (node.location) } }
             td.count { (leads) }
             td { (node.api_address) }
             td { (node.peer_address) }

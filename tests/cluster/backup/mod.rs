@@ -4,6 +4,7 @@ mod continuous;
 mod deployments;
 mod losses;
 mod moments;
+mod standby;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -23,7 +23,22 @@ const ADDED: &[(&str, &[&str])] = &[
             "switch_format",
         ],
     ),
-    ("0.3.0", &["deployment", "migration", "nexus", "release", "resync", "schedule.ask", "time_zones"]),
+    (
+        "0.3.0",
+        &[
+            "assign_slots",
+            "deployment",
+            "migration",
+            "nexus",
+            "release",
+            "resync",
+            "schedule.ask",
+            "seal_shard",
+            "set_survival",
+            "standby",
+            "time_zones",
+        ],
+    ),
 ];
 
 /// Kinds that no release writes to a log.

@@ -146,6 +146,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::PlaceShard(_)
         | Kind::SettleShard(_)
         | Kind::PreferLeader(_)
+        | Kind::SetSurvival(_)
         | Kind::SwitchFormat(_)
         | Kind::RecoverCluster(_)
         | Kind::RestoreCluster(_) => Ok(()),
@@ -163,6 +164,8 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::SettleCallback(_)
         | Kind::Deliver(_)
         | Kind::AckOutbox(_) => require(false),
+        // These would make the shard refuse all later ops. `tests/sim` covers them.
+        Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) => require(false),
         // The state machine itself writes these messages to the outbox.
         Kind::StartChild(_)
         | Kind::ReportChildStart(_)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::cluster::Geography;
 use crate::nemesis::plan::{self, Order, Step};
 use crate::nemesis::Kind;
 use crate::workload::sdk::Language;
@@ -67,6 +68,8 @@ pub struct Run {
     pub seed: u64,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub nodes: u64,
+    #[command(flatten)]
+    pub geography: Geography,
     #[arg(long, value_enum, default_value_t = NetMode::Proxy)]
     pub net: NetMode,
     /// Multiplies the pauses between the clients' operations.
@@ -79,6 +82,9 @@ pub struct Run {
     /// node 1.
     #[arg(long, value_name = "NUMBER")]
     pub restores: Option<usize>,
+    /// Keep a standby cluster. At the end of the load, kill all nodes, promote the standby, and compare both clusters.
+    #[arg(long, conflicts_with_all = ["tls", "restores"])]
+    pub disaster: bool,
     /// Use mTLS on all ports.
     #[arg(long, conflicts_with_all = ["sdk", "sdk_go"])]
     pub tls: bool,

@@ -8,7 +8,7 @@ use anyhow::{ensure, Context as _};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{self, Store};
+use crate::backup::{self, Disaster, Store};
 use crate::checker::{self, Outages};
 use crate::cluster::{self, Cluster};
 use crate::disk;
@@ -63,8 +63,12 @@ pub async fn run(options: &Run) -> anyhow::Result<Verdict> {
     let cluster = Cluster::start(plan.clone()).await?;
     println!("{} nodes are up; files in {}", options.nodes, folder.display());
     let calm = CancellationToken::new();
-    let store = plan.backup.then(|| tokio::spawn(Store::disturb(folder.clone(), options.seed, calm.clone())));
-    let outcome = load(options, &cluster, &folder).await;
+    let mut disaster = match options.disaster {
+        true => Some(Disaster::prepare(&plan, &cluster, options.seed).await?),
+        false => None,
+    };
+    let store = options.restores.map(|_| tokio::spawn(Store::disturb(folder.clone(), options.seed, calm.clone())));
+    let outcome = load(options, &cluster, disaster.as_mut(), &folder).await;
     calm.cancel();
     let mut wrong = cluster.complaints();
     let ended = |(node, how): (u64, String)| (node, format!("it ended by itself: {how}"));
@@ -82,6 +86,9 @@ pub async fn run(options: &Run) -> anyhow::Result<Verdict> {
             store.damaged.len()
         );
         outcome.revived = Some(backup::revive(&plan, &store, &outcome.history, count, options.seed).await);
+    }
+    if let Some(disaster) = disaster {
+        outcome.revived = Some(disaster.check(&outcome.history, options.seed).await);
     }
     let (summary, history, leaders) = judge(options, outcome, wrong, log_lines);
     report::write(&folder, &summary, &history.ops, &leaders)?;
@@ -105,7 +112,7 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     let everstep = std::path::absolute(&options.everstep)?;
     ensure!(everstep.is_file(), "there is no program {}", everstep.display());
     let kinds = options.kinds();
-    let clocks = kinds.iter().any(|kind| kind.moves_clocks());
+    let clocks = options.disaster || kinds.iter().any(|kind| kind.moves_clocks());
     let steps = options.steps();
     let spares = steps.iter().map(Step::newcomers).sum::<u64>();
     let around = options.net == NetMode::Proxy && kinds.iter().any(|kind| kind.is_of_network());
@@ -124,22 +131,52 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     ensure!(options.restores.is_none() || keeps_node_one, "--restores needs several nodes, none of which is replaced");
     let rolls_out = options.workload.contains(&Workload::Rollout);
     ensure!(options.restores.is_none() || !rolls_out, "--restores does not start the versioned workers of rollout");
+    let (geography, two_sites) = (options.geography.clone(), kinds.contains(&Kind::Switch));
+    check_sites(options, spares)?;
     Ok(cluster::Plan {
         everstep,
         folder: folder.to_owned(),
         nodes: options.nodes,
-        spares,
+        spares: if two_sites { options.nodes } else { spares },
+        two_sites,
+        geography,
         netns: options.net == NetMode::Netns,
         clocks,
         disk: if kinds.iter().any(|kind| kind.is_of_disk()) { disk::Kind::Volume } else { disk::Kind::Folder },
         small_logs: options.small_logs,
-        backup: options.restores.is_some(),
+        backup: options.restores.is_some() || options.disaster || two_sites,
         tls: options.tls,
         drains_versions: rolls_out,
     })
 }
 
-async fn load(options: &Run, cluster: &Arc<Cluster>, folder: &Path) -> anyhow::Result<Outcome> {
+/// Refuses options that do not work with locations or with a standby.
+fn check_sites(options: &Run, spares: u64) -> anyhow::Result<()> {
+    let (kinds, located) = (options.kinds(), options.geography.locations.len() as u64);
+    let needs_locations = kinds.iter().any(|kind| matches!(kind, Kind::KillArea | Kind::CutArea));
+    ensure!(
+        located == options.nodes || located == 0 && !needs_locations,
+        "--locations must name one for each of --nodes"
+    );
+    let switches = kinds.contains(&Kind::Switch);
+    let is_plain = spares == 0 && options.net == NetMode::Proxy && !options.tls;
+    let is_used = switches || options.disaster || located > 0 || options.geography.survive.is_some();
+    ensure!(is_plain || !is_used, "locations, goals and standbys need --net proxy, no --tls and no replaced nodes");
+    let has_other_backup = options.restores.is_some() || options.disaster;
+    ensure!(!switches || !has_other_backup && located == 0, "switch excludes --restores, --disaster and --locations");
+    ensure!(
+        !switches || options.sdks().is_empty() || options.balanced,
+        "with switch, --sdk and --sdk-go need --balanced"
+    );
+    Ok(())
+}
+
+async fn load(
+    options: &Run,
+    cluster: &Arc<Cluster>,
+    disaster: Option<&mut Disaster>,
+    folder: &Path,
+) -> anyhow::Result<Outcome> {
     let shards = Shards::of(cluster).await?;
     let recorder = Recorder::create(folder)?;
     let epoch = now() - i64::try_from(recorder.now()).unwrap_or_default();
@@ -156,9 +193,15 @@ async fn load(options: &Run, cluster: &Arc<Cluster>, folder: &Path) -> anyhow::R
 
     let steps = options.steps();
     let length = Duration::from_secs(options.time);
-    let (load, (faults, mut broken)) =
+    let (load, (mut faults, mut broken)) =
         tokio::join!(tokio::time::sleep(length), nemesis::run(cluster, &recorder, &steps));
     let () = load;
+    if let Some(disaster) = disaster.filter(|_| broken.is_none()) {
+        match disaster.strike(cluster, &recorder, epoch).await {
+            Ok(fault) => faults.push(fault),
+            Err(error) => broken = Some(Broken::Everstep(format!("in the disaster: {error:#}"))),
+        }
+    }
     context.stop.cancel();
     finish(&mut clients).await;
     let leaders = ended(sampling, &stop).await?;
@@ -286,6 +329,7 @@ fn empty(options: &Run, faults: &[Struck], checked: &[Checked]) -> Vec<String> {
     };
     let mut needed: Vec<&str> = options.workload.iter().flat_map(needed).collect();
     needed.extend(["closes", "lists", "digests"]);
+    needed.extend(options.disaster.then_some("standby"));
     needed.extend(options.sdks().iter().map(|(language, _)| language.checker()));
     for name in needed {
         if !checked.iter().any(|checked| checked.checker == name && checked.compared > 0) {

@@ -41,7 +41,7 @@ impl PeerDirectory for Directory {
         Some(format!("{}:{PEER_PORT}", node_name(node)))
     }
 
-    fn opener(&self) -> transport::Open {
+    fn opener(&self, _node: u64) -> transport::Open {
         Arc::new(|uri| net::connect(uri).boxed())
     }
 }

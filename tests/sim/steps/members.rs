@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use statemachine::op::{self, op::Kind};
-use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange};
+use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange, Survival};
 use statemachine::{tables, SLOTS};
 
 use super::namespaces;
@@ -114,6 +114,17 @@ pub fn settle(world: &mut World, random: &mut Random) -> Checked {
 pub fn prefer(world: &mut World, random: &mut Random) -> Checked {
     let op = op::PreferLeader { shard: placement(world, random)?.shard, node_id: any_id(world, random)? };
     call(world, random, Kind::PreferLeader(op))
+}
+
+pub fn set_survival(world: &mut World, random: &mut Random) -> Checked {
+    let survival = Survival { goal: random.one_of([0, 1, 4, 99]), leader_regions: vec![world.fresh("région")] };
+    call(world, random, Kind::SetSurvival(op::SetSurvival { survival: Some(survival) }))
+}
+
+pub fn assign_slots(world: &mut World, random: &mut Random) -> Checked {
+    let ranges = sound(tables::slot_ranges(&world.shards[SYSTEM].kv))?;
+    let Some(&SlotRange { first_slot, last_slot, shard }) = random.pick(&ranges) else { return Ok(()) };
+    world.call(random, shard as usize, Kind::AssignSlots(op::AssignSlots { first_slot, last_slot })).map(drop)
 }
 
 pub fn recover(world: &mut World, random: &mut Random) -> Checked {

@@ -20,6 +20,7 @@ pub mod operators;
 pub mod resets;
 pub mod schedules;
 pub mod standalone;
+pub mod standby;
 pub mod sweeps;
 pub mod tasks;
 pub mod time;
@@ -175,6 +176,10 @@ kinds! {
     PlaceShard 2 Members => members::place,
     SettleShard 2 Members => members::settle,
     PreferLeader 1 Members => members::prefer,
+    SetSurvival 1 Members since Locations => members::set_survival,
+    AssignSlots 1 Members since SlotRanges => members::assign_slots,
+    SealCluster 1 Members since Standby => standby::seal_and_unseal,
+    Standby 2 Members since Standby => standby::begin_or_promote,
     RecoverCluster 1 Members => members::recover,
     RestoreCluster 1 Members => members::restore,
     // Never drawn at random: a trial inserts the upgrade in the middle of its steps.

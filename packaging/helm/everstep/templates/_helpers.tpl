@@ -90,6 +90,9 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
 {{- if $restore.frozen }}
 - --frozen
 {{- end }}
+{{- if $restore.standby }}
+- --standby
+{{- end }}
 {{- end }}
 {{- end }}
 

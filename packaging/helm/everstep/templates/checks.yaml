@@ -4,9 +4,16 @@
 {{- fail "image.tag: this chart needs Everstep 0.3.0 or later; `helm rollback` returns to an earlier version" }}
 {{- end }}
 
+{{- if and .Values.locations (lt (len .Values.locations) (int .Values.nodes)) }}
+{{- fail "locations: must name one for each pod" }}
+{{- end }}
+
 {{- $restore := .Values.restore | default dict }}
-{{- if and (not $restore.storage) (or $restore.to $restore.cluster $restore.frozen) }}
+{{- if and (not $restore.storage) (or $restore.to $restore.cluster $restore.frozen $restore.standby) }}
 {{- fail "restore.storage: required with the other values of restore" }}
+{{- end }}
+{{- if and $restore.standby (or $restore.to $restore.frozen) }}
+{{- fail "restore.standby: cannot be combined with restore.to or restore.frozen" }}
 {{- end }}
 {{- if and $restore.storage (ne (toString .Values.init) "false") (not (include "everstep.initializes" .)) }}
 {{- $before := dig "metadata" "annotations" "checksum/restore" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) }}

@@ -12,6 +12,9 @@ data:
   {{ $name }}-{{ $index }}.toml: |
     cluster_id = {{ $.Values.clusterId | quote }}
     node_id = {{ add1 $index }}
+    {{- with $.Values.locations }}
+    location = {{ index . $index | quote }}
+    {{- end }}
     data_dir = "/var/lib/everstep/data"
     advertise = {{ include "everstep.peer" (dict "name" $name "index" $index) | quote }}
     join = [

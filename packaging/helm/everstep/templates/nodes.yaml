@@ -5,7 +5,7 @@
 {{- $_ := set $annotations "prometheus.io/scheme" "https" }}
 {{- end }}
 {{- /* Without the list of nodes, so that a change of their number restarts no pod. */}}
-{{- $_ := set $annotations "checksum/config" (print .Values.clusterId (include "everstep.settings" .) | sha256sum) }}
+{{- $_ := set $annotations "checksum/config" (print .Values.clusterId (include "everstep.settings" .) (join "," (.Values.locations | default list)) | sha256sum) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -38,6 +38,14 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{- include "everstep.labels" . | nindent 20 }}
+      topologySpreadConstraints:
+        {{- range list "region" "zone" }}
+        - topologyKey: topology.kubernetes.io/{{ . }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (has . ($.Values.requireSpread | default list)) }}
+          labelSelector:
+            matchLabels: {{- include "everstep.labels" $ | nindent 14 }}
+        {{- end }}
       containers:
         - name: everstep
           {{- include "everstep.container" . | nindent 10 }}
@@ -52,6 +60,9 @@ spec:
             {{- end }}
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            # Kubernetes 1.35 and later copy these labels from the machine to the pod.
+            - { name: EVERSTEP_REGION, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/region']" } } }
+            - { name: EVERSTEP_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

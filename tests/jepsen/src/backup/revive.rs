@@ -37,6 +37,7 @@ pub async fn revive(plan: &Plan, store: &Store, original: &History, count: usize
                 true => restore(plan, store, &folder, &mut random).await?,
                 false => recover(plan, &cluster, &folder).await?,
             };
+            cluster.start_all().await?;
             let history = finish(&cluster, &folder, original, seed).await;
             cluster.stop().await;
             anyhow::Ok(revived::check(original, &history?, moment))
@@ -51,9 +52,20 @@ pub async fn revive(plan: &Plan, store: &Store, original: &History, count: usize
     checked
 }
 
-fn single_node(plan: &Plan, folder: &Path) -> Plan {
-    let (folder, disk) = (folder.into(), crate::disk::Kind::Folder);
-    Plan { folder, nodes: 1, spares: 0, netns: false, clocks: false, backup: false, disk, ..plan.clone() }
+pub(super) fn single_node(plan: &Plan, folder: &Path) -> Plan {
+    let (folder, disk, geography) = (folder.into(), crate::disk::Kind::Folder, Default::default());
+    Plan {
+        folder,
+        geography,
+        two_sites: false,
+        nodes: 1,
+        spares: 0,
+        netns: false,
+        clocks: false,
+        backup: false,
+        disk,
+        ..plan.clone()
+    }
 }
 
 /// Runs a command, and returns its output or its error.
@@ -97,9 +109,13 @@ async fn recover(plan: &Plan, cluster: &Cluster, folder: &Path) -> anyhow::Resul
     Ok(i64::MAX)
 }
 
-/// Starts the cluster and workers, lets the old workflows end, starts new ones, and reads all of them.
-async fn finish(cluster: &Arc<Cluster>, folder: &Path, original: &History, seed: u64) -> anyhow::Result<History> {
-    cluster.start_all().await?;
+/// Starts workers, lets the old workflows end, starts new ones, and reads all of them.
+pub(super) async fn finish(
+    cluster: &Arc<Cluster>,
+    folder: &Path,
+    original: &History,
+    seed: u64,
+) -> anyhow::Result<History> {
     let context = Context::new(cluster.clone(), Recorder::create(folder)?, Shards::of(cluster).await?, seed, 1.0);
     // If a start request never got a response, its run was not read from the original cluster.
     let starts = original.ops.iter().filter(|op| op.f == "start").map(|op| (op.key.as_str(), op.workload.as_str()));

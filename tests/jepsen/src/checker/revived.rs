@@ -2,6 +2,7 @@
 //! shards are consistent with each other, so that its workflows finish correctly.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::{accounts, children, closes, lists};
 use crate::history::{Event, History, Run};
@@ -13,6 +14,12 @@ const OF_CLIENTS: [&str; 2] = ["number", "transfer"];
 
 /// Returns the violations in the restored cluster. The other checkers have already verified `original`.
 pub fn check(original: &History, revived: &History, moment: i64) -> Vec<String> {
+    check_within(original, revived, moment..=moment)
+}
+
+/// Like `check`, for a moment that is only known to lie within a range.
+pub fn check_within(original: &History, revived: &History, moments: RangeInclusive<i64>) -> Vec<String> {
+    let (moment, latest) = moments.into_inner();
     let runs: BTreeMap<&str, &Run> = revived.runs.iter().map(|run| (run.run_id.as_str(), run)).collect();
     let mut wrong = Vec::new();
     for run in &original.runs {
@@ -25,7 +32,7 @@ pub fn check(original: &History, revived: &History, moment: i64) -> Vec<String> 
         }
     }
     for run in &revived.runs {
-        let late = run.events.iter().find(|event| event.time > moment && OF_CLIENTS.contains(&event.text("name")));
+        let late = run.events.iter().find(|event| event.time > latest && OF_CLIENTS.contains(&event.text("name")));
         wrong.extend(late.map(|event| format!("{} has event {}, a signal from after {moment}", run.key, event.id)));
     }
     let others = [accounts::check, children::check, closes::check, lists::check].map(|check| check(revived));

@@ -103,9 +103,11 @@ pub fn config(id: u64, plan: &Plan, addresses: &Addresses, join: &[SocketAddr]) 
         data.display(),
         addresses.peer
     );
+    text.push_str(&plan.geography.settings(id));
     if join.is_empty() {
         text.push_str("peers = [\n");
-        for (peer, address) in addresses.peers.iter().filter(|(peer, _)| **peer <= plan.nodes) {
+        let is_second_site = plan.two_sites && id > plan.nodes;
+        for (peer, address) in addresses.peers.iter().filter(|(peer, _)| (**peer > plan.nodes) == is_second_site) {
             let _ = writeln!(text, "  {{ id = {peer}, address = \"{address}\" }},");
         }
         text.push_str("]\n");
@@ -134,8 +136,9 @@ pub fn config(id: u64, plan: &Plan, addresses: &Addresses, join: &[SocketAddr]) 
             "[deployments]\ndrainage_grace_period = \"1s\"\ndrainage_interval = \"1s\"\npoller_ttl = \"3s\"\n",
         );
     }
+    let _ = writeln!(text, "[raft]\nround_trip = \"{}ms\"", plan.geography.distance * 2);
     if plan.small_logs {
-        text.push_str("[raft]\nsnapshot_log_bytes = 1000000\nlog_entries_kept = 300\n");
+        text.push_str("snapshot_log_bytes = 1000000\nlog_entries_kept = 300\n");
         text.push_str("[storage]\nflush_every = \"5s\"\nflush_log_bytes = 500000\n");
         text.push_str("disk_reserve_bytes = 8388608\n");
     } else {

@@ -49,7 +49,10 @@ impl Cluster {
 
     /// Removes a member permanently, without a replacement.
     pub async fn remove(&self, old: u64) -> anyhow::Result<()> {
-        self.ask(|mut admin| async move { admin.remove_node(RemoveNodeRequest { node_id: old }).await }).await?;
+        self.ask(
+            |mut admin| async move { admin.remove_node(RemoveNodeRequest { node_id: old, ignore_goal: false }).await },
+        )
+        .await?;
         self.gone(old).await
     }
 
@@ -115,7 +118,11 @@ impl Cluster {
         Err(Stuck(format!("not done after {ASKED:?}: {refused}")).into())
     }
 
-    async fn until(&self, what: &str, reached: impl Fn(&ClusterStatusResponse) -> bool) -> anyhow::Result<()> {
+    pub(super) async fn until(
+        &self,
+        what: &str,
+        reached: impl Fn(&ClusterStatusResponse) -> bool,
+    ) -> anyhow::Result<()> {
         let end = Instant::now() + CHANGED;
         loop {
             if self.status().await.is_some_and(|status| reached(&status)) {

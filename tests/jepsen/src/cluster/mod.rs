@@ -7,11 +7,14 @@
 //! ```
 
 mod another;
+mod geography;
 mod layout;
 mod logs;
 mod members;
+mod operator;
 mod ordinary;
 mod process;
+mod standby;
 pub mod status;
 mod tls;
 
@@ -34,6 +37,7 @@ use crate::net::Net;
 use process::Process;
 
 pub use another::STRANGER;
+pub use geography::Geography;
 pub use layout::Addresses;
 
 /// Settings of the cluster under test.
@@ -44,6 +48,9 @@ pub struct Plan {
     pub nodes: u64,
     /// Nodes that may join later.
     pub spares: u64,
+    /// Whether the spares are a second site, which is the standby of the first.
+    pub two_sites: bool,
+    pub geography: Geography,
     pub netns: bool,
     /// Whether the nodes run with `clock/shim.c` preloaded, so that their clocks can be shifted.
     pub clocks: bool,
@@ -98,6 +105,10 @@ impl Cluster {
     pub async fn start(plan: Plan) -> anyhow::Result<Arc<Self>> {
         let cluster = Self::prepare(plan).await?;
         cluster.start_all().await?;
+        cluster.reach_goal().await?;
+        if cluster.plan.two_sites {
+            cluster.create_other_site().await?;
+        }
         Ok(cluster)
     }
 
@@ -116,7 +127,7 @@ impl Cluster {
                 (Net::Netns(namespaces), addresses, Vec::new())
             }
             false => {
-                let links = Arc::new(Links::healthy());
+                let links = Arc::new(Links::with_delays(plan.geography.delays()));
                 let (addresses, proxies) = layout::behind_proxies(&ids, &links).await?;
                 (Net::Proxy(links), addresses, proxies)
             }
@@ -145,6 +156,11 @@ impl Cluster {
     /// Returns the ids of the current members.
     pub fn ids(&self) -> Vec<u64> {
         self.members.lock().iter().copied().collect()
+    }
+
+    /// Returns the nodes of each region, or of each zone if there is one region.
+    pub fn areas(&self) -> Vec<Vec<u64>> {
+        self.plan.geography.areas()
     }
 
     /// Returns the ids of all past, current and future members.

@@ -33,7 +33,7 @@ impl Cluster {
         Some(best)
     }
 
-    async fn status_by(&self, node: u64) -> Option<ClusterStatusResponse> {
+    pub(super) async fn status_by(&self, node: u64) -> Option<ClusterStatusResponse> {
         let channel = self.admin_channel(node, TIMEOUT);
         let answer = AdminClient::new(channel).cluster_status(ClusterStatusRequest {}).await;
         answer.ok().map(tonic::Response::into_inner)

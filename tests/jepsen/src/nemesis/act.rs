@@ -34,12 +34,20 @@ enum Back {
     /// Removes two members, selected by this random number.
     Shrink(u64),
     Replace(u64),
+    CreateStandby,
 }
 
-/// Returns the nodes that a fault will affect, before it is injected.
-pub fn aim(step: &Step, target: u64, nodes: &[u64]) -> Vec<u64> {
+/// Returns the nodes that a fault will affect, before it is injected. `turn` counts the earlier faults of its kind.
+pub fn aim(cluster: &Cluster, step: &Step, turn: usize, target: u64, nodes: &[u64]) -> Vec<u64> {
     match step.kind {
-        Kind::KillAll | Kind::LoseUnsyncedAll | Kind::Rolling | Kind::Slow | Kind::Lossy => nodes.to_vec(),
+        Kind::KillArea | Kind::CutArea => cluster.areas().into_iter().cycle().nth(turn).unwrap_or_default(),
+        Kind::KillTwo => {
+            let pairs = grudge::all_pairs(nodes).into_iter().filter(|(one, other)| one < other);
+            pairs.cycle().nth(turn).map(|pair| <[u64; 2]>::from(pair).into()).unwrap_or_default()
+        }
+        Kind::Switch | Kind::KillAll | Kind::LoseUnsyncedAll | Kind::Rolling | Kind::Slow | Kind::Lossy => {
+            nodes.to_vec()
+        }
         Kind::KillMajority | Kind::LoseUnsyncedMajority | Kind::PauseMajority => {
             let others = nodes.iter().copied().filter(|&node| node != target);
             std::iter::once(target).chain(others).take(nodes.len() / 2 + 1).collect()
@@ -54,7 +62,7 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
     let one = aimed.first().copied().context("a fault is aimed at a node")?;
     let done = |what: String, back| Done { what, nodes: aimed.to_vec(), back };
     match step.kind {
-        Kind::Kill | Kind::KillMajority | Kind::KillAll => {
+        Kind::Kill | Kind::KillMajority | Kind::KillAll | Kind::KillArea | Kind::KillTwo => {
             let kills = aimed.iter().map(|&node| cluster.kill(node));
             futures::future::try_join_all(kills).await?;
             Ok(done(format!("kill -9 of {aimed:?}"), Back::Start(aimed.to_vec())))
@@ -65,8 +73,16 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
             }
             Ok(done(format!("SIGSTOP of {aimed:?}"), Back::Resume(aimed.to_vec())))
         }
-        Kind::Isolate | Kind::Halves | Kind::Bridge | Kind::Ring | Kind::Mute | Kind::Deaf | Kind::NoClients => {
-            let pairs = pairs(step.kind, one, &nodes);
+        Kind::Switch => cluster.switch(step.choice).await.map(|what| done(what, Back::CreateStandby)),
+        Kind::Isolate
+        | Kind::Halves
+        | Kind::Bridge
+        | Kind::Ring
+        | Kind::Mute
+        | Kind::Deaf
+        | Kind::NoClients
+        | Kind::CutArea => {
+            let pairs = pairs(step.kind, aimed, &nodes);
             cut(cluster, &pairs).await?;
             Ok(done(format!("{}: {}", step.kind.name(), arrows(&pairs)), Back::Heal(pairs)))
         }
@@ -146,6 +162,7 @@ async fn act_on_disk(cluster: &Cluster, step: &Step, aimed: &[u64]) -> anyhow::R
 pub async fn undo(cluster: &Cluster, done: &Done) -> anyhow::Result<()> {
     match &done.back {
         Back::Nothing => Ok(()),
+        Back::CreateStandby => cluster.create_other_site().await,
         Back::Start(nodes) => {
             for &node in nodes {
                 cluster.start_node(node).await?;
@@ -201,8 +218,12 @@ async fn replace(cluster: &Cluster, step: &Step, old: u64) -> anyhow::Result<Str
     Ok(format!("node {old}, {}, replaced by node {new}", if dead { "killed" } else { "up" }))
 }
 
-fn pairs(kind: Kind, one: u64, nodes: &[u64]) -> Vec<Pair> {
+fn pairs(kind: Kind, aimed: &[u64], nodes: &[u64]) -> Vec<Pair> {
+    let one = aimed[0];
     match kind {
+        Kind::CutArea => {
+            grudge::apart(aimed, &nodes.iter().copied().filter(|node| !aimed.contains(node)).collect::<Vec<_>>())
+        }
         Kind::Halves => grudge::halves(nodes),
         Kind::Bridge => grudge::bridge(nodes),
         Kind::Ring => grudge::ring(nodes),

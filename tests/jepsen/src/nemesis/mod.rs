@@ -81,13 +81,21 @@ pub enum Kind {
     /// open file limit, slowly filling disks, a proxy that closes idle connections, or suspended machines. Needs proxy
     /// mode, root and `cc`.
     People,
+    /// kill -9 of each region in turn, or of each zone if there is one region. Needs `--locations`.
+    KillArea,
+    /// Partitions each region in turn from the others, or each zone if there is one region. Needs `--locations`.
+    CutArea,
+    /// kill -9 of each pair of nodes in turn.
+    KillTwo,
+    /// A planned switch to a standby cluster. The old primary then becomes the standby.
+    Switch,
 }
 
 impl Kind {
     /// Returns true if the fault affects the links between nodes.
     pub fn is_of_network(self) -> bool {
         let cuts = matches!(self, Self::Isolate | Self::Halves | Self::Bridge | Self::Ring | Self::Mute | Self::Deaf);
-        cuts || matches!(self, Self::Slow | Self::Lossy)
+        cuts || matches!(self, Self::Slow | Self::Lossy | Self::CutArea)
     }
 
     /// Returns true if the fault needs the harness's FUSE file system.
@@ -105,14 +113,14 @@ impl Kind {
     pub fn is_gradual(self) -> bool {
         let members = matches!(self, Self::Replace | Self::Resize | Self::Transfer | Self::Drain);
         let said = matches!(self, Self::DiskFull | Self::Eio | Self::Corrupt | Self::People);
-        members || said || matches!(self, Self::Rolling | Self::Restart)
+        members || said || matches!(self, Self::Rolling | Self::Restart | Self::Switch)
     }
 
     /// Returns true if this fault may be injected while `other` is active. The required behaviour must still be known,
     /// and each fault must be undoable independently.
     pub fn joins(self, other: Self) -> bool {
         match (self, other) {
-            (Self::People, _) | (_, Self::People) => false,
+            (Self::People | Self::Switch, _) | (_, Self::People | Self::Switch) => false,
             (Self::Clock | Self::ClockWrong, Self::Clock | Self::ClockWrong) => false,
             (Self::Clock | Self::ClockWrong | Self::NoClients, other) => self != other,
             // The required reaction to a full or corrupt disk depends on the other nodes being able to take over.

@@ -126,6 +126,8 @@ fn hold_millis(kind: Kind) -> Range<u64> {
         Kind::Resize | Kind::Corrupt => 2_000..6_000,
         Kind::Eio => 200..3_000,
         Kind::People => 1_000..5_000,
+        Kind::KillArea | Kind::CutArea | Kind::KillTwo => 6_000..9_000,
+        Kind::Switch => 100..200,
     }
 }
 

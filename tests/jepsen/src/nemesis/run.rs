@@ -34,10 +34,11 @@ impl Broken {
 
 /// Executes the steps. Returns the injected faults, and the reason if the schedule was aborted.
 pub async fn run(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, steps: &[Step]) -> (Vec<Fault>, Option<Broken>) {
-    let mut faults = Vec::new();
+    let mut faults: Vec<Fault> = Vec::new();
     for step in steps {
         tokio::time::sleep(step.calm).await;
-        let made = together(cluster, recorder, step).await;
+        let turn = faults.iter().filter(|fault| fault.kind == step.kind).count();
+        let made = together(cluster, recorder, step, turn).await;
         let whole = match &made {
             Ok(_) => cluster.await_leaders(RECOVER).await,
             Err(_) => Ok(()),
@@ -81,10 +82,15 @@ async fn with_ends(cluster: &Cluster, broken: Broken) -> Broken {
 }
 
 /// Injects a step's fault, and its second fault if it has one.
-async fn together(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, step: &Step) -> anyhow::Result<Vec<Fault>> {
+async fn together(
+    cluster: &Arc<Cluster>,
+    recorder: &Arc<Recorder>,
+    step: &Step,
+    turn: usize,
+) -> anyhow::Result<Vec<Fault>> {
     let leaders = cluster.leaders().await;
     let nodes = cluster.ids();
-    let aimed = aim(step, target(step, &nodes, &leaders), &nodes);
+    let aimed = aim(cluster, step, turn, target(step, &nodes, &leaders), &nodes);
     let first = one(cluster, recorder, step, &aimed, &leaders);
     let Some(joined) = &step.joined else { return Ok(vec![first.await?]) };
     let second = async {
@@ -95,7 +101,7 @@ async fn together(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, step: &Step)
         if nodes.is_empty() {
             return Ok(None);
         }
-        let aimed = aim(joined, target(joined, &nodes, &leaders), &nodes);
+        let aimed = aim(cluster, joined, turn, target(joined, &nodes, &leaders), &nodes);
         one(cluster, recorder, joined, &aimed, &leaders).await.map(Some)
     };
     let (first, second) = tokio::join!(first, second);

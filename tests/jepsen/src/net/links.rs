@@ -24,11 +24,13 @@ pub type Troubles = BTreeMap<Pair, Trouble>;
 
 pub struct Links {
     troubles: watch::Sender<Troubles>,
+    /// What the links have when they are healthy.
+    delays: Troubles,
 }
 
 impl Links {
-    pub fn healthy() -> Self {
-        Self { troubles: watch::Sender::new(Troubles::new()) }
+    pub fn with_delays(delays: Troubles) -> Self {
+        Self { troubles: watch::Sender::new(delays.clone()), delays }
     }
 
     pub fn set(&self, pairs: &[(Pair, Trouble)]) {
@@ -36,7 +38,10 @@ impl Links {
     }
 
     pub fn heal(&self, pairs: &[Pair]) {
-        self.troubles.send_modify(|troubles| troubles.retain(|pair, _| !pairs.contains(pair)));
+        self.troubles.send_modify(|troubles| {
+            troubles.retain(|pair, _| !pairs.contains(pair));
+            troubles.extend(self.delays.iter().filter(|(pair, _)| pairs.contains(pair)));
+        });
     }
 
     pub fn watch(&self) -> watch::Receiver<Troubles> {

@@ -153,7 +153,7 @@ mod tests {
                 });
             }
         });
-        let links = Arc::new(Links::healthy());
+        let links = Arc::new(Links::with_delays(Troubles::new()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         (Proxy::start(listener, (1, 2), target, links.clone()).await.unwrap(), links)
     }

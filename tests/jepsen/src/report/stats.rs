@@ -93,7 +93,8 @@ pub fn is_write(op: &Op) -> bool {
 pub fn takes_leaders(fault: &Fault) -> bool {
     let kind = fault.kind;
     let processes = matches!(kind, Kind::Kill | Kind::Pause | Kind::Restart | Kind::LoseUnsynced | Kind::Eio);
-    !fault.combined && (processes || matches!(kind, Kind::Isolate | Kind::Mute | Kind::Deaf))
+    let several = matches!(kind, Kind::KillArea | Kind::CutArea | Kind::KillTwo);
+    !fault.combined && (processes || several || matches!(kind, Kind::Isolate | Kind::Mute | Kind::Deaf))
 }
 
 pub fn strike(faults: Vec<Fault>, ops: &[Op], writes: &Writes) -> Vec<Struck> {

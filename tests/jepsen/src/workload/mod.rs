@@ -33,7 +33,7 @@ use crate::history::Recorder;
 use crate::shards::Shards;
 
 pub use chains::CONTINUED;
-pub use session::{Session, Tasks};
+pub use session::{start_request, Session, Tasks};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {

@@ -1,0 +1,148 @@
+//! Brings the primary's log into a standby's shards. It runs on the leader of the standby's system shard.
+//!
+//! Each round reads ahead in every shard, picks the latest moment that all of them have, and replays up to it. So a
+//! storage that fails leaves all shards at one moment. A new leader continues from the shards' rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure, Context};
+use futures::future::{join_all, try_join_all};
+use statemachine::op::{answer, op, Op};
+use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
+use statemachine::tables;
+use tokio::time::{sleep, Instant};
+
+use super::log_reader::LogReader;
+use super::switch;
+use crate::backup::objects::{Progress, PROGRESS};
+use crate::backup::Storage;
+use crate::cluster::{Router, Target, SYSTEM_SHARD};
+use crate::periodic;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which `progress.json` is read while it brings nothing new.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The error for entries that the primary has applied and the standby's replicas could not.
+#[derive(Debug, thiserror::Error)]
+#[error("shard {0} cannot apply the primary's log from entry {1} on: run the primary's version on this standby")]
+struct NotApplied(u32, u64);
+
+/// Follows the primary, and completes an interrupted promotion, whenever this node leads the system shard. Returns once
+/// the cluster has nothing more to do as a standby.
+pub async fn follow(router: Arc<Router>) {
+    let (mut failures, mut logged) = (0, String::new());
+    while router.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
+        if !router.directory.leads(SYSTEM_SHARD) {
+            router.note_standby_error(String::new());
+            periodic::wait(CHECK_INTERVAL).await;
+            continue;
+        }
+        let before = router.standby().map(|row| row.reached);
+        let Err(error) = work(&router).await else { continue };
+        if router.standby().is_some_and(|row| row.stage() == Stage::Cut) {
+            // A promotion ends the round that it interrupts.
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        failures = if router.standby().map(|row| row.reached) == before { failures + 1 } else { 0 };
+        let text = format!("{error:#}");
+        if text != logged {
+            tracing::error!(error = text, "the standby's work with the primary's backup failed");
+            logged.clone_from(&text);
+        }
+        router.note_standby_error(text);
+        if error.is::<NotApplied>() {
+            // The same binary would fail again, and each failure makes the replicas agree on a refusal.
+            while router.standby().is_some_and(|row| row.stage() == Stage::Following) {
+                periodic::wait(CHECK_INTERVAL).await;
+            }
+        }
+        sleep((POLL_INTERVAL * 2_u32.pow(u32::min(failures, 8))).min(RETRY_DELAY_MAX)).await;
+    }
+    router.note_standby_error(String::new());
+}
+
+async fn work(router: &Arc<Router>) -> anyhow::Result<()> {
+    let row = read_row(router, SYSTEM_SHARD).await?;
+    match row.stage() {
+        Stage::Following => replay_while_leading(router, row).await,
+        Stage::Cut => switch::open_shards(router, &row).await,
+        Stage::Promoted => switch::fence_late(router, &row).await,
+    }
+}
+
+async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Result<()> {
+    let (primary, mut reached) = (row.primary.unwrap_or_default(), row.reached);
+    let (storage, mut readers) = (Storage::open_existing(&primary.storage)?, Vec::new());
+    for shard in router.shards() {
+        readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(router, shard).await?)?);
+    }
+    let is_following = || router.standby().is_some_and(|row| row.stage() == Stage::Following);
+    while router.directory.leads(SYSTEM_SHARD) && is_following() {
+        let (progress, format) = (read_progress(&storage, &primary).await?, router.directory.format());
+        ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
+        let storage = &storage;
+        let reads = readers.iter_mut().zip(progress).enumerate().map(|(shard, (reader, progress))| async move {
+            reader.read(storage, progress, reached, format).await.with_context(|| format!("shard {shard}"))
+        });
+        let moment = try_join_all(reads).await?.into_iter().min().unwrap_or_default();
+        if moment > reached {
+            replay_up_to(router, &mut readers, moment).await?;
+            reached = moment;
+        } else {
+            sleep(POLL_INTERVAL).await;
+        }
+        router.note_standby_error(String::new());
+    }
+    Ok(())
+}
+
+async fn replay_up_to(router: &Router, readers: &mut [LogReader], moment: i64) -> anyhow::Result<()> {
+    if readers.iter().any(|reader| reader.replay(moment).is_some()) {
+        commit(router, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: 0 })).await?;
+    }
+    let shards = readers.iter_mut().zip(0..).map(|(reader, shard)| async move {
+        while let Some(replay) = reader.replay(moment) {
+            commit(router, shard, Kind::Replay(replay)).await?;
+            let row = router.directory.local(shard).map(|rows| tables::standby(&rows)).transpose()?.flatten();
+            reader.applied(row.context("the standby is promoted")?.next)?;
+        }
+        anyhow::Ok(())
+    });
+    join_all(shards).await.into_iter().collect::<anyhow::Result<()>>()?;
+    commit(router, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: moment })).await
+}
+
+/// Returns how far the primary has copied each shard.
+pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyhow::Result<Vec<Progress>> {
+    let path = format!("{}/{PROGRESS}", primary.uuid);
+    let progress = Progress::decode(&storage.read(&path).await?.unwrap_or_default());
+    ensure!(
+        !progress.is_empty(),
+        "{storage}/{path} is missing or damaged; the primary writes it from version 0.3.0 on"
+    );
+    Ok(progress)
+}
+
+async fn read_row(router: &Arc<Router>, shard: u32) -> anyhow::Result<Standby> {
+    let rows = router.read(Target::Shard(shard), Instant::now() + TIMEOUT).await?;
+    tables::standby(&rows)?.ok_or_else(|| anyhow!("shard {shard} is no standby"))
+}
+
+/// Commits a standby's op, and waits until this node has applied it.
+pub(super) async fn commit(router: &Router, shard: u32, kind: Kind) -> anyhow::Result<()> {
+    let first = if let Kind::Replay(replay) = &kind { replay.first } else { 0 };
+    let op = Op { kind: Some(op::Kind::Standby(standby::Op { kind: Some(kind) })) };
+    let deadline = Instant::now() + TIMEOUT;
+    let committed = router.propose(Target::Shard(shard), op, deadline).await?;
+    router.wait_applied(shard, committed.index, deadline).await?;
+    match committed.answer.kind {
+        _ if committed.answer.entry_refused => bail!(NotApplied(shard, first)),
+        Some(answer::Kind::Reject(reject)) => bail!(reject.message),
+        _ => Ok(()),
+    }
+}

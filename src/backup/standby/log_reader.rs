@@ -1,0 +1,170 @@
+//! Reads one shard's log from a backup while it grows, a limited amount ahead of the standby.
+
+use std::collections::VecDeque;
+
+use anyhow::{anyhow, bail, ensure};
+use bytes::Bytes;
+use prost::Message;
+use proto::everstep::peer::v1::{Entry, EntryKind};
+use statemachine::standby::{Replay, Standby};
+use statemachine::tables::ShardRow;
+use statemachine::{op, shard_row_for, Format};
+
+use crate::backup::checks::read_segment;
+use crate::backup::objects::{LogName, Progress, ShardObjects};
+use crate::backup::Storage;
+use crate::storage::blocking;
+
+/// No further segment is read while this many bytes of entries wait.
+const AHEAD_BYTES: usize = 8 << 20;
+/// Target size of one `Replay` op. A larger entry has an op of its own.
+const REPLAY_BYTES: usize = 512 << 10;
+/// How far before the wanted entry each listing begins. The entry usually begins a segment, and a listing of the whole
+/// log is slow.
+const LOOK_BACK: [u64; 3] = [0, 100_000, u64::MAX];
+
+pub(super) struct LogReader {
+    folder: String,
+    /// Index of the first entry in `waiting`.
+    first: u64,
+    /// The entries that the standby lacks, each with the shard's time after it.
+    waiting: VecDeque<(i64, Bytes)>,
+    /// The primary's shard row after the last entry that was read.
+    shard_row: ShardRow,
+    /// Listed segments that were not read yet.
+    listed: VecDeque<LogName>,
+}
+
+impl LogReader {
+    pub(super) fn new(folder: String, row: &Standby) -> anyhow::Result<Self> {
+        let shard_row = ShardRow::decode(&row.shard_row)?;
+        Ok(Self { folder, first: row.next, waiting: VecDeque::new(), shard_row, listed: VecDeque::new() })
+    }
+
+    fn next(&self) -> u64 {
+        self.first + self.waiting.len() as u64
+    }
+
+    /// Reads ahead, at least beyond the time `reached`. Returns the time up to which no entry is left to read.
+    pub(super) async fn read(
+        &mut self,
+        storage: &Storage,
+        progress: Progress,
+        reached: i64,
+        format: Format,
+    ) -> anyhow::Result<i64> {
+        while self.next() <= progress.last {
+            // Later entries may have the same time as the last one.
+            let until = self.shard_row.time.saturating_sub(1);
+            if until > reached && self.waiting.iter().map(|(_, entry)| entry.len() + 1).sum::<usize>() >= AHEAD_BYTES {
+                return Ok(until.min(progress.until));
+            }
+            let name = self.next_segment(storage).await?;
+            let Some(entries) = read_segment(storage, &self.folder, name).await? else {
+                bail!("{storage}/{}/{} is missing or damaged", self.folder, name.path());
+            };
+            blocking::in_place(|| self.add(entries, format))?;
+        }
+        Ok(progress.until)
+    }
+
+    async fn next_segment(&mut self, storage: &Storage) -> anyhow::Result<LogName> {
+        let next = self.next();
+        for back in LOOK_BACK {
+            if !self.listed.is_empty() {
+                break;
+            }
+            let (offset, mut objects) = (format!("{:020}", next.saturating_sub(back)), ShardObjects::default());
+            for object in storage.list_from(&format!("{}/log", self.folder), &offset).await? {
+                objects.add(&format!("log/{}", object.name), object.bytes);
+            }
+            self.listed = objects.log_after(next.saturating_sub(1)).into();
+        }
+        self.listed.pop_front().ok_or_else(|| {
+            anyhow!(
+                "the primary's backup lacks log entry {next}, because it has a gap or was pruned: create the standby again"
+            )
+        })
+    }
+
+    fn add(&mut self, entries: Vec<Entry>, format: Format) -> anyhow::Result<()> {
+        let next = self.next();
+        for entry in entries.into_iter().filter(|entry| entry.index >= next) {
+            let is_of_raft = [EntryKind::Blank, EntryKind::Membership].map(i32::from).contains(&entry.kind);
+            let payload = if is_of_raft { Bytes::new() } else { entry.payload };
+            if let Ok(proposal) = op::Proposal::decode(payload.clone()) {
+                ensure!(
+                    proposal.format <= format.number(),
+                    "the primary uses data format {}, and this standby only {}: install a newer version on its nodes, \
+                     and run `everstep cluster upgrade`",
+                    proposal.format,
+                    format.number()
+                );
+                self.shard_row = shard_row_for(&proposal, self.shard_row)?;
+            }
+            self.waiting.push_back((self.shard_row.time, payload));
+        }
+        Ok(())
+    }
+
+    /// Returns the op with the next entries up to `moment`, if there are any.
+    pub(super) fn replay(&self, moment: i64) -> Option<Replay> {
+        let mut bytes = 0;
+        let due = self.waiting.iter().take_while(|(time, entry)| {
+            let is_first = bytes == 0;
+            bytes += entry.len() + 1;
+            *time <= moment && (is_first || bytes <= REPLAY_BYTES)
+        });
+        let entries: Vec<Bytes> = due.map(|(_, entry)| entry.clone()).collect();
+        (!entries.is_empty()).then_some(Replay { first: self.first, entries })
+    }
+
+    /// Forgets the entries before `next`, which the standby has applied.
+    pub(super) fn applied(&mut self, next: u64) -> anyhow::Result<()> {
+        ensure!((self.first + 1..=self.next()).contains(&next), "another node has replayed the log meanwhile");
+        self.waiting.drain(..usize::try_from(next - self.first)?);
+        self.first = next;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::log_segment::SegmentWriter;
+
+    /// Stores a segment whose entries have their index as their time.
+    async fn store(storage: &Storage, first: u64, last: u64, format: u32) {
+        let entry = |index: u64| {
+            let time_and_seed = Some(op::TimeAndSeed { now: index as i64, ..Default::default() });
+            let payload = op::Proposal { time_and_seed, format, ..Default::default() }.encode_to_vec().into();
+            Entry { index, kind: EntryKind::ProposalWithFormat.into(), payload, ..Entry::default() }
+        };
+        let mut segment = SegmentWriter::new(first);
+        segment.add(&(first..=last).map(entry).collect::<Vec<_>>()).expect("they follow each other");
+        let path = format!("p/1/{}", LogName { first, last, time: last as i64 }.path());
+        storage.write(&path, segment.finish().expect("in memory").2).await.expect("written");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_reader_starts_within_a_segment_and_stops_at_a_gap_or_a_newer_format() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
+        for (first, last, format) in [(1, 9, 3), (10, 12, 3), (20, 21, 3), (22, 22, 4)] {
+            store(&storage, first, last, format).await;
+        }
+        let read = async |next, last| {
+            let row = Standby { next, shard_row: ShardRow::default().encode().into(), ..Standby::default() };
+            let mut reader = LogReader::new("p/1".into(), &row).expect("a valid row");
+            let until = reader.read(&storage, Progress { last, until: 15 }, 0, Format::V3).await;
+            until.map(|until| (until, reader)).map_err(|error| error.to_string())
+        };
+        let (until, mut reader) = read(5, 12).await.expect("nothing is missing");
+        let due = |reader: &LogReader, moment| reader.replay(moment).map(|op| (op.first, op.entries.len()));
+        assert_eq!((until, due(&reader, 4), due(&reader, 10)), (15, None, Some((5, 6))));
+        reader.applied(8).expect("it was read");
+        assert_eq!(due(&reader, 15), Some((8, 5)));
+        assert!(read(5, 21).await.is_err_and(|error| error.contains("lacks log entry 13")));
+        assert!(read(20, 22).await.is_err_and(|error| error.contains("uses data format 4")));
+    }
+}

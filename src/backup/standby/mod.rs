@@ -1,0 +1,18 @@
+//! Standby clusters, which follow the continuous backup of their primary (docs/internals/adr/0015-standby.md).
+//!
+//! ```text
+//!   primary ─► backup storage ─► log_reader ─► follower ─► Replay ops in the standby's own shards
+//!      ▲             ▲
+//!      └── claims ───┴───────── switch: promotes the standby, or undoes the primary's seal
+//! ```
+//!
+//! The backup storage is the only link between the two clusters.
+
+pub(super) mod claims;
+mod follower;
+mod log_reader;
+mod switch;
+
+pub use claims::seal_if_succeeded;
+pub use follower::follow;
+pub use switch::Switch;

@@ -1,0 +1,194 @@
+//! Promotes a standby, and undoes the seal of a primary.
+//!
+//! A promotion has three steps: a claim in the primary's backup storage, the op `Cut` in the system shard, and the op
+//! `End` in every shard. Before the cut, the command can simply be repeated. After it, the system shard's leader
+//! completes the promotion by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure, Context};
+use futures::future::try_join_all;
+use proto::everstep::admin::v1::PromoteStandbyResponse;
+use statemachine::standby::{Cut, End, Fenced, Kind, Stage, Standby};
+use statemachine::tables::ShardRow;
+use tokio::time::{sleep, timeout, Instant};
+use tonic::Status;
+
+use super::claims::{Claim, Claims};
+use super::follower::{commit, read_progress};
+use crate::backup::{format_time, Storage};
+use crate::cluster::{RouteError, Router, Standstill, Succession, Target, SYSTEM_SHARD};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a planned promotion waits for the primary's seal.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a forced promotion waits for the storage, which may have been lost with the primary.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a promotion waits for the shards to apply what the storage has.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Serves the operators' requests for a switch between a primary and its standby.
+pub struct Switch {
+    router: Arc<Router>,
+    /// This cluster's own continuous backup.
+    backup: Option<Arc<Storage>>,
+}
+
+/// The error of a promotion after another standby's.
+#[derive(Debug, thiserror::Error)]
+#[error("another standby ({0}) was promoted already: make this one a standby of that one; if it is lost, delete {1}")]
+struct Succeeded(String, String);
+
+impl Switch {
+    pub fn new(router: Arc<Router>, backup: Option<Arc<Storage>>) -> Arc<Self> {
+        Arc::new(Self { router, backup })
+    }
+
+    fn row(&self) -> anyhow::Result<Standby> {
+        self.router.standby().context("this cluster is no standby")
+    }
+
+    async fn run_promotion(&self, force: bool) -> anyhow::Result<PromoteStandbyResponse> {
+        self.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?;
+        let row = self.row()?;
+        if row.stage() == Stage::Promoted {
+            bail!("this standby was promoted already, at {}", format_time(row.promoted));
+        }
+        if self.router.directory.standstill() == Some(Standstill::AwaitsNodes) {
+            bail!(Standstill::AwaitsNodes.explain());
+        }
+        let mut claimed = None;
+        if row.stage() == Stage::Following {
+            let until;
+            (claimed, until) = if force { self.claim_by_force(&row).await? } else { self.claim_seal(&row).await? };
+            self.cut(until, Cut { force, is_fenced: claimed.is_some() }).await?;
+        }
+        let row = self.row()?;
+        let is_resynced = row.aim != row.reached;
+        let is_complete = claimed.is_some() && (!force || claimed == self.router.primary_seal());
+        open_shards(&self.router, &row).await?;
+        tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
+        Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced: row.is_fenced, is_resynced })
+    }
+
+    /// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number, and the moment
+    /// that the shards have to reach.
+    async fn claim_seal(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
+        let (primary, deadline) = (row.primary.clone().unwrap_or_default(), Instant::now() + SEAL_TIMEOUT);
+        let storage = Storage::open_existing(&primary.storage)?;
+        let claims = Claims { storage: &storage, primary: &primary.uuid };
+        loop {
+            if let Some(number) = self.router.primary_seal() {
+                if timeout(SEAL_TIMEOUT, claim(&self.router, &claims, number))
+                    .await
+                    .context("the storage is silent")??
+                {
+                    return Ok((Some(number), 0));
+                }
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "the primary is not sealed as of {}, the moment that this standby has reached: run `everstep cluster seal` \
+                 there, or use --force if the primary is lost",
+                format_time(self.row()?.reached)
+            );
+            sleep(CHECK_INTERVAL * 5).await;
+        }
+    }
+
+    /// Like `claim_seal`, but claims the primary's next seal if it has none, and does without a storage that fails.
+    async fn claim_by_force(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
+        let copied = async {
+            let primary = row.primary.clone().unwrap_or_default();
+            let progress = read_progress(&Storage::open_existing(&primary.storage)?, &primary).await?;
+            anyhow::Ok(progress.iter().map(|shard| shard.until).min().unwrap_or_default())
+        };
+        let (claimed, copied) =
+            tokio::join!(timeout(STORAGE_TIMEOUT, fence(&self.router, row)), timeout(STORAGE_TIMEOUT, copied));
+        let claimed = match claimed {
+            Ok(Err(error)) if error.is::<Succeeded>() => return Err(error),
+            claimed => claimed.ok().and_then(Result::ok),
+        };
+        Ok((claimed, copied.ok().and_then(Result::ok).unwrap_or_default()))
+    }
+
+    /// Decides the promotion as soon as all shards are at one moment from `until` on. A forced cut does not wait long.
+    async fn cut(&self, until: i64, cut: Cut) -> anyhow::Result<()> {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while Instant::now() < deadline {
+            let row = self.row()?;
+            // The op is refused if another round has begun meanwhile.
+            let at_one_moment = Kind::Cut(Cut { force: false, ..cut });
+            if row.aim == row.reached
+                && row.reached >= until
+                && commit(&self.router, SYSTEM_SHARD, at_one_moment).await.is_ok()
+            {
+                return Ok(());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        commit(&self.router, SYSTEM_SHARD, Kind::Cut(cut)).await
+    }
+}
+
+/// Claims a seal for this cluster. Returns false if the primary has undone that seal.
+async fn claim(router: &Router, claims: &Claims<'_>, number: u32) -> anyhow::Result<bool> {
+    let own = Claim::Successor(router.directory.uuid().context("the cluster has no UUID")?);
+    match claims.claim(number, &own).await? {
+        claim if claim == own => Ok(true),
+        Claim::Unsealed => Ok(false),
+        Claim::Successor(other) => bail!(Succeeded(other, format!("{}/{}", claims.storage, claims.path(number)))),
+    }
+}
+
+/// Claims the primary's first seal that was not undone. Returns its number.
+async fn fence(router: &Router, row: &Standby) -> anyhow::Result<u32> {
+    let primary = row.primary.clone().unwrap_or_default();
+    let claims = Claims { storage: &Storage::open_existing(&primary.storage)?, primary: &primary.uuid };
+    let mut number = ShardRow::decode(&row.shard_row)?.access.seal_number | 1;
+    while !claim(router, &claims, number).await? {
+        number = number.checked_add(2).context("there are too many seals")?;
+    }
+    Ok(number)
+}
+
+/// Makes the claim that a forced promotion could not make, so that a primary that comes back seals itself.
+pub(super) async fn fence_late(router: &Router, row: &Standby) -> anyhow::Result<()> {
+    fence(router, row).await.context("the old primary cannot be told of the promotion")?;
+    commit(router, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await
+}
+
+/// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
+pub(super) async fn open_shards(router: &Router, row: &Standby) -> anyhow::Result<()> {
+    let end = |shard| commit(router, shard, Kind::End(End { resync: row.aim != row.reached }));
+    try_join_all(router.directory.data_shards().into_iter().map(end)).await?;
+    end(SYSTEM_SHARD).await
+}
+
+fn status(error: &anyhow::Error) -> Status {
+    match error.is::<RouteError>() {
+        true => Status::unavailable(format!("{error:#}")),
+        false => Status::failed_precondition(format!("{error:#}")),
+    }
+}
+
+#[tonic::async_trait]
+impl Succession for Switch {
+    async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status> {
+        self.run_promotion(force).await.map_err(|error| status(&error))
+    }
+
+    async fn withdraw_seal(&self, number: u32) -> Result<(), Status> {
+        let (Some(storage), Some(primary)) = (&self.backup, self.router.directory.uuid()) else { return Ok(()) };
+        let claims = Claims { storage, primary: &primary };
+        let why = match timeout(SEAL_TIMEOUT, claims.claim(number, &Claim::Unsealed)).await {
+            Ok(Ok(Claim::Unsealed)) => return Ok(()),
+            Ok(Ok(Claim::Successor(uuid))) => format!("a standby ({uuid}) was promoted, and has the later writes"),
+            Ok(Err(error)) => format!("it is unknown whether a standby was promoted: {error:#}"),
+            Err(_) => "it is unknown whether a standby was promoted, because the backup storage is silent".into(),
+        };
+        Err(Status::failed_precondition(format!("{why}; with --force, both clusters may run the same workflows")))
+    }
+}

@@ -1,0 +1,66 @@
+//! `everstep cluster survive`: sets the survival goal, and waits until the cluster has reached it.
+
+use proto::everstep::admin::v1::{ClusterStatusResponse, SetSurvivalRequest};
+use statemachine::state::{Loss, Survival};
+
+use super::change::{report, wait, Waiting};
+use super::Nodes;
+use crate::cluster::survival::{describe, summary, survived};
+use crate::output::Output;
+
+#[derive(clap::Args)]
+pub(super) struct Survive {
+    /// The loss to survive.
+    goal: Goal,
+    /// Regions in which leaders should be, best first, or `any`. Name the region of your workers. Default: unchanged.
+    #[arg(long, value_name = "REGION", value_delimiter = ',')]
+    leaders: Option<Vec<String>>,
+    #[command(flatten)]
+    nodes: Nodes,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Goal {
+    /// No goal. Voters are still spread over the zones.
+    None,
+    /// Any one node. Needs three nodes.
+    Node,
+    /// Any two nodes. Needs five nodes.
+    TwoNodes,
+    /// Any one zone. Needs three zones.
+    Zone,
+    /// Any one region. Needs three regions.
+    Region,
+}
+
+impl Survive {
+    pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
+        let goal = match self.goal {
+            Goal::None => Loss::Unspecified,
+            Goal::Node => Loss::Node,
+            Goal::TwoNodes => Loss::TwoNodes,
+            Goal::Zone => Loss::Zone,
+            Goal::Region => Loss::Region,
+        };
+        let keep_leader_regions = self.leaders.is_none();
+        let leader_regions = self.leaders.filter(|regions| *regions != ["any"]).unwrap_or_default();
+        let survival = Some(Survival { goal: goal.into(), leader_regions });
+        let answer = self.nodes.any().await?.set_survival(SetSurvivalRequest { survival, keep_leader_regions }).await;
+        if goal == Loss::Unspecified {
+            return report(answer, "the cluster has no survival goal");
+        }
+        let begun = report(answer, &format!("the goal is to survive the loss of {}", describe(goal)))?;
+        if self.waiting.no_wait {
+            return Ok(begun);
+        }
+        output.step(&begun)?;
+        let is_reached = |status: &ClusterStatusResponse| {
+            survived(status).contains(&goal) && status.shards.iter().all(|shard| shard.settled)
+        };
+        let missed = "the goal is set, but not reached: see `everstep cluster status` for nodes that are down";
+        wait(&self.nodes, self.waiting.timeout, &is_reached, missed, output).await?;
+        Ok(summary(&self.nodes.status().await?))
+    }
+}

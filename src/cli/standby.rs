@@ -1,0 +1,176 @@
+//! `everstep standby`: creates a standby cluster, shows how far it is behind its primary, and promotes it.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::Context;
+use clap::Subcommand;
+use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
+use serde_json::{json, Value};
+use statemachine::standby::Stage;
+
+use super::backup::{with_progress, Stored};
+use super::cluster::{refusal, Nodes, UNHEALTHY};
+use super::confirm::Confirm;
+use crate::backup::{self, format_time, RestoreOptions, Storage};
+use crate::cluster::{succession, Standstill};
+use crate::config::Config;
+use crate::output::Output;
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Create a standby in one node's empty data directory, from the primary's continuous backup. Start that node
+    /// first; the other nodes copy their data from it.
+    ///
+    /// Every node of the standby must reach the backup storage at the same location, and be allowed to write to it.
+    Create(Create),
+    /// Show how far a standby is behind its primary.
+    ///
+    /// Exit code 0: it follows the primary's backup, or was promoted. Exit code 1: no node responds, or the cluster is no
+    /// standby. Exit code 2: it cannot follow, waits for its other nodes, or could not tell the old primary of its
+    /// promotion.
+    Status {
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Make a standby accept writes.
+    ///
+    /// For a switch that loses nothing, run `everstep cluster seal` on the primary first. If the command is interrupted,
+    /// run it again.
+    Promote(Promote),
+}
+
+#[derive(clap::Args)]
+struct Create {
+    #[command(flatten)]
+    stored: Stored,
+    /// Configuration file of the standby's first node.
+    #[arg(long, short = 'c', value_name = "FILE")]
+    config: PathBuf,
+}
+
+#[derive(clap::Args)]
+struct Promote {
+    /// Promote although the primary is not sealed, because it is lost. Its latest writes are lost with it.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    nodes: Nodes,
+}
+
+pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Create(create) => {
+            let storage = Arc::new(Storage::open_existing(&create.stored.location.storage)?);
+            with_progress(storage.clone(), create.run(&storage, output)).await?;
+        }
+        Command::Promote(promote) => promote.run(output).await?,
+        Command::Status { nodes } => {
+            let status = nodes.status().await?;
+            output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
+            if status.awaits_nodes || succession::standby_error(&status).is_some() {
+                return Ok(ExitCode::from(UNHEALTHY));
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Create {
+    async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
+        let config = Config::load(&self.config)?;
+        let options = RestoreOptions { cluster: self.stored.cluster.as_deref(), standby: true, ..Default::default() };
+        let restored = backup::restore(storage, options, &config).await;
+        let restored = restored.with_context(|| format!("cannot create a standby in {}", config.data_dir.display()))?;
+        restored.damaged.iter().for_each(|problem| eprintln!("{problem}; it was not needed"));
+        let (name, uuid, moment) = (&restored.cluster_id, &restored.uuid, format_time(restored.moment));
+        let mut text = format!("The standby has `{name}` ({uuid}) as of {moment}\nStart node {}.", config.node_id);
+        if config.peers.iter().any(|peer| peer.id != config.node_id) {
+            text += " Once it is up, start the others with empty data directories.";
+        }
+        output.print(&(text + "\n"), &json!({ "primary": { "cluster_id": name, "uuid": uuid }, "moment": moment }))
+    }
+}
+
+impl Promote {
+    async fn run(self, output: Output) -> anyhow::Result<()> {
+        let (mut client, status) = self.nodes.first().await?;
+        if self.force && succession::following(&status).is_some() {
+            let state = to_text(&status).unwrap_or_default();
+            self.confirm.ask(&format!(
+                "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n"
+            ))?;
+        }
+        let promoted = client.promote_standby(PromoteStandbyRequest { force: self.force }).await;
+        let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced } =
+            promoted.map_err(refusal)?.into_inner();
+        let moment = format_time(moment);
+        let mut text = match is_complete {
+            true => "The standby is promoted, and has all writes of the primary.\n".to_owned(),
+            false => {
+                format!("The standby is promoted. What the primary has acknowledged after {moment} may be LOST.\n")
+            }
+        };
+        if is_resynced {
+            text += "Some shards have later writes than others; open workflows ask again for what they wait for.\n";
+        }
+        text += match (is_complete, is_fenced) {
+            (true, _) => "",
+            (false, true) => "If the primary still runs, it seals itself once it reaches its backup storage.\n",
+            (false, false) => {
+                "The primary could NOT be told through its backup storage: stop it, or keep all clients from it.\n"
+            }
+        };
+        let json = json!({ "moment": moment, "complete": is_complete, "fenced": is_fenced, "resynced": is_resynced });
+        output.print(&text, &json)
+    }
+}
+
+fn to_text(status: &ClusterStatusResponse) -> Option<String> {
+    let standby = status.standby.as_ref()?;
+    let (row, primary) = standby.row.as_ref().and_then(|row| Some((row, row.primary.as_ref()?)))?;
+    let mut text = format!("Primary:  `{}` ({}), from {}\n", primary.cluster_id, primary.uuid, primary.storage);
+    let moment = format_time(row.reached);
+    text += &match row.stage() {
+        Stage::Following => format!("Follows:  has the writes up to {moment}, {:.1} s ago\n", standby.lag as f64 / 1e9),
+        Stage::Cut => format!("Promoted: in progress, with the writes up to {moment}\n"),
+        Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
+    };
+    if standby.is_primary_sealed {
+        text += "Sealed:   the primary is sealed, so a promotion loses nothing\n";
+    }
+    if status.awaits_nodes {
+        text += &format!("Waits:    {}\n", Standstill::AwaitsNodes.explain());
+    }
+    text.extend(succession::standby_error(status).map(|error| format!("FAILS:    {error}\n")));
+    Some(text)
+}
+
+/// Returns the standby's status as JSON, or null if the cluster has never been one.
+pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
+    let Some((standby, row)) = status.standby.as_ref().and_then(|standby| Some((standby, standby.row.as_ref()?)))
+    else {
+        return Value::Null;
+    };
+    let primary = row.primary.clone().unwrap_or_default();
+    json!({
+        "primary": { "cluster_id": primary.cluster_id, "uuid": primary.uuid, "storage": primary.storage },
+        "moment": format_time(row.reached),
+        "lag_seconds": standby.lag as f64 / 1e9,
+        "primary_sealed": standby.is_primary_sealed,
+        "promoted": (row.stage() == Stage::Promoted).then(|| format_time(row.promoted)),
+        "fenced": row.is_fenced,
+        "error": succession::standby_error(status),
+    })
+}

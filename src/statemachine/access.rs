@@ -1,0 +1,45 @@
+//! Restricts the ops that a shard accepts: to its own slots, and to none on users' data while the cluster is sealed or a
+//! standby. The shard's own log decides, so a node with an outdated view of the cluster cannot get around it.
+
+use crate::op::{answer, op::Kind, Answer, AssignSlots, Done, SealShard};
+use crate::reject::{code, Decided};
+use crate::tables::Access;
+use crate::{op_metadata, Context, Effect, Reject, SLOTS};
+
+/// Returns the answer to an op that the shard does not accept.
+pub(crate) fn refusal(access: Access, kind: &Kind, slot: Option<u32>) -> Option<Answer> {
+    let refused = |why: &str| Answer { kind: Some(Reject::new(code::UNAVAILABLE, why).into()), ..Default::default() };
+    if !accepts(access, kind) {
+        return Some(Answer { read_only: true, ..refused("the shard is read-only") });
+    }
+    let is_foreign = slot.is_some_and(|slot| !access.owns(slot));
+    is_foreign.then(|| Answer { moved: true, ..refused("the shard does not own this slot") })
+}
+
+/// Returns whether a seal or a standby lets the op pass.
+pub fn accepts(access: Access, kind: &Kind) -> bool {
+    match kind {
+        _ if !access.is_read_only() => true,
+        _ if op_metadata::is_about_members(kind) => true,
+        // A standby gets these from its primary. A backup needs Ticks, which fire nothing in a sealed shard.
+        Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::Key(_) | Kind::Resync(_) | Kind::Tick(_) => {
+            !access.is_standby
+        }
+        _ => false,
+    }
+}
+
+pub(crate) fn seal(ctx: &mut Context<'_, '_>, op: &SealShard) -> answer::Kind {
+    if op.number > ctx.shard.access.seal_number {
+        ctx.shard.access.seal_number = op.number;
+        ctx.txn.effect(Effect::ClusterChanged);
+    }
+    answer::Kind::Done(Done {})
+}
+
+pub(crate) fn assign_slots(ctx: &mut Context<'_, '_>, op: &AssignSlots) -> Decided<answer::Kind> {
+    let slot = |slot: u32| u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
+    let slots = slot(op.first_slot).zip(slot(op.last_slot)).filter(|(first, last)| first <= last);
+    ctx.shard.access.slots = Some(slots.ok_or_else(|| Reject::invalid_argument("this is no range of slots"))?);
+    Ok(answer::Kind::Done(Done {}))
+}

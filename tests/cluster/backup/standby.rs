@@ -1,0 +1,153 @@
+//! Tests standby clusters of one node: planned and forced promotions, and what each of them refuses.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use everstep::backup::{restore, RestoreOptions, Storage};
+use everstep::cluster::{Standstill, Target};
+use everstep::config::Config;
+use everstep::node::Node;
+use tokio::time::sleep;
+
+use super::{config, entries, exists, Printed};
+use crate::in_process::{soon, start};
+use crate::members::until;
+
+fn site(directory: &Path, name: &str) -> Config {
+    let mut config = config(directory.join(name));
+    config.backup.storage = Some(directory.join("backup").to_string_lossy().into());
+    config.backup.log_every = Duration::from_secs(1);
+    config
+}
+
+fn everstep(node: &Node, line: &str) -> Printed {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_everstep"));
+    command.args(line.split(' ')).env("EVERSTEP_PEER_ADDRESS", node.router().node_status().peer_address);
+    let output = tokio::task::block_in_place(|| command.output()).expect("the command runs");
+    Printed {
+        is_ok: output.status.success(),
+        text: String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into(),
+    }
+}
+
+#[track_caller]
+fn expect(node: &Node, line: &str, is_ok: bool, text: &str) {
+    let printed = everstep(node, line);
+    assert!(printed.is_ok == is_ok && printed.text.contains(text), "{line}: {printed:?}");
+}
+
+/// Returns the error if the start is refused.
+async fn start_workflow(node: &Node, workflow_id: &str) -> Result<(), String> {
+    let namespace = node.namespaces().by_name("default").await.expect("it exists");
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id };
+    node.router()
+        .propose(target, start(&namespace, workflow_id), soon())
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+async fn has(node: &Node, workflow_id: &str) -> bool {
+    exists(node, &node.namespaces().by_name("default").await.expect("it exists").id, workflow_id).await
+}
+
+/// Fills a site's data directory from the backup of `primary`, as soon as that has one.
+async fn fill(primary: &Node, config: &Config, standby: bool) {
+    let can_restore = |node: &proto::everstep::admin::v1::NodeStatus| node.backup.iter().any(|backup| backup.time > 0);
+    until(primary, "there is a backup", |status| status.nodes.iter().any(can_restore)).await;
+    let storage = Storage::open_existing(config.backup.storage.as_deref().expect("it is set")).expect("it exists");
+    restore(&storage, RestoreOptions { standby, ..RestoreOptions::default() }, config).await.expect("restored");
+}
+
+async fn standby_of(primary: &Node, config: Config) -> Node {
+    fill(primary, &config, true).await;
+    Node::start(config).await.expect("it starts")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_planned_switch_and_the_switch_back_lose_nothing() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let first = Node::start(site(directory.path(), "first")).await.expect("it starts");
+    let second = standby_of(&first, site(directory.path(), "second")).await;
+    let rival = standby_of(&first, site(directory.path(), "rival")).await;
+    assert!(start_workflow(&second, "early").await.is_err_and(|error| error.contains("is a standby")));
+    expect(&first, "standby promote", false, "no standby");
+    expect(&second, "cluster seal", false, "is a standby");
+    expect(&first, "cluster seal", true, "is sealed");
+    expect(&first, "cluster unseal", true, "not sealed");
+    start_workflow(&first, "one").await.expect("it is unsealed");
+    expect(&first, "cluster seal", true, "is sealed");
+    assert!(
+        start_workflow(&first, "late").await.is_err_and(|error| error.contains("is sealed"))
+            && has(&first, "one").await
+    );
+
+    expect(&second, "standby promote", true, "has all writes");
+    start_workflow(&second, "two").await.expect("it is promoted");
+    expect(&second, "standby promote", false, "promoted already");
+    expect(&rival, "standby promote --force --yes", false, "another standby");
+    expect(&first, "cluster unseal", false, "was promoted");
+
+    let third = standby_of(&second, site(directory.path(), "third")).await;
+    start_workflow(&second, "three").await.expect("it is the primary");
+    expect(&second, "cluster seal", true, "is sealed");
+    expect(&third, "standby promote", true, "has all writes");
+    for (workflow_id, is_there) in [("early", false), ("one", true), ("late", false), ("two", true), ("three", true)] {
+        assert_eq!(has(&third, workflow_id).await, is_there, "{workflow_id}");
+    }
+    futures::future::join_all([first, second, rival, third].map(Node::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (storage, aside) = (directory.path().join("backup"), directory.path().join("aside"));
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    let mut config = site(directory.path(), "standby");
+    fill(&primary, &config, true).await;
+    config.backup.storage = None;
+    let standby = Node::start(config).await.expect("it starts");
+    start_workflow(&primary, "order").await.expect("it is the primary");
+    let deadline = soon();
+    while !has(&standby, "order").await {
+        assert!(tokio::time::Instant::now() < deadline, "the standby does not follow");
+        sleep(Duration::from_millis(50)).await;
+    }
+    primary.shutdown().await;
+    fs_err::rename(&storage, &aside).expect("the storage is lost too");
+    expect(&standby, "standby promote --force --yes", true, "could NOT be told");
+    start_workflow(&standby, "next").await.expect("it is promoted");
+
+    fs_err::rename(&aside, &storage).expect("the storage is back");
+    until(&standby, "it tells the primary", |status| {
+        status.standby.iter().flat_map(|it| &it.row).any(|row| row.is_fenced)
+    })
+    .await;
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    assert_eq!(primary.router().directory.standstill(), Some(Standstill::Sealed));
+    futures::future::join_all([primary, standby].map(Node::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    let (standby, restored) = (site(directory.path(), "standby"), site(directory.path(), "restored"));
+    fill(&primary, &standby, true).await;
+    expect(&primary, "cluster seal", true, "is sealed");
+    let sealed = everstep::cluster::now();
+    until(&primary, "the seal is copied", |status| status.nodes[0].backup.iter().any(|backup| backup.time > sealed))
+        .await;
+    fill(&primary, &restored, false).await;
+    primary.shutdown().await;
+    let log = entries(&directory.path().join("backup"))[0].join("1/log");
+    entries(&log).iter().for_each(|segment| fs_err::remove_file(segment).expect("it is lost"));
+
+    let standby = Node::start(standby).await.expect("it starts");
+    until(&standby, "it finds the gap", |status| !status.nodes[0].standby_error.is_empty()).await;
+    expect(&standby, "standby status", false, "shard 1: the primary's backup lacks log entry");
+    let restored = Node::start(restored).await.expect("it starts");
+    start_workflow(&restored, "order").await.expect("the seal was that of the original");
+    futures::future::join_all([standby, restored].map(Node::shutdown)).await;
+}
