@@ -27,7 +27,12 @@ pub fn repair(log: &Arc<ShardLog>, store: &StateStore) -> Result<(), StoreError>
         log = ?log.bounds(),
         "the log ends before the last applied entry, probably after a power cut; repairing it with a snapshot"
     );
-    if snapshot != Some(applied) {
+    restart_after(applied, log, store)
+}
+
+/// Takes a snapshot of the rows, whose last applied entry is `applied`, and makes the log begin after it.
+pub fn restart_after(applied: LogId, log: &Arc<ShardLog>, store: &StateStore) -> Result<(), StoreError> {
+    if store.checkpoint().and_then(|checkpoint| checkpoint.last()) != Some(applied) {
         store.finish_checkpoint(store.begin_checkpoint()?)?;
     }
     // Truncate first: after the purge, the rest of an outdated tail would follow a gap.

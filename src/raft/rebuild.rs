@@ -12,7 +12,7 @@ use statemachine::{op, shard_row_for, Effect};
 use tokio::sync::watch;
 
 use super::applier::{Batch, Context, Failure};
-use super::log_repair::repair;
+use super::log_repair::restart_after;
 use super::recent_rows::RecentRows;
 use super::recover::only_voter;
 use super::shard_time::ShardTime;
@@ -132,7 +132,9 @@ impl Rebuild {
         self.apply_own(EntryPayload::Membership(only_voter(self.node)?))?;
         let store = self.store().clone();
         store.flush()?;
-        repair(&self.log, &store)?;
+        if let Some(applied) = store.progress().applied {
+            restart_after(applied, &self.log, &store)?;
+        }
         Replica::new(self.node, self.log, store).make_only_voter(None)
     }
 

@@ -18,7 +18,7 @@ use crate::storage::blocking;
 /// No further segment is read while this many bytes of entries wait.
 const AHEAD_BYTES: usize = 8 << 20;
 /// Target size of one `Replay` op. A larger entry has an op of its own.
-const REPLAY_BYTES: usize = 512 << 10;
+const REPLAY_BYTES: usize = 64 << 10;
 /// How far before the wanted entry each listing begins. The entry usually begins a segment, and a listing of the whole
 /// log is slow.
 const LOOK_BACK: [u64; 3] = [0, 100_000, u64::MAX];

@@ -118,7 +118,8 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
         )));
     }
     let refusal = lacks_majority(own, &nodes).or_else(|| others.iter().find_map(|answer| is_replaced(own, answer)));
-    if refusal.is_none() {
+    // A node without a UUID has no cluster yet, as when it waits to join a restored node.
+    if refusal.is_none() && others.iter().any(|answer| Origin::parse(&answer.origin).uuid.is_some()) {
         tracing::error!(nodes = list(&nodes), "ignoring nodes of another cluster with the same name; check `peers`");
     }
     refusal.map(Admission::Refused)
