@@ -37,12 +37,13 @@ pub fn check(kv: &MemoryKv) -> Result<(), String> {
 }
 
 /// Returns an error if the run with this row differs from the fold of its history. The shard may have changed its
-/// format during the run, and older formats give a versioning override no effect, so an override's effects are ignored.
+/// format during the run. Older formats give a versioning override no effect and delete a memo field that is updated to
+/// JSON null, so an override's effects are ignored, and such a field may be missing.
 pub fn check_run(kv: &MemoryKv, row: &Row) -> Result<(), String> {
     compare(kv, row, true)
 }
 
-fn compare(kv: &MemoryKv, row: &Row, ignores_overrides: bool) -> Result<(), String> {
+fn compare(kv: &MemoryKv, row: &Row, spans_formats: bool) -> Result<(), String> {
     if row.buffered_events > 0 {
         return Ok(()); // Buffered events have changed the state, but are not in the history yet.
     }
@@ -57,9 +58,12 @@ fn compare(kv: &MemoryKv, row: &Row, ignores_overrides: bool) -> Result<(), Stri
     let events: Vec<_> = batches.iter().flat_map(|batch| batch.events().expect("events")).collect();
     let (folded, again) = of_events(tables::shard_row(kv).expect("no fault").format, key, blank, &events)?;
     let (mut stored, mut again) = (project(kv, key, row.clone()), project(&folded, key, again));
-    if ignores_overrides && events.iter().any(has_override) {
+    if spans_formats && events.iter().any(has_override) {
         remove_versioning(&mut stored.row);
         remove_versioning(&mut again.row);
+    }
+    if let Some((again, stored)) = again.row.memo.as_mut().zip(stored.row.memo.as_ref()).filter(|_| spans_formats) {
+        again.fields.retain(|name, value| !evolve::is_null(value) || stored.fields.contains_key(name));
     }
     // Also compare as text, because a NaN float does not equal itself.
     if again == stored || format!("{again:?}") == format!("{stored:?}") {
