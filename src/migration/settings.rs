@@ -132,12 +132,15 @@ pub async fn describe_queue(
 }
 
 /// Gives the target's task queues the limits and fairness weights of the source's. Temporal does not list its queues,
-/// so only those in `met` are looked at there.
+/// so only those in `met` and those that have settings at the target are looked at there.
 pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
     if migration.source.is_everstep() {
         met.queues = migration.source.configured_queues().await?.into_iter().collect();
     } else if met.queues.len() == NAMES_MAX {
         report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
+    }
+    if migration.target.is_everstep() {
+        met.queues.extend(migration.target.configured_queues().await?);
     }
     let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity];
     let queues = futures::stream::iter(met.queues.iter().flat_map(|name| kinds.map(|kind| (name, kind))));
@@ -151,13 +154,11 @@ pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: 
 }
 
 async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> Result<Option<String>, Failed> {
-    let Some(config) =
-        describe_queue(&migration.source, name, kind).await?.config.filter(|config| *config != Default::default())
-    else {
+    let config = describe_queue(&migration.source, name, kind).await?.config.unwrap_or_default();
+    let present = describe_queue(&migration.target, name, kind).await?.config.unwrap_or_default();
+    if config == Default::default() && present == config {
         return Ok(None);
-    };
-    let present =
-        describe_queue(&migration.target, name, kind).await?.config.unwrap_or_default().fairness_weight_overrides;
+    }
     let rate = |limit: RateLimitConfig| RateLimitUpdate {
         rate_limit: limit.rate_limit,
         reason: limit.metadata.unwrap_or_default().reason,
@@ -167,19 +168,31 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
         identity: MIGRATION_CLIENT.into(),
         task_queue: name.into(),
         task_queue_type: kind as i32,
-        update_queue_rate_limit: config.queue_rate_limit.map(rate),
-        update_fairness_key_rate_limit_default: config.fairness_keys_rate_limit_default.map(rate),
+        update_queue_rate_limit: or_unset(config.queue_rate_limit, present.queue_rate_limit).map(rate),
+        update_fairness_key_rate_limit_default: or_unset(
+            config.fairness_keys_rate_limit_default,
+            present.fairness_keys_rate_limit_default,
+        )
+        .map(rate),
         unset_fairness_weight_overrides: present
+            .fairness_weight_overrides
             .into_keys()
             .filter(|key| !config.fairness_weight_overrides.contains_key(key))
             .collect(),
         set_fairness_weight_overrides: config.fairness_weight_overrides,
-        update_queue_concurrency_limit: config.queue_concurrency_limit.map(|limit| ConcurrencyLimitUpdate {
-            concurrency_limit: limit.concurrency_limit,
-            reason: limit.metadata.unwrap_or_default().reason,
-        }),
+        update_queue_concurrency_limit: or_unset(config.queue_concurrency_limit, present.queue_concurrency_limit).map(
+            |limit| ConcurrencyLimitUpdate {
+                concurrency_limit: limit.concurrency_limit,
+                reason: limit.metadata.unwrap_or_default().reason,
+            },
+        ),
     };
     refusal(migration.target.call(request).await)
+}
+
+/// Returns the wanted limit, or else an empty one that unsets the present limit.
+fn or_unset<T: Default>(wanted: Option<T>, present: Option<T>) -> Option<T> {
+    wanted.or_else(|| present.map(|_| T::default()))
 }
 
 pub async fn deployment_names(server: &Server) -> Result<Vec<String>, Failed> {

@@ -57,6 +57,10 @@ async def move_in(temporal, cluster):
     assert limit(cluster, "coming", "nights")["requestsPerSecond"] == 7
     target = await Client.connect(cluster.address, namespace="coming")
     assert await (await target.get_workflow_handle("memo").describe()).memo() == {"kept": None}
+    temporal.cli("schedule delete -n coming -s nightly")
+    temporal.cli("task-queue config set -n coming --task-queue nights --task-queue-type activity --queue-rps-limit default")
+    await commands.run("import copy", code=1)
+    assert "requestsPerSecond" not in cluster.cli("task-queue config get -n coming --task-queue nights --task-queue-type activity -o json")
 
 
 async def move_out(temporal, cluster):
