@@ -263,12 +263,12 @@ def test_pods_learn_their_locations_from_labels_or_values(release):
     release.await_whole(1, 2, 3)
     assert [node["location"] for node in status()["nodes"]] == ["eu.a"] * 3
     before = release.ready()
-    release.upgrade(locations=["eu.a", "eu.b", "eu.c"], requireSpread=["zone"])
+    release.upgrade(locations=["eu.a", "eu.b", "eu.c"], requireSpread=["region"])
     until("all pods are new", lambda: all(release.ready().get(pod) not in (None, before[pod]) for pod in PODS))
     release.await_whole(1, 2, 3)
     assert status()["survives"] == ["node", "zone"]
     spread = release.pods()["orders-0"]["spec"]["topologySpreadConstraints"]
-    assert [rule["whenUnsatisfiable"] for rule in spread] == ["ScheduleAnyway", "DoNotSchedule"]
+    assert [rule["whenUnsatisfiable"] for rule in spread] == ["DoNotSchedule", "ScheduleAnyway"]
 
 
 def test_a_new_cluster_gets_no_clients_while_one_volume_has_its_only_copy(release):

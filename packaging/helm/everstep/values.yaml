@@ -6,7 +6,7 @@ imagePullSecrets: []
 clusterId: everstep
 # Before you lower it, remove the nodes of the last pods with `everstep cluster remove`.
 nodes: 3
-# Pods are spread over regions and zones where possible. With `zone` or `region` in this list, a pod waits rather than break the spread.
+# Pods are spread over zones where possible. With `zone` or `region` in this list, a pod waits rather than break that spread.
 requireSpread: []
 # The location of each pod, such as [eu.a, eu.b, eu.c]. Only needed before Kubernetes 1.35, which tells each pod its region and zone.
 locations: []

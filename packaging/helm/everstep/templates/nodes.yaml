@@ -39,7 +39,8 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "everstep.labels" . | nindent 20 }}
       topologySpreadConstraints:
-        {{- range list "region" "zone" }}
+        {{- /* The scheduler ignores a machine that lacks the label of any constraint, and many have no region. */}}
+        {{- range append (.Values.requireSpread | default list) "zone" | uniq }}
         - topologyKey: topology.kubernetes.io/{{ . }}
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (has . ($.Values.requireSpread | default list)) }}
