@@ -48,8 +48,6 @@ struct Archiver {
     router: Arc<Router>,
     /// For each failing `Part`: its latest error, and when its failure was last logged.
     failures: Mutex<[Option<(String, Instant)>; 3]>,
-    /// UUID of the promoted standby that the storage names.
-    successor: Mutex<String>,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -59,9 +57,9 @@ struct Archiver {
 /// Runs the continuous backup whenever this node leads the system shard. Never returns.
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, router: Arc<Router>) {
     metrics::gauge!("everstep_backup_time").set(0);
-    let (failures, successor, needs_snapshots) = Default::default();
+    let (failures, needs_snapshots) = Default::default();
     let next_listing = tokio::sync::Mutex::new(Instant::now());
-    let archiver = Archiver { settings, storage, source, router, failures, successor, needs_snapshots, next_listing };
+    let archiver = Archiver { settings, storage, source, router, failures, needs_snapshots, next_listing };
     let directory = &archiver.router.directory;
     let is_in_charge =
         || directory.leads(SYSTEM_SHARD) && matches!(directory.standstill(), None | Some(Standstill::Sealed));
@@ -104,10 +102,9 @@ impl Archiver {
 
     async fn watch_for_successor(&self) {
         loop {
-            match seal_if_succeeded(&self.storage, &self.router).await {
-                Ok(successor) => *self.successor.lock() = successor.unwrap_or_default(),
+            if let Err(error) = seal_if_succeeded(&self.storage, &self.router).await {
                 // The copies report a storage that fails.
-                Err(error) => tracing::debug!(error = format!("{error:#}"), "cannot look for a promoted standby"),
+                tracing::debug!(error = format!("{error:#}"), "cannot look for a promoted standby");
             }
             sleep(self.settings.log_every.min(RETRY_DELAY)).await;
         }
@@ -137,7 +134,7 @@ impl Archiver {
                 sleep(left.min(CHECK_INTERVAL)).await;
                 // A planned switch waits for the seal. A shard whose clock is behind needs further rounds to reach it.
                 let access = self.router.directory.access();
-                let is_switching = access.is_sealed() && self.successor.lock().is_empty();
+                let is_switching = access.is_sealed() && self.router.successor().is_none();
                 if self.router.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
                     break;
                 }
@@ -207,8 +204,7 @@ impl Archiver {
 
     /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
-        let (error, successor) = (self.note_outcome(part, outcome), self.successor.lock().clone());
-        let mut status = BackupStatus { error, successor, ..BackupStatus::default() };
+        let mut status = BackupStatus { error: self.note_outcome(part, outcome), ..BackupStatus::default() };
         if let Some(copies) = copies {
             for Gap { shard, entries } in copies.take_gaps() {
                 metrics::counter!("everstep_backup_gaps_total").increment(1);

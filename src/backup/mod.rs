@@ -44,6 +44,6 @@ pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
 pub use restore::{restore, RestoreOptions, Restored};
 pub use source::Source;
-pub use standby::{follow, seal_if_succeeded, Switch};
+pub use standby::{claim_for_recovery, follow, seal_if_succeeded, Succeeded, Switch};
 pub use storage::Storage;
 pub use verify::{rehearse, verify, Rehearsal, Verified};

@@ -3,7 +3,7 @@
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name and the number of its data shards
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard
-//! <UUID of the cluster>/claims/<seal number>               the promoted standby, or that the seal was undone
+//! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot's manifest: last entry, and a time after it
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before

@@ -13,7 +13,7 @@ use statemachine::{op, state, tables, Format};
 
 use super::catalog::only_one;
 use super::rebuild::rebuild;
-use super::standby::claims::Claims;
+use super::standby::claims::{Claim, Claims};
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
 use crate::config::Config;
 use crate::raft::{Command, Rebuild, StoppedNode};
@@ -97,17 +97,17 @@ fn choose(storage: &Storage, mut clusters: Vec<StoredCluster>, moment: Option<i6
     only_one(storage, clusters)
 }
 
-/// Chooses the cluster that a standby is to follow. Clusters whose standby was promoted are ruled out.
+/// Chooses the cluster that a standby is to follow. Clusters whose place another one has taken are ruled out.
 async fn choose_primary(storage: &Storage, clusters: Vec<StoredCluster>) -> anyhow::Result<StoredCluster> {
     let (mut active, mut successors) = (Vec::new(), Vec::new());
     for cluster in clusters {
-        match (Claims { storage, primary: &cluster.uuid }).successor().await? {
-            Some(successor) => successors.push(format!("{successor} has succeeded {}", cluster.uuid)),
+        match (Claims { storage, primary: &cluster.uuid }).rival(&Claim::Unsealed).await? {
+            Some(successor) => successors.push(successor),
             None => active.push(cluster),
         }
     }
     if let (true, Some(why)) = (active.is_empty(), successors.pop()) {
-        bail!("{why}: follow the backup of the promoted cluster, once it has one");
+        bail!(why);
     }
     let cluster = only_one(storage, active)?;
     ensure!(
@@ -115,6 +115,12 @@ async fn choose_primary(storage: &Storage, clusters: Vec<StoredCluster>) -> anyh
         "the backup of `{}` comes from version 0.2.0, which a standby cannot follow: upgrade the primary",
         cluster.cluster_id
     );
+    ensure!(
+        cluster.latest().is_some(),
+        "{}\nIf the primary has only just begun its backup, try again later.",
+        cannot_restore(&cluster, "", &[])
+    );
+    Claims { storage, primary: &cluster.uuid }.check_storage().await?;
     Ok(cluster)
 }
 
@@ -134,7 +140,9 @@ fn begin_standby(
 /// Returns the op that undoes a seal, which belonged to the original cluster.
 fn unseal(replica: &Rebuild) -> anyhow::Result<Option<Kind>> {
     let access = tables::shard_row(&replica.rows())?.access;
-    Ok(access.is_sealed().then(|| Kind::SealShard(op::SealShard { number: access.seal_number + 1 })))
+    Ok(access
+        .is_sealed()
+        .then(|| Kind::SealShard(op::SealShard { number: access.seal_number + 1, ..Default::default() })))
 }
 
 /// Explains why a moment cannot be restored, and which ones can.

@@ -191,14 +191,19 @@ impl Storage {
         if let Some(found) = self.read(name).await? {
             return Ok(found);
         }
+        self.create(name, data).await?;
+        self.read(name).await?.with_context(|| format!("{self}/{name} was written, but is not there"))
+    }
+
+    /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
+    pub(super) async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
         let created = async {
             match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
-                Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
-                Err(error) => Err(error),
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                written => written.map(|_| true),
             }
         };
-        self.call(name, created).await?;
-        self.read(name).await?.with_context(|| format!("{self}/{name} was written, but is not there"))
+        self.call(name, created).await
     }
 
     /// Returns a location that means the same in every working directory.

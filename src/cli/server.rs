@@ -60,9 +60,11 @@ impl Kubernetes {
     /// Returns the location that the flags name. A pod's variables are empty if its machine has no such label.
     fn location(&self) -> Option<String> {
         let [region, zone] = [&self.region, &self.zone].map(|name| name.as_deref().filter(|name| !name.is_empty()));
+        // A label may contain dots, but the first dot of a location ends its region.
+        let region = region.map(|name| name.replace('.', "-"));
         match zone {
-            Some(zone) => Some(format!("{}.{zone}", region.unwrap_or("default"))),
-            None => region.map(str::to_owned),
+            Some(zone) => Some(format!("{}.{zone}", region.as_deref().unwrap_or("default"))),
+            None => region,
         }
     }
 }

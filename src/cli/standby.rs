@@ -147,7 +147,7 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
         Stage::Cut => format!("Promoted: in progress, with the writes up to {moment}\n"),
         Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
     };
-    if standby.is_primary_sealed {
+    if standby.is_primary_sealed && row.stage() == Stage::Following && succession::standby_error(status).is_none() {
         text += "Sealed:   the primary is sealed, so a promotion loses nothing\n";
     }
     if status.awaits_nodes {

@@ -33,7 +33,7 @@ fn missing_op(router: &Router, shard: u32) -> Option<Kind> {
     let directory = &router.directory;
     let (system, own) = (directory.access(), tables::shard_row(&directory.local(shard)?).ok()?.access);
     if own.seal_number < system.seal_number {
-        return Some(Kind::SealShard(SealShard { number: system.seal_number }));
+        return Some(Kind::SealShard(SealShard { number: system.seal_number, ..Default::default() }));
     }
     if own.slots.is_some() || !directory.format().has(Rule::SlotRanges) || directory.standstill().is_some() {
         return None;

@@ -11,7 +11,8 @@ use proto::everstep::key::v1 as key;
 use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::{
-    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, PreferLeader, RemoveNode, Resync, SetSurvival, SwitchFormat,
+    answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, PreferLeader, RemoveNode, Resync, SealShard, SetSurvival,
+    SwitchFormat,
 };
 use statemachine::time_zones::database;
 use statemachine::{state, tables, Rule};
@@ -90,7 +91,7 @@ impl AdminService {
         let check = |rows: &Rows, status: &admin::ClusterStatusResponse| {
             let note = members::removal(rows, status, node_id, replaced_by)?;
             if !ignore_goal {
-                members::goal_without(rows, node_id)?;
+                members::goal_without(rows, status, node_id)?;
             }
             Ok(note)
         };
@@ -319,14 +320,19 @@ impl AdminService {
         }
         let is_sealed = number % 2 == 1;
         if request.undo && is_sealed {
-            match self.succession.withdraw_seal(number).await {
+            match self.succession.withdraw_seal(number, request.force).await {
                 Err(error) if request.force => tracing::warn!(why = error.message(), "unsealing by force"),
                 withdrawn => withdrawn?,
             }
         }
-        self.router.set_seal(number + u32::from(is_sealed == request.undo), Instant::now() + REQUEST_TIMEOUT).await?;
-        let lacks_backup = !request.undo && self.router.backup_status().is_none();
-        let note = if lacks_backup { "without `backup.storage`, no standby learns of the seal" } else { "" };
+        let seal = SealShard { number: number + u32::from(is_sealed == request.undo), ..Default::default() };
+        self.router.set_seal(seal, Instant::now() + REQUEST_TIMEOUT).await?;
+        let note = match request.undo {
+            true if !is_sealed => "it was not sealed",
+            false if self.router.successor().is_some() => "its standby was promoted already",
+            false if self.router.backup_status().is_none() => "without `backup.storage`, no standby learns of the seal",
+            _ => "",
+        };
         Ok(admin::ChangeResponse { note: note.into() })
     }
 

@@ -25,6 +25,8 @@ pub struct Recovery {
     node_id: u64,
     data_dir: PathBuf,
     lost: Vec<u64>,
+    /// The cluster's UUID and seal number before the recovery.
+    earlier: (String, u32),
     /// All replicas by shard, the system shard first.
     replicas: Vec<Replica>,
     // Declared last so that it is dropped after the replicas, which use it.
@@ -51,17 +53,23 @@ impl Recovery {
         }
         let nodes = tables::nodes(&rows)?.into_iter().map(|node| node.node_id);
         let lost = nodes.filter(|node| *node != node_id).collect();
+        let earlier = (super::origin::uuid_of(&cluster), tables::shard_row(&rows)?.access.seal_number);
         let mut replicas = vec![system];
         for shard in 1..=cluster.data_shards {
             let missing = || refused(format!("the node has no replica of shard {shard}: it had not finished joining"));
             replicas.push(stopped.replica(shard)?.ok_or_else(missing)?);
         }
-        Ok(Self { node_id, data_dir: data_dir.to_path_buf(), lost, replicas, _stopped: stopped })
+        Ok(Self { node_id, data_dir: data_dir.to_path_buf(), lost, earlier, replicas, _stopped: stopped })
     }
 
     /// Returns the ids of the cluster's other nodes, which the recovery gives up.
     pub fn lost(&self) -> &[u64] {
         &self.lost
+    }
+
+    /// Returns the UUID that the cluster gives up, and its seal number.
+    pub fn earlier(&self) -> (&str, u32) {
+        (&self.earlier.0, self.earlier.1)
     }
 
     /// Returns the index of the last log entry of each shard.

@@ -94,6 +94,7 @@ impl Router {
             frozen: self.directory.standstill() == Some(Standstill::Frozen),
             awaits_nodes: self.directory.standstill() == Some(Standstill::AwaitsNodes),
             sealed: self.directory.standstill() == Some(Standstill::Sealed),
+            successor: self.successor().unwrap_or_default(),
             standby: self.standby_status(),
             survival: Some(rows.survival.clone()),
             cluster_id: self.directory.cluster().map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),

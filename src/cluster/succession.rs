@@ -17,8 +17,9 @@ pub trait Succession: Send + Sync + 'static {
     /// Makes this standby cluster accept writes.
     async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status>;
 
-    /// Makes sure that no standby has been promoted under this seal, and that none will be without force.
-    async fn withdraw_seal(&self, number: u32) -> Result<(), Status>;
+    /// Makes sure that no standby has been promoted under this seal, and that none will be without force. With `force`,
+    /// disowns the standbys that were promoted.
+    async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status>;
 }
 
 impl Router {
@@ -29,10 +30,16 @@ impl Router {
 
     /// Raises the seal number of every shard, which seals the cluster if the number is odd. The system shard goes first,
     /// so that the others follow even if this node crashes.
-    pub async fn set_seal(&self, number: u32, deadline: Instant) -> Result<(), Status> {
-        let set = |shard| self.commit(shard, Kind::SealShard(SealShard { number }), deadline);
+    pub async fn set_seal(&self, seal: SealShard, deadline: Instant) -> Result<(), Status> {
+        let set = |shard| self.commit(shard, Kind::SealShard(seal.clone()), deadline);
         set(SYSTEM_SHARD).await?;
         try_join_all(self.directory.data_shards().into_iter().map(set)).await.map(drop)
+    }
+
+    /// Returns the UUID of the promoted standby, if this cluster is sealed and knows of one.
+    pub fn successor(&self) -> Option<String> {
+        let successor = self.directory.cluster()?.successor.clone();
+        (self.directory.access().is_sealed() && !successor.is_empty()).then_some(successor)
     }
 
     /// Returns the seal number of the primary if all of this standby's shards have replayed that seal.
@@ -83,9 +90,8 @@ pub fn role(status: &ClusterStatusResponse) -> Option<String> {
             "The cluster is a standby of `{name}`, {lag:.1} s behind, and answers only reads.{error}"
         ));
     }
-    let mut successors = status.nodes.iter().flat_map(|node| &node.backup).map(|backup| &backup.successor);
-    status.sealed.then(|| match successors.find(|uuid| !uuid.is_empty()) {
-        Some(uuid) => format!("The cluster is sealed and answers only reads, because its standby {uuid} was promoted."),
-        None => "The cluster is sealed, and answers only reads until `everstep cluster unseal`.".into(),
+    status.sealed.then(|| match status.successor.as_str() {
+        "" => "The cluster is sealed, and answers only reads until `everstep cluster unseal`.".into(),
+        uuid => format!("The cluster is sealed and answers only reads, because its standby {uuid} was promoted."),
     })
 }

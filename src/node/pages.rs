@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 use crate::api::call::Call;
 use crate::api::workflow_service::inspect;
 use crate::api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
-use crate::cluster::AdminService;
+use crate::cluster::{AdminService, Standstill};
 use crate::reads::attention::Attention;
 use crate::reads::pending::Pending;
 use crate::reads::trend::Trend;
@@ -40,6 +40,10 @@ struct Inspector {
 
 #[tonic::async_trait]
 impl Inspect for Inspector {
+    fn read_only(&self) -> Option<&'static str> {
+        self.frontend.router.directory.standstill().map(Standstill::explain)
+    }
+
     async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status> {
         Ok(inspect::pending(&self.frontend, Call::new(request)).await?)
     }

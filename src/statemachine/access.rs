@@ -3,8 +3,10 @@
 
 use crate::op::{answer, op::Kind, Answer, AssignSlots, Done, SealShard};
 use crate::reject::{code, Decided};
-use crate::tables::Access;
+use crate::tables::{self, Access};
 use crate::{op_metadata, Context, Effect, Reject, SLOTS};
+
+const SUCCESSOR_CHARS_MAX: usize = 64;
 
 /// Returns the answer to an op that the shard does not accept.
 pub(crate) fn refusal(access: Access, kind: &Kind, slot: Option<u32>) -> Option<Answer> {
@@ -22,19 +24,22 @@ pub fn accepts(access: Access, kind: &Kind) -> bool {
         _ if !access.is_read_only() => true,
         _ if op_metadata::is_about_members(kind) => true,
         // A standby gets these from its primary. A backup needs Ticks, which fire nothing in a sealed shard.
-        Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::Key(_) | Kind::Resync(_) | Kind::Tick(_) => {
-            !access.is_standby
-        }
+        Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::Resync(_) | Kind::Tick(_) => !access.is_standby,
         _ => false,
     }
 }
 
-pub(crate) fn seal(ctx: &mut Context<'_, '_>, op: &SealShard) -> answer::Kind {
-    if op.number > ctx.shard.access.seal_number {
+pub(crate) fn seal(ctx: &mut Context<'_, '_>, op: &SealShard) -> Decided<answer::Kind> {
+    let current = ctx.shard.access.seal_number;
+    if op.number > current || (op.number == current && !op.successor.is_empty()) {
         ctx.shard.access.seal_number = op.number;
+        if let Some(mut cluster) = tables::cluster(ctx.txn)? {
+            cluster.successor = op.successor.chars().take(SUCCESSOR_CHARS_MAX).collect();
+            tables::put_cluster(ctx.txn, &cluster);
+        }
         ctx.txn.effect(Effect::ClusterChanged);
     }
-    answer::Kind::Done(Done {})
+    Ok(answer::Kind::Done(Done {}))
 }
 
 pub(crate) fn assign_slots(ctx: &mut Context<'_, '_>, op: &AssignSlots) -> Decided<answer::Kind> {

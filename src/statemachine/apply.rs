@@ -267,7 +267,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::Nexus(op) => nexus::decide(ctx, op),
         Kind::Migration(op) => migration::decide(ctx, op.try_into()?),
         Kind::Standby(op) => standby::decide(ctx, op),
-        Kind::SealShard(op) => Ok(access::seal(ctx, op)),
+        Kind::SealShard(op) => access::seal(ctx, op),
         Kind::AssignSlots(op) => access::assign_slots(ctx, op),
         Kind::SetSurvival(op) => system::cluster::set_survival(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),

@@ -38,6 +38,7 @@ pub(super) async fn add(State(settings): State<Arc<Web>>, request: Request, next
     if let Some(user) = response.extensions().get::<Api>() {
         frame.problems = user.cluster_problems().await;
         frame.may_operate = user.may_operate();
+        frame.read_only = user.services.inspect.read_only();
     }
     frame.around(response)
 }
@@ -56,12 +57,22 @@ struct Frame<'s> {
     may_operate: bool,
     /// The cluster's health problems, which the page header shows.
     problems: Vec<String>,
+    /// Why the cluster answers only reads.
+    read_only: Option<&'static str>,
     settings: &'s Web,
 }
 
 impl<'s> Frame<'s> {
     fn new(request: HeaderMap, settings: &'s Web) -> Self {
-        Self { request, begun: Instant::now(), notice: None, may_operate: false, problems: Vec::new(), settings }
+        Self {
+            request,
+            begun: Instant::now(),
+            notice: None,
+            may_operate: false,
+            problems: Vec::new(),
+            read_only: None,
+            settings,
+        }
     }
 
     fn around(&self, response: Response) -> Response {
@@ -122,6 +133,7 @@ impl<'s> Frame<'s> {
                     a.namespace href=(Link::home()) title="Other namespaces" { (namespace) }
                 }
                 div.end {
+                    @if let Some(why) = self.read_only { span.label title=(why) { "Read-only" } }
                     @if self.may_operate { a href=(Link::to(&["endpoints"])) { "Nexus" } }
                     @if self.problems.is_empty() { a #health href=(Link::to(&["cluster"])) { "Cluster" } } @else {
                         a #health.label.red href=(Link::to(&["cluster"])) title=(self.problems.join("; ")) { "Cluster not healthy" }

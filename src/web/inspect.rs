@@ -25,6 +25,9 @@ const HEALTH_WAIT: Duration = Duration::from_millis(30);
 /// the same role.
 #[tonic::async_trait]
 pub trait Inspect: Send + Sync {
+    /// Returns why the cluster answers only reads, if it does.
+    fn read_only(&self) -> Option<&'static str>;
+
     async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status>;
 
     async fn attention(&self, request: Request<service::ListWorkflowExecutionsRequest>) -> Result<Attention, Status>;

@@ -235,6 +235,10 @@ impl admin::admin_server::Admin for Hostile {
 
 #[tonic::async_trait]
 impl Inspect for Hostile {
+    fn read_only(&self) -> Option<&'static str> {
+        Some("the cluster is a standby")
+    }
+
     async fn pending(&self, _: Call<DescribeWorkflowExecutionRequest>) -> Result<Pending, Status> {
         let timers = vec![statemachine::state::Timer { timer_id: HOSTILE.into(), ..Default::default() }];
         Ok(Pending { timers, ..Pending::default() })

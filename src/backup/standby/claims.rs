@@ -1,27 +1,32 @@
 //! Decides between a primary and its standbys which of them may accept writes.
 //!
-//! Each seal of the primary has an odd number, and an object `claims/<number>` in its backup that is written only once.
-//! A promotion writes the standby's UUID there, and undoing the seal writes `unsealed`, so only one of them succeeds. A
-//! primary that is not sealed watches the claim of its next seal, and seals itself if a standby has taken it.
+//! Each seal of the primary has an odd number, and an object `claims/<number>` in its backup that only one party can
+//! create. A promotion writes the standby's UUID there, undoing the seal writes `unsealed`, and a recovery writes
+//! `recovered`. The primary watches all claims, and seals itself if a standby has one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, Context};
+use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
+use statemachine::op::SealShard;
 use tokio::time::{timeout, Instant};
 
+use crate::backup::objects::PROGRESS;
 use crate::backup::Storage;
 use crate::cluster::Router;
 
 const UNSEALED: &str = "unsealed";
+const RECOVERED: &str = "recovered";
 /// How long a node waits for the storage before it goes on without knowing of a successor.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::backup) enum Claim {
     Unsealed,
+    /// One node of the primary goes on as a cluster with a new UUID.
+    Recovered,
     /// The standby with this UUID was promoted.
     Successor(String),
 }
@@ -30,9 +35,27 @@ impl Claim {
     fn decode(object: &[u8]) -> Self {
         match String::from_utf8_lossy(object).trim() {
             UNSEALED => Self::Unsealed,
+            RECOVERED => Self::Recovered,
             uuid => Self::Successor(uuid.chars().take(64).collect()),
         }
     }
+
+    fn encode(&self) -> Bytes {
+        let text = match self {
+            Self::Unsealed => UNSEALED,
+            Self::Recovered => RECOVERED,
+            Self::Successor(uuid) => uuid,
+        };
+        format!("{text}\n").into()
+    }
+}
+
+/// The error for a primary whose place another cluster has taken.
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: create a standby from that cluster's backup; if that cluster is lost, delete {object}")]
+pub struct Succeeded {
+    what: String,
+    object: String,
 }
 
 /// The claims of one primary.
@@ -42,48 +65,123 @@ pub(in crate::backup) struct Claims<'c> {
 }
 
 impl Claims<'_> {
-    pub(super) fn path(&self, seal_number: u32) -> String {
-        format!("{}/claims/{:010}", self.primary, seal_number | 1)
+    fn folder(&self) -> String {
+        format!("{}/claims", self.primary)
+    }
+
+    /// Fails unless the storage lets only one writer create an object.
+    pub(in crate::backup) async fn check_storage(&self) -> anyhow::Result<()> {
+        const NEEDED: &str = "a standby needs storage that it can write with the condition `If-None-Match`";
+        let path = format!("{}/probe", self.folder());
+        let create = || self.storage.create(&path, Claim::Unsealed.encode());
+        ensure!(
+            !(create().await.context(NEEDED)? && create().await.context(NEEDED)?),
+            "{NEEDED}, which this one ignores"
+        );
+        Ok(())
+    }
+
+    /// Returns the claims of successors and recoveries, each with its path.
+    async fn taken(&self) -> anyhow::Result<Vec<(String, Claim)>> {
+        let (folder, mut taken) = (self.folder(), Vec::new());
+        // The size tells a seal that was undone, so a long list of them costs no further requests.
+        let unsealed = Claim::Unsealed.encode().len() as u64;
+        for object in self.storage.list(&folder).await?.into_iter().filter(|object| object.bytes != unsealed) {
+            let path = format!("{folder}/{}", object.name);
+            let claim = self.storage.read(&path).await?.map(|object| Claim::decode(&object));
+            taken.extend(claim.filter(|claim| *claim != Claim::Unsealed).map(|claim| (path, claim)));
+        }
+        Ok(taken)
+    }
+
+    /// Returns the error about a cluster other than `own` that has taken the primary's place.
+    pub(in crate::backup) async fn rival(&self, own: &Claim) -> anyhow::Result<Option<Succeeded>> {
+        Ok(self
+            .taken()
+            .await?
+            .into_iter()
+            .find(|(_, claim)| claim != own)
+            .map(|(path, claim)| self.error(&path, &claim)))
+    }
+
+    /// Returns the UUID of a standby that was promoted.
+    pub(super) async fn successor(&self) -> anyhow::Result<Option<String>> {
+        let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
+        Ok(self.taken().await?.into_iter().find_map(uuid))
+    }
+
+    fn error(&self, path: &str, claim: &Claim) -> Succeeded {
+        let what = match claim {
+            Claim::Successor(uuid) => format!("a standby ({uuid}) of {} was promoted already", self.primary),
+            _ => format!("{} was recovered from one node, and goes on with a new UUID", self.primary),
+        };
+        Succeeded { what, object: format!("{}/{path}", self.storage) }
+    }
+
+    fn path(&self, seal_number: u32) -> String {
+        format!("{}/{:010}", self.folder(), seal_number | 1)
     }
 
     /// Makes a claim on the current or next seal, and returns the claim that stands.
     pub(super) async fn claim(&self, seal_number: u32, claim: &Claim) -> anyhow::Result<Claim> {
-        let text = match claim {
-            Claim::Unsealed => UNSEALED,
-            Claim::Successor(uuid) => uuid,
-        };
-        Ok(Claim::decode(&self.storage.write_once(&self.path(seal_number), Bytes::from(format!("{text}\n"))).await?))
+        Ok(Claim::decode(&self.storage.write_once(&self.path(seal_number), claim.encode()).await?))
     }
 
-    async fn successor_at(&self, path: &str) -> anyhow::Result<Option<String>> {
-        Ok(match self.storage.read(path).await?.map(|object| Claim::decode(&object)) {
-            Some(Claim::Successor(uuid)) => Some(uuid),
-            Some(Claim::Unsealed) | None => None,
-        })
-    }
-
-    /// Returns the UUID of the standby that has the latest claim.
-    pub(in crate::backup) async fn successor(&self) -> anyhow::Result<Option<String>> {
-        let folder = format!("{}/claims", self.primary);
-        match self.storage.list(&folder).await?.into_iter().map(|object| object.name).max() {
-            Some(name) => self.successor_at(&format!("{folder}/{name}")).await,
-            None => Ok(None),
+    /// Takes the primary's place under one seal. Returns false if the primary has undone that seal.
+    pub(super) async fn take(&self, seal_number: u32, own: &Claim) -> anyhow::Result<bool> {
+        // A directory that is not mounted is empty, and a claim there would decide nothing.
+        let progress = format!("{}/{PROGRESS}", self.primary);
+        ensure!(self.storage.read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
+        if let Some(rival) = self.rival(own).await? {
+            bail!(rival);
         }
+        match self.claim(seal_number, own).await? {
+            claim if claim == *own => Ok(true),
+            Claim::Unsealed => Ok(false),
+            other => bail!(self.error(&self.path(seal_number), &other)),
+        }
+    }
+
+    /// Takes the primary's place under the first seal from `seal_number` on that was not undone. Returns its number.
+    pub(super) async fn take_next(&self, seal_number: u32, own: &Claim) -> anyhow::Result<u32> {
+        let mut number = seal_number | 1;
+        while !self.take(number, own).await? {
+            number = number.checked_add(2).context("there are too many seals")?;
+        }
+        Ok(number)
+    }
+
+    /// Erases the claims of all successors, so that the primary goes on and can have standbys again.
+    pub(super) async fn disown(&self) -> anyhow::Result<()> {
+        for (path, _) in self.taken().await? {
+            self.storage.write(&path, Claim::Unsealed.encode()).await?;
+        }
+        Ok(())
     }
 }
 
-/// Seals this cluster if its backup storage names a promoted standby. Returns that standby's UUID.
-pub async fn seal_if_succeeded(storage: &Storage, router: &Arc<Router>) -> anyhow::Result<Option<String>> {
+/// Seals this cluster if its backup storage names a promoted standby, and records that standby.
+pub async fn seal_if_succeeded(storage: &Storage, router: &Arc<Router>) -> anyhow::Result<()> {
+    if router.successor().is_some() {
+        return Ok(());
+    }
     let (access, primary) = (router.directory.access(), router.directory.uuid().context("the cluster has no UUID")?);
-    let claims = Claims { storage, primary: &primary };
-    let found = timeout(CHECK_TIMEOUT, claims.successor_at(&claims.path(access.seal_number))).await;
-    let Some(successor) = found.context("the backup storage does not answer")?? else { return Ok(None) };
+    let found = timeout(CHECK_TIMEOUT, Claims { storage, primary: &primary }.successor()).await;
+    let Some(successor) = found.context("the backup storage does not answer")?? else { return Ok(()) };
     if !access.is_sealed() {
         tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
-        let sealed = router.set_seal(access.seal_number | 1, Instant::now() + SEAL_TIMEOUT).await;
-        sealed.map_err(|status| anyhow!("cannot seal the cluster: {}", status.message()))?;
     }
-    Ok(Some(successor))
+    let seal = SealShard { number: access.seal_number | 1, successor };
+    let sealed = router.set_seal(seal, Instant::now() + CLAIM_TIMEOUT).await;
+    sealed.map_err(|status| anyhow!("cannot seal the cluster: {}", status.message()))
+}
+
+/// Keeps the standbys of a cluster that is about to be recovered from being promoted. Fails with [`Succeeded`] if one
+/// was.
+pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) -> anyhow::Result<()> {
+    let claims = Claims { storage: &Storage::open_existing(location)?, primary: uuid };
+    let taken = timeout(CLAIM_TIMEOUT, claims.take_next(seal_number, &Claim::Recovered)).await;
+    taken.context("the backup storage does not answer")?.map(drop)
 }
 
 #[cfg(test)]
@@ -100,5 +198,10 @@ mod tests {
         assert_eq!(claims.successor().await.ok(), Some(None));
         assert_eq!([claim(2, &standby).await, claim(3, &Claim::Unsealed).await], [standby.clone(), standby]);
         assert_eq!(claims.successor().await.ok(), Some(Some("s".into())));
+        assert_eq!(claim(5, &Claim::Unsealed).await, Claim::Unsealed);
+        claims.check_storage().await.expect("a file system has conditional writes");
+        assert_eq!(claims.successor().await.ok(), Some(Some("s".into())), "a later claim does not hide it");
+        claims.disown().await.expect("it is writable");
+        assert_eq!(claims.successor().await.ok(), Some(None));
     }
 }

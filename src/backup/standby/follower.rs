@@ -13,6 +13,7 @@ use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
 use statemachine::tables;
 use tokio::time::{sleep, Instant};
 
+use super::claims::Claims;
 use super::log_reader::LogReader;
 use super::switch;
 use crate::backup::objects::{Progress, PROGRESS};
@@ -23,6 +24,8 @@ use crate::periodic;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which `progress.json` is read while it brings nothing new.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which the storage is checked for another cluster that has taken the primary's place.
+const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -82,6 +85,8 @@ async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Res
         readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(router, shard).await?)?);
     }
     let is_following = || router.standby().is_some_and(|row| row.stage() == Stage::Following);
+    let (claims, own) = (Claims { storage: &storage, primary: &primary.uuid }, switch::own_claim(router)?);
+    let (mut rival, mut next_check) = (None, Instant::now());
     while router.directory.leads(SYSTEM_SHARD) && is_following() {
         let (progress, format) = (read_progress(&storage, &primary).await?, router.directory.format());
         ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
@@ -96,7 +101,10 @@ async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Res
         } else {
             sleep(POLL_INTERVAL).await;
         }
-        router.note_standby_error(String::new());
+        if next_check <= Instant::now() {
+            (rival, next_check) = (claims.rival(&own).await?, Instant::now() + RIVAL_CHECK_INTERVAL);
+        }
+        router.note_standby_error(rival.as_ref().map(ToString::to_string).unwrap_or_default());
     }
     Ok(())
 }

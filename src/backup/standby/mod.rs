@@ -13,6 +13,6 @@ mod follower;
 mod log_reader;
 mod switch;
 
-pub use claims::seal_if_succeeded;
+pub use claims::{claim_for_recovery, seal_if_succeeded, Succeeded};
 pub use follower::follow;
 pub use switch::Switch;

@@ -15,7 +15,7 @@ use statemachine::tables::ShardRow;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::Status;
 
-use super::claims::{Claim, Claims};
+use super::claims::{Claim, Claims, Succeeded};
 use super::follower::{commit, read_progress};
 use crate::backup::{format_time, Storage};
 use crate::cluster::{RouteError, Router, Standstill, Succession, Target, SYSTEM_SHARD};
@@ -35,11 +35,6 @@ pub struct Switch {
     /// This cluster's own continuous backup.
     backup: Option<Arc<Storage>>,
 }
-
-/// The error of a promotion after another standby's.
-#[derive(Debug, thiserror::Error)]
-#[error("another standby ({0}) was promoted already: make this one a standby of that one; if it is lost, delete {1}")]
-struct Succeeded(String, String);
 
 impl Switch {
     pub fn new(router: Arc<Router>, backup: Option<Arc<Storage>>) -> Arc<Self> {
@@ -79,12 +74,17 @@ impl Switch {
         let (primary, deadline) = (row.primary.clone().unwrap_or_default(), Instant::now() + SEAL_TIMEOUT);
         let storage = Storage::open_existing(&primary.storage)?;
         let claims = Claims { storage: &storage, primary: &primary.uuid };
+        let rival = timeout(SEAL_TIMEOUT, claims.rival(&own_claim(&self.router)?)).await;
+        if let Some(rival) = rival.context("the storage is silent")?? {
+            bail!(rival);
+        }
+        let copied = timeout(SEAL_TIMEOUT, copied_until(row)).await.context("the storage is silent")??;
         loop {
-            if let Some(number) = self.router.primary_seal() {
-                if timeout(SEAL_TIMEOUT, claim(&self.router, &claims, number))
-                    .await
-                    .context("the storage is silent")??
-                {
+            // A standby that is behind the storage may have a seal that the primary has undone since.
+            let is_current = self.row()?.reached >= copied;
+            if let Some(number) = self.router.primary_seal().filter(|_| is_current) {
+                let taken = timeout(SEAL_TIMEOUT, claims.take(number, &own_claim(&self.router)?)).await;
+                if taken.context("the storage is silent")?? {
                     return Ok((Some(number), 0));
                 }
             }
@@ -100,18 +100,29 @@ impl Switch {
 
     /// Like `claim_seal`, but claims the primary's next seal if it has none, and does without a storage that fails.
     async fn claim_by_force(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
-        let copied = async {
-            let primary = row.primary.clone().unwrap_or_default();
-            let progress = read_progress(&Storage::open_existing(&primary.storage)?, &primary).await?;
-            anyhow::Ok(progress.iter().map(|shard| shard.until).min().unwrap_or_default())
-        };
-        let (claimed, copied) =
-            tokio::join!(timeout(STORAGE_TIMEOUT, fence(&self.router, row)), timeout(STORAGE_TIMEOUT, copied));
+        let (claimed, copied) = tokio::join!(
+            timeout(STORAGE_TIMEOUT, fence(&self.router, row)),
+            timeout(STORAGE_TIMEOUT, copied_until(row))
+        );
         let claimed = match claimed {
             Ok(Err(error)) if error.is::<Succeeded>() => return Err(error),
             claimed => claimed.ok().and_then(Result::ok),
         };
         Ok((claimed, copied.ok().and_then(Result::ok).unwrap_or_default()))
+    }
+
+    /// Claims this cluster's own seal in order to undo it. Returns the UUID of a standby that was promoted instead.
+    async fn claim_unsealed(&self, number: u32, force: bool) -> anyhow::Result<Option<String>> {
+        let known = self.router.successor().filter(|_| !force);
+        let (None, Some(storage), Some(primary)) = (&known, &self.backup, self.router.directory.uuid()) else {
+            return Ok(known);
+        };
+        let claims = Claims { storage, primary: &primary };
+        claims.claim(number, &Claim::Unsealed).await?;
+        if force {
+            claims.disown().await?;
+        }
+        claims.successor().await
     }
 
     /// Decides the promotion as soon as all shards are at one moment from `until` on. A forced cut does not wait long.
@@ -133,25 +144,22 @@ impl Switch {
     }
 }
 
-/// Claims a seal for this cluster. Returns false if the primary has undone that seal.
-async fn claim(router: &Router, claims: &Claims<'_>, number: u32) -> anyhow::Result<bool> {
-    let own = Claim::Successor(router.directory.uuid().context("the cluster has no UUID")?);
-    match claims.claim(number, &own).await? {
-        claim if claim == own => Ok(true),
-        Claim::Unsealed => Ok(false),
-        Claim::Successor(other) => bail!(Succeeded(other, format!("{}/{}", claims.storage, claims.path(number)))),
-    }
+pub(super) fn own_claim(router: &Router) -> anyhow::Result<Claim> {
+    Ok(Claim::Successor(router.directory.uuid().context("the cluster has no UUID")?))
+}
+
+/// Returns the moment up to which the storage has all of the primary's shards.
+async fn copied_until(row: &Standby) -> anyhow::Result<i64> {
+    let primary = row.primary.clone().unwrap_or_default();
+    let progress = read_progress(&Storage::open_existing(&primary.storage)?, &primary).await?;
+    Ok(progress.iter().map(|shard| shard.until).min().unwrap_or_default())
 }
 
 /// Claims the primary's first seal that was not undone. Returns its number.
 async fn fence(router: &Router, row: &Standby) -> anyhow::Result<u32> {
     let primary = row.primary.clone().unwrap_or_default();
     let claims = Claims { storage: &Storage::open_existing(&primary.storage)?, primary: &primary.uuid };
-    let mut number = ShardRow::decode(&row.shard_row)?.access.seal_number | 1;
-    while !claim(router, &claims, number).await? {
-        number = number.checked_add(2).context("there are too many seals")?;
-    }
-    Ok(number)
+    claims.take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own_claim(router)?).await
 }
 
 /// Makes the claim that a forced promotion could not make, so that a primary that comes back seals itself.
@@ -180,12 +188,10 @@ impl Succession for Switch {
         self.run_promotion(force).await.map_err(|error| status(&error))
     }
 
-    async fn withdraw_seal(&self, number: u32) -> Result<(), Status> {
-        let (Some(storage), Some(primary)) = (&self.backup, self.router.directory.uuid()) else { return Ok(()) };
-        let claims = Claims { storage, primary: &primary };
-        let why = match timeout(SEAL_TIMEOUT, claims.claim(number, &Claim::Unsealed)).await {
-            Ok(Ok(Claim::Unsealed)) => return Ok(()),
-            Ok(Ok(Claim::Successor(uuid))) => format!("a standby ({uuid}) was promoted, and has the later writes"),
+    async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status> {
+        let why = match timeout(SEAL_TIMEOUT, self.claim_unsealed(number, force)).await {
+            Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(Some(uuid))) => format!("a standby ({uuid}) was promoted, and has the later writes"),
             Ok(Err(error)) => format!("it is unknown whether a standby was promoted: {error:#}"),
             Err(_) => "it is unknown whether a standby was promoted, because the backup storage is silent".into(),
         };

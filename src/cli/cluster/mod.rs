@@ -151,7 +151,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Resync(resync) => resync.run().await,
         Command::Refuse(refuse) => refuse.run().await,
         Command::Drain(drain) => drain.run().await,
-        Command::Recover(recover) => recover.run(),
+        Command::Recover(recover) => recover.run().await,
     };
     output.result(&result?).map(|()| ExitCode::SUCCESS)
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{ensure, Context};
 
+use crate::backup::{self, Succeeded};
 use crate::cli::confirm::Confirm;
 use crate::cluster::Recovery;
 use crate::config::Config;
@@ -18,7 +19,7 @@ pub(super) struct Recover {
 }
 
 impl Recover {
-    pub(super) fn run(self) -> anyhow::Result<String> {
+    pub(super) async fn run(self) -> anyhow::Result<String> {
         let config = Config::load(&self.config)?;
         let node = config.node_id;
         let recovery = Recovery::open(&config.data_dir, node, &config.cluster_id)
@@ -28,6 +29,16 @@ impl Recover {
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
         self.confirm.ask(&warning(node, recovery.lost(), &recovery.ends()))?;
+        if let Some(storage) = &config.backup.storage {
+            let (uuid, seal_number) = recovery.earlier();
+            match backup::claim_for_recovery(storage, uuid, seal_number).await {
+                Err(error) if error.is::<Succeeded>() => return Err(error),
+                Err(error) => eprintln!(
+                    "warning: if the cluster has a standby, make sure that it is never promoted; it cannot be told of the recovery: {error:#}"
+                ),
+                Ok(()) => {}
+            }
+        }
         recovery.run()?;
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"

@@ -33,6 +33,6 @@ impl Seal {
 impl Unseal {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let answer = self.nodes.any().await?.seal_cluster(SealClusterRequest { undo: true, force: self.force }).await;
-        report(answer, "the cluster is not sealed")
+        report(answer, "the cluster accepts writes")
     }
 }

@@ -46,7 +46,8 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
              needs its own node_id and an empty data_dir"
         ));
     }
-    let (ours, others): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| may_be_ours(own, answer));
+    let answers = answers.iter().filter(|answer| !is_about_to_join(own, answer));
+    let (ours, others): (Vec<_>, Vec<_>) = answers.partition(|answer| may_be_ours(own, answer));
     if let Some(refused) = refuse_other_clusters(own, &others) {
         return refused;
     }
@@ -94,6 +95,13 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
     membership.map_or(Admission::NotAMember, Admission::Member)
 }
 
+/// Returns true if this node was restored, so that its cluster has no founders, and the responding node has no cluster
+/// yet. Such a node joins this one. If it founds a cluster after all, [`outnumbered`] notices.
+fn is_about_to_join(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
+    let other = Origin::parse(&answer.origin);
+    own.origin.uuid.is_some() && own.origin.founders.is_empty() && other.uuid.is_none() && !other.founders.is_empty()
+}
+
 /// Returns whether the responding node may belong to this node's cluster. A node without a cluster may join any
 /// cluster, but founds a new one only with nodes that have the same `peers` list.
 fn may_be_ours(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
@@ -118,8 +126,7 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
         )));
     }
     let refusal = lacks_majority(own, &nodes).or_else(|| others.iter().find_map(|answer| is_replaced(own, answer)));
-    // A node without a UUID has no cluster yet, as when it waits to join a restored node.
-    if refusal.is_none() && others.iter().any(|answer| Origin::parse(&answer.origin).uuid.is_some()) {
+    if refusal.is_none() {
         tracing::error!(nodes = list(&nodes), "ignoring nodes of another cluster with the same name; check `peers`");
     }
     refusal.map(Admission::Refused)
@@ -189,6 +196,14 @@ mod tests {
         let origin = Origin::parse(origin);
         let own = ThisNode { node_id: 3, cluster_id: "c", incarnation: b"mine", started: 5, origin: &origin, nodes: 3 };
         decide(&own, answers)
+    }
+
+    #[test]
+    fn a_restored_node_starts_beside_peers_that_have_no_cluster_yet() {
+        let peers =
+            |origin: &str| [1, 2].map(|node_id| GreetResponse { node_id, origin: origin.into(), ..Default::default() });
+        assert_eq!(decided("restored/", &peers("/1,2,3")), Admission::NoCluster);
+        assert!(refusal("restored/", &peers("other/1,2,3")).contains("another cluster"));
     }
 
     fn refusal(origin: &str, answers: &[GreetResponse]) -> String {

@@ -76,12 +76,21 @@ pub(in crate::cluster) fn removal(
     })
 }
 
-/// Refuses to remove a node that the survival goal needs.
-pub(in crate::cluster) fn goal_without(rows: &Rows, node: u64) -> Result<(), Refusal> {
-    let mut staying = rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible;
-    match staying.remove(&node).then(|| rows.locations.shortage(rows.survival.goal(), &staying)).flatten() {
-        Some(why) => Err(Refusal::Always(format!(
-            "the survival goal needs node {node}: {why}; add a node first, or lower the goal with `everstep cluster survive`"
+/// Refuses to remove a node that the survival goal needs, for good or while other nodes are down.
+pub(in crate::cluster) fn goal_without(rows: &Rows, status: &ClusterStatusResponse, node: u64) -> Result<(), Refusal> {
+    let (mut staying, up) = (rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible, up(status));
+    if !staying.remove(&node) {
+        return Ok(());
+    }
+    let shortage = |nodes: &BTreeSet<u64>| rows.locations.shortage(rows.survival.goal(), nodes);
+    let lower = "or lower the goal with `everstep cluster survive`";
+    if let Some(why) = shortage(&staying) {
+        return Err(Refusal::Always(format!("the survival goal needs node {node}: {why}; add a node first, {lower}")));
+    }
+    match shortage(&(&staying & &up)).filter(|_| up.contains(&node)) {
+        Some(why) => Err(Refusal::WhileDown(format!(
+            "the survival goal needs node {node} while these nodes are down: {}; {why}; bring them back or replace them first, {lower}",
+            list(&Vec::from_iter(&staying - &up))
         ))),
         None => Ok(()),
     }
@@ -239,7 +248,9 @@ mod tests {
         };
         let locations = (1..).zip(["eu.a", "eu.b", "us.a", "us.a"].map(String::from)).collect();
         let rows = Rows { locations, survival: goal(Loss::Zone, &[]), ..rows(4) };
-        assert_eq!([1, 2, 3, 4].map(|node| goal_without(&rows, node).is_ok()), [false, false, true, true]);
+        let may_go = |up: &[u64]| [1, 2, 3, 4].map(|node| goal_without(&rows, &status(up), node).is_ok());
+        assert_eq!(may_go(&[1, 2, 3, 4]), [false, false, true, true]);
+        assert_eq!(may_go(&[1, 2, 4]), [false, false, true, false]);
         assert_eq!(survival(&rows, &goal(Loss::Zone, &["us", "eu"])), Ok(()));
         for refused in [goal(Loss::Region, &[]), goal(Loss::Node, &["eu.a"]), goal(Loss::Node, &["eu", "eu"])] {
             assert!(survival(&rows, &refused).is_err(), "{refused:?}");

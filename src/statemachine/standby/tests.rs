@@ -128,7 +128,7 @@ fn an_entry_of_a_newer_format_is_refused_without_a_fault() {
 fn a_standby_accepts_writes_only_after_its_end_and_then_no_replay() {
     let mut pair = Pair::new(Format::V3, None);
     assert!(pair.own_op(pair.start("early")).read_only && pair.own_op(TICK).read_only);
-    pair.at_primary(OpKind::SealShard(op::SealShard { number: 1 }));
+    pair.at_primary(OpKind::SealShard(op::SealShard { number: 1, ..Default::default() }));
     pair.replay(0);
     pair.at_standby(Kind::End(End::default()));
     assert!(matches!(pair.own_op(pair.start("late")).kind, Some(answer::Kind::StartWorkflow(_))));
@@ -152,7 +152,7 @@ fn a_cut_needs_all_shards_at_one_moment_and_ends_the_following() {
 #[test]
 fn a_sealed_shard_changes_nothing_until_it_is_unsealed() {
     let mut pair = Pair::new(Format::V3, None);
-    let seal = |number| OpKind::SealShard(op::SealShard { number });
+    let seal = |number| OpKind::SealShard(op::SealShard { number, ..Default::default() });
     pair.at_primary(pair.start("a"));
     pair.at_primary(seal(1));
     let before = data(&pair.primary.kv);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use everstep::backup::{restore, RestoreOptions, Storage};
+use everstep::backup::{claim_for_recovery, restore, RestoreOptions, Storage, Succeeded};
 use everstep::cluster::{Standstill, Target};
 use everstep::config::Config;
 use everstep::node::Node;
@@ -75,7 +75,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&first, "standby promote", false, "no standby");
     expect(&second, "cluster seal", false, "is a standby");
     expect(&first, "cluster seal", true, "is sealed");
-    expect(&first, "cluster unseal", true, "not sealed");
+    expect(&first, "cluster unseal", true, "accepts writes");
     start_workflow(&first, "one").await.expect("it is unsealed");
     expect(&first, "cluster seal", true, "is sealed");
     assert!(
@@ -86,7 +86,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&second, "standby promote", true, "has all writes");
     start_workflow(&second, "two").await.expect("it is promoted");
     expect(&second, "standby promote", false, "promoted already");
-    expect(&rival, "standby promote --force --yes", false, "another standby");
+    expect(&rival, "standby promote --force --yes", false, "was promoted already");
     expect(&first, "cluster unseal", false, "was promoted");
 
     let third = standby_of(&second, site(directory.path(), "third")).await;
@@ -150,4 +150,58 @@ async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes(
     let restored = Node::start(restored).await.expect("it starts");
     start_workflow(&restored, "order").await.expect("the seal was that of the original");
     futures::future::join_all([standby, restored].map(Node::shutdown)).await;
+}
+
+/// Makes the storage's path lead to another directory, as mounting or unmounting a share does.
+fn mount(directory: &Path, name: &str) {
+    fs_err::create_dir_all(directory.join(name)).expect("a directory");
+    std::os::unix::fs::symlink(name, directory.join("next")).expect("a link");
+    fs_err::rename(directory.join("next"), directory.join("backup")).expect("it is replaced");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    mount(directory.path(), "share");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    let standby = standby_of(&primary, site(directory.path(), "standby")).await;
+    expect(&primary, "cluster seal", true, "is sealed");
+    expect(&standby, "standby promote", true, "has all writes");
+    until(&primary, "it learns of the promotion", |status| !status.successor.is_empty()).await;
+    futures::future::join_all([primary, standby].map(Node::shutdown)).await;
+
+    mount(directory.path(), "empty");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    expect(&primary, "cluster unseal", false, "was promoted");
+    expect(&primary, "cluster unseal --force", true, "accepts writes");
+    primary.shutdown().await;
+
+    mount(directory.path(), "share");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    assert_eq!(primary.router().directory.standstill(), Some(Standstill::Sealed), "the claim is back");
+    expect(&primary, "cluster unseal --force", true, "accepts writes");
+    primary.shutdown().await;
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    start_workflow(&primary, "order").await.expect("the claim is erased");
+    primary.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_and_a_promotion_exclude_each_other() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let storage = directory.path().join("backup");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    let standby = standby_of(&primary, site(directory.path(), "standby")).await;
+    let uuid = primary.router().directory.uuid().expect("it has one");
+    primary.shutdown().await;
+    let recover = async || claim_for_recovery(&storage.to_string_lossy(), &uuid, 0).await;
+    for _ in 0..2 {
+        recover().await.expect("no standby was promoted");
+    }
+    until(&standby, "it learns of it", |status| status.nodes[0].standby_error.contains("was recovered")).await;
+    expect(&standby, "standby promote --force --yes", false, "was recovered");
+    fs_err::remove_file(storage.join(&uuid).join("claims/0000000001")).expect("the recovered cluster is lost");
+    expect(&standby, "standby promote --force --yes", true, "seals itself");
+    assert!(recover().await.is_err_and(|error| error.is::<Succeeded>()));
+    standby.shutdown().await;
 }

@@ -28,7 +28,8 @@ pub fn seal_and_unseal(world: &mut World, random: &mut Random) -> Checked {
     world.shards[shard].leader_format = world.format();
     let sealed = sound(tables::shard_row(&world.shards[shard].kv))?.access.seal_number | 1;
     for number in [sealed, sealed + 1] {
-        while is_reject(&world.call_in_turn(random, shard, Kind::SealShard(SealShard { number }))?) {}
+        let seal = SealShard { number, successor: if number == sealed { world.fresh("uuid") } else { String::new() } };
+        while is_reject(&world.call_in_turn(random, shard, Kind::SealShard(seal.clone()))?) {}
     }
     Ok(())
 }

@@ -32,7 +32,9 @@ impl Geography {
         let by = |name: fn(&str) -> &str| {
             let mut areas = BTreeMap::<&str, Vec<u64>>::new();
             self.locations.iter().zip(1..).for_each(|(location, id)| areas.entry(name(location)).or_default().push(id));
-            areas.into_values().collect::<Vec<_>>()
+            let mut areas = Vec::from_iter(areas.into_values());
+            areas.sort();
+            areas
         };
         let regions = by(|location| location.split('.').next().unwrap_or_default());
         if regions.len() > 1 {

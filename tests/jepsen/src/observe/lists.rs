@@ -96,11 +96,12 @@ async fn voters(context: &Arc<Context>) -> BTreeMap<u32, Vec<u64>> {
 
 async fn digests_once(context: &Arc<Context>) -> BTreeMap<u32, Vec<Replica>> {
     let mut shards: BTreeMap<u32, Vec<Replica>> = BTreeMap::new();
-    for node in context.cluster.ids() {
-        let channel = context.cluster.admin_channel(node, TIMEOUT);
-        let Ok(answer) = AdminClient::new(channel).shard_digests(ShardDigestsRequest::default()).await else {
-            continue;
-        };
+    // All nodes are asked at once, because a continuous backup keeps adding entries.
+    let asked = context.cluster.ids().into_iter().map(|node| async move {
+        let mut admin = AdminClient::new(context.cluster.admin_channel(node, TIMEOUT));
+        Some((node, admin.shard_digests(ShardDigestsRequest::default()).await.ok()?))
+    });
+    for (node, answer) in futures::future::join_all(asked).await.into_iter().flatten() {
         for replica in answer.into_inner().shards {
             let digest = hex::encode(&replica.digest);
             shards.entry(replica.shard).or_default().push((node, replica.applied, digest));
