@@ -102,8 +102,12 @@ pub async fn balance(router: Arc<Router>) {
         sleep_until(next_round).await;
         next_round = periodic::next(BALANCE_INTERVAL);
         let mut calls = router.proposer.calls.take();
+        let end_round = match router.directory.rows().survival.leader_regions.is_empty() {
+            true => MainCaller::end_round,
+            false => MainCaller::end_round_over_regions,
+        };
         for shard in router.directory.data_shards() {
-            callers.entry(shard).or_default().end_round(this_node, &calls.remove(&shard).unwrap_or_default());
+            end_round(callers.entry(shard).or_default(), this_node, &calls.remove(&shard).unwrap_or_default());
         }
         if router.draining.is_set() {
             continue;

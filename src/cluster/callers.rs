@@ -37,6 +37,8 @@ pub(super) struct MainCaller {
     node: Option<u64>,
     rounds: u32,
     quiet_rounds: u32,
+    /// The requests that `end_round_over_regions` has not judged yet.
+    collected: BTreeMap<u64, u64>,
 }
 
 impl MainCaller {
@@ -52,7 +54,19 @@ impl MainCaller {
         let has_most = |(node, calls): &(&u64, &u64)| **calls * 10 >= all * if **node == leader { 6 } else { 8 };
         let node = calls.iter().find(has_most).map(|(node, _)| *node);
         let rounds = if node == self.node { self.rounds.saturating_add(1) } else { 1 };
-        *self = Self { node, rounds, quiet_rounds: 0 };
+        *self = Self { node, rounds, ..Self::default() };
+    }
+
+    /// Like `end_round`, but collects requests over as many rounds as it takes, and keeps the leader until then. Between
+    /// regions, each log entry that a leader saves is a round trip, which matters at any rate.
+    pub(super) fn end_round_over_regions(&mut self, leader: u64, calls: &BTreeMap<u64, u64>) {
+        calls.iter().for_each(|(node, calls)| *self.collected.entry(*node).or_default() += calls);
+        if self.collected.values().sum::<u64>() >= CALLS_MIN {
+            let collected = std::mem::take(&mut self.collected);
+            self.end_round(leader, &collected);
+        } else if self.rounds == 0 {
+            self.node = Some(leader);
+        }
     }
 
     /// Returns the node that should lead the shard.
@@ -80,6 +94,16 @@ mod tests {
         assert_eq!(wanted(&[[10, 80, 10], [0, 100, 0]]), [None, Some(2)]);
         assert_eq!(wanted(&[[21, 79, 0], [21, 79, 0]]), [None; 2]);
         assert_eq!(wanted(&[[0, 100, 0], [0, 0, 100], [0, 19, 0], [0, 0, 100]]), [None; 4]);
+    }
+
+    #[test]
+    fn between_regions_a_leader_follows_rare_calls_too() {
+        let mut main = MainCaller::default();
+        let wanted = [0, 10, 10, 0, 10, 10].map(|calls| {
+            main.end_round_over_regions(1, &[(2, calls)].into());
+            main.wanted(1)
+        });
+        assert_eq!(wanted, [Some(1), Some(1), None, None, None, Some(2)]);
     }
 
     #[test]

@@ -81,13 +81,14 @@ impl Cluster {
         self.measure_latency().await
     }
 
-    /// Prints how long a workflow with one activity takes, with its client and worker at node 1.
+    /// Prints how long a workflow with one activity takes, with its client and worker at node 1. A higher load comes
+    /// first, so that the leaders have followed them.
     async fn measure_latency(&self) -> anyhow::Result<()> {
         let address = self.own_api(1).to_string();
         let words =
-            ["bench", "--address", &address, "--namespace", sdk::NAMESPACE, "--in-flight", "1", "--output", "json"];
+            ["bench", "--address", &address, "--namespace", sdk::NAMESPACE, "--in-flight", "8,1", "--output", "json"];
         let report: Value = serde_json::from_slice(&self.everstep(&words).await?)?;
-        let median = report["levels"][0]["metrics"]["end to end p50"]["median"].as_f64().context("no latency")?;
+        let median = report["levels"][1]["metrics"]["end to end p50"]["median"].as_f64().context("no latency")?;
         let round_trips = median / (2 * self.plan.geography.distance) as f64;
         println!("a workflow with one activity: median {median:.0} ms, {round_trips:.1} round trips");
         Ok(())
