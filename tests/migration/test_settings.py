@@ -16,7 +16,9 @@ def limit(server, namespace, queue, kind="activity"):
 
 
 def set_limit(server, namespace, queue, kind="activity"):
-    server.cli(f"task-queue config set -n {namespace} --task-queue {queue} --task-queue-type {kind} --queue-rps-limit 7")
+    server.cli(
+        f"task-queue config set -n {namespace} --task-queue {queue} --task-queue-type {kind} --queue-rps-limit 7"
+    )
 
 
 def endpoint(server, verb, namespace, queue):
@@ -46,7 +48,9 @@ async def move_in(temporal, cluster):
     endpoint(cluster, "create", "leaving", "others")
 
     async def are_listed():
-        return "nightly" in temporal.cli("schedule list -n coming") and "memo" in temporal.cli("workflow list -n coming")
+        return "nightly" in temporal.cli("schedule list -n coming") and "memo" in temporal.cli(
+            "workflow list -n coming"
+        )
 
     await eventually(are_listed)
     commands = Commands(cluster, temporal, "coming")
@@ -58,9 +62,10 @@ async def move_in(temporal, cluster):
     target = await Client.connect(cluster.address, namespace="coming")
     assert await (await target.get_workflow_handle("memo").describe()).memo() == {"kept": None}
     temporal.cli("schedule delete -n coming -s nightly")
-    temporal.cli("task-queue config set -n coming --task-queue nights --task-queue-type activity --queue-rps-limit default")
+    queue = "-n coming --task-queue nights --task-queue-type activity"
+    temporal.cli(f"task-queue config set {queue} --queue-rps-limit default")
     await commands.run("import copy", code=1)
-    assert "requestsPerSecond" not in cluster.cli("task-queue config get -n coming --task-queue nights --task-queue-type activity -o json")
+    assert "requestsPerSecond" not in cluster.cli(f"task-queue config get {queue} -o json")
 
 
 async def move_out(temporal, cluster):
