@@ -168,10 +168,7 @@ impl Node {
             return Err(error);
         }
         warn_about_data_shards(&config, &backend.router);
-        if let Some(storage) = backup {
-            backend.back_up(&config, storage, certificates.connector.clone()).await;
-        }
-        backend.tasks.spawn("standby", backup::follow(backend.router.clone()));
+        backend.back_up(&config, backup, certificates.connector.clone()).await;
         namespaces.open();
         backend.dispatcher.configure_all();
         backend.homes.follow(&backend.tasks, &backend.matching);
@@ -379,9 +376,11 @@ impl Backend {
         }
     }
 
-    /// Starts the background task that keeps the continuous backup up to date. If a standby was promoted while this
-    /// cluster was down, seals the cluster first, so that it acknowledges no write.
-    async fn back_up(&self, config: &Config, storage: Arc<Storage>, connector: Connector) {
+    /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
+    /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
+    async fn back_up(&self, config: &Config, storage: Option<Arc<Storage>>, connector: Connector) {
+        self.tasks.spawn("standby", backup::follow(self.router.clone()));
+        let Some(storage) = storage else { return };
         if let Err(error) = backup::seal_if_succeeded(&storage, &self.router).await {
             tracing::warn!(error = format!("{error:#}"), "cannot find out whether a standby was promoted");
         }

@@ -4,12 +4,13 @@
 //! <UUID of the cluster>/cluster.json                       its name and the number of its data shards
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
+//! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot's manifest: last entry, and a time after it
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before
 //! <UUID of the cluster>/<shard>/gaps/<first>-<last>        empty: these entries could no longer be copied
 //! ```
-//! Times are nanoseconds since the epoch. Version 0.2.0 neither writes nor reads `progress.json`, `claims` and `gaps`.
+//! Times are nanoseconds since the epoch. Version 0.2.0 neither writes nor reads `progress.json`, `claims`, `seals` and `gaps`.
 
 use std::collections::BTreeMap;
 

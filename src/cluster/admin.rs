@@ -325,6 +325,9 @@ impl AdminService {
                 withdrawn => withdrawn?,
             }
         }
+        if !request.undo && !is_sealed {
+            self.succession.mark_storage(number + 1).await;
+        }
         let seal = SealShard { number: number + u32::from(is_sealed == request.undo), ..Default::default() };
         self.router.set_seal(seal, Instant::now() + REQUEST_TIMEOUT).await?;
         let note = match request.undo {

@@ -17,6 +17,9 @@ pub trait Succession: Send + Sync + 'static {
     /// Makes this standby cluster accept writes.
     async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status>;
 
+    /// Marks the backup storage in which the claims on this seal will be.
+    async fn mark_storage(&self, number: u32);
+
     /// Makes sure that no standby has been promoted under this seal, and that none will be without force. With `force`,
     /// disowns the standbys that were promoted.
     async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status>;

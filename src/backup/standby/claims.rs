@@ -122,6 +122,27 @@ impl Claims<'_> {
         format!("{}/{:010}", self.folder(), seal_number | 1)
     }
 
+    fn mark_path(&self, seal_number: u32) -> String {
+        format!("{}/seals/{seal_number:010}", self.primary)
+    }
+
+    /// Records that the primary used this storage when it sealed itself.
+    pub(super) async fn mark(&self, seal_number: u32) -> anyhow::Result<()> {
+        self.storage.write(&self.mark_path(seal_number), Bytes::from_static(b"sealed\n")).await
+    }
+
+    /// Fails if the storage is another than at the seal. The primary fills an empty directory with a new backup, which
+    /// knows nothing of a promotion.
+    pub(super) async fn require_mark(&self, seal_number: u32) -> anyhow::Result<()> {
+        let is_marked = self.storage.read(&self.mark_path(seal_number)).await?.is_some();
+        ensure!(
+            is_marked,
+            "{} lacks the record of this seal; is it the storage that the standby follows?",
+            self.storage
+        );
+        Ok(())
+    }
+
     /// Makes a claim on the current or next seal, and returns the claim that stands.
     pub(super) async fn claim(&self, seal_number: u32, claim: &Claim) -> anyhow::Result<Claim> {
         Ok(Claim::decode(&self.storage.write_once(&self.path(seal_number), claim.encode()).await?))

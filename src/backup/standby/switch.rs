@@ -45,6 +45,12 @@ impl Switch {
         self.router.standby().context("this cluster is no standby")
     }
 
+    /// Returns this cluster's backup storage, and its UUID.
+    fn own_backup(&self) -> anyhow::Result<(&Storage, String)> {
+        let storage = self.backup.as_deref().context("this node has no `backup.storage`")?;
+        Ok((storage, self.router.directory.uuid().context("the cluster has no UUID")?))
+    }
+
     async fn run_promotion(&self, force: bool) -> anyhow::Result<PromoteStandbyResponse> {
         self.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?;
         let row = self.row()?;
@@ -113,11 +119,14 @@ impl Switch {
 
     /// Claims this cluster's own seal in order to undo it. Returns the UUID of a standby that was promoted instead.
     async fn claim_unsealed(&self, number: u32, force: bool) -> anyhow::Result<Option<String>> {
-        let known = self.router.successor().filter(|_| !force);
-        let (None, Some(storage), Some(primary)) = (&known, &self.backup, self.router.directory.uuid()) else {
-            return Ok(known);
-        };
+        if let Some(known) = self.router.successor().filter(|_| !force) {
+            return Ok(Some(known));
+        }
+        let (storage, primary) = self.own_backup()?;
         let claims = Claims { storage, primary: &primary };
+        if !force {
+            claims.require_mark(number).await?;
+        }
         claims.claim(number, &Claim::Unsealed).await?;
         if force {
             claims.disown().await?;
@@ -186,6 +195,15 @@ fn status(error: &anyhow::Error) -> Status {
 impl Succession for Switch {
     async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status> {
         self.run_promotion(force).await.map_err(|error| status(&error))
+    }
+
+    async fn mark_storage(&self, number: u32) {
+        let Ok((storage, primary)) = self.own_backup() else { return };
+        let marked = timeout(STORAGE_TIMEOUT, Claims { storage, primary: &primary }.mark(number)).await;
+        if let Err(error) = marked.context("it is silent").and_then(|marked| marked) {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "cannot record the seal in the backup storage, so undoing it will need --force");
+        }
     }
 
     async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status> {

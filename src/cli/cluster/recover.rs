@@ -33,9 +33,10 @@ impl Recover {
             let (uuid, seal_number) = recovery.earlier();
             match backup::claim_for_recovery(storage, uuid, seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
-                Err(error) => eprintln!(
-                    "warning: if the cluster has a standby, make sure that it is never promoted; it cannot be told of the recovery: {error:#}"
-                ),
+                Err(error) => {
+                    eprintln!("warning: cannot check for a standby in the backup storage: {error:#}");
+                    self.confirm.ask("If a standby was or will be promoted, both clusters will accept writes.\n")?;
+                }
                 Ok(()) => {}
             }
         }

@@ -164,8 +164,17 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
-    let standby = standby_of(&primary, site(directory.path(), "standby")).await;
+    fill(&primary, &site(directory.path(), "standby"), true).await;
     expect(&primary, "cluster seal", true, "is sealed");
+    primary.shutdown().await;
+    mount(directory.path(), "empty");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    expect(&primary, "cluster unseal", false, "lacks the record of this seal");
+    primary.shutdown().await;
+
+    mount(directory.path(), "share");
+    let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
+    let standby = Node::start(site(directory.path(), "standby")).await.expect("it starts");
     expect(&standby, "standby promote", true, "has all writes");
     until(&primary, "it learns of the promotion", |status| !status.successor.is_empty()).await;
     futures::future::join_all([primary, standby].map(Node::shutdown)).await;

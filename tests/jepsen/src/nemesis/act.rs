@@ -86,13 +86,7 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
             cut(cluster, &pairs).await?;
             Ok(done(format!("{}: {}", step.kind.name(), arrows(&pairs)), Back::Heal(pairs)))
         }
-        Kind::Slow | Kind::Lossy => {
-            let pairs = grudge::all_pairs(&nodes);
-            let trouble = trouble(step);
-            let each: Vec<(Pair, Trouble)> = pairs.iter().map(|&pair| (pair, trouble)).collect();
-            cluster.net.trouble(&each).await?;
-            Ok(done(format!("{trouble:?} between all nodes"), Back::Heal(pairs)))
-        }
+        Kind::Slow | Kind::Lossy => disturb_links(cluster, step, &nodes).await.map(|(what, back)| done(what, back)),
         Kind::Restart => {
             let took = cluster.terminate(one).await?;
             Ok(done(format!("SIGTERM of {one}, gone after {took:.1?}"), Back::Start(vec![one])))
@@ -132,6 +126,13 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
             Ok(done(format!("{new:?} join, then two leave"), Back::Shrink(step.choice)))
         }
     }
+}
+
+async fn disturb_links(cluster: &Cluster, step: &Step, nodes: &[u64]) -> anyhow::Result<(String, Back)> {
+    let (pairs, trouble) = (grudge::all_pairs(nodes), trouble(step));
+    let each: Vec<(Pair, Trouble)> = pairs.iter().map(|&pair| (pair, trouble)).collect();
+    cluster.net.trouble(&each).await?;
+    Ok((format!("{trouble:?} between all nodes"), Back::Heal(pairs)))
 }
 
 fn trouble(step: &Step) -> Trouble {
