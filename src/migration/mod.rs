@@ -138,8 +138,8 @@ pub enum Direction {
 /// Explains that the target's namespace does not stem from this source.
 fn name_is_taken(target: &Server) -> String {
     format!(
-        "{target} has a namespace {:?} that is no copy of this source's, so it is left alone; a namespace can only move to a \
-         server where its name is free",
+        "{target} has a namespace {:?} that is no copy of this source's, so it is left alone; a move needs the name: \
+         if that namespace is unused, `temporal operator namespace delete` frees it",
         target.namespace
     )
 }
