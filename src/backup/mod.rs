@@ -35,6 +35,8 @@ mod snapshot_copy;
 mod source;
 mod standby;
 mod storage;
+#[cfg(test)]
+mod test_storage;
 mod verify;
 
 pub use archiver::archive;

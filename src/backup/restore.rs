@@ -13,7 +13,7 @@ use statemachine::{op, state, tables, Format};
 
 use super::catalog::only_one;
 use super::rebuild::rebuild;
-use super::standby::claims::{Claim, Claims};
+use super::standby::claims::Claims;
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
 use crate::config::Config;
 use crate::raft::{Command, Rebuild, StoppedNode};
@@ -101,7 +101,7 @@ fn choose(storage: &Storage, mut clusters: Vec<StoredCluster>, moment: Option<i6
 async fn choose_primary(storage: &Storage, clusters: Vec<StoredCluster>) -> anyhow::Result<StoredCluster> {
     let (mut active, mut successors) = (Vec::new(), Vec::new());
     for cluster in clusters {
-        match (Claims { storage, primary: &cluster.uuid }).rival(&Claim::Unsealed).await? {
+        match (Claims { storage, primary: &cluster.uuid }).rival(None).await? {
             Some(successor) => successors.push(successor),
             None => active.push(cluster),
         }

@@ -98,8 +98,12 @@ impl Storage {
                 (Arc::new(LocalFileSystem::new_with_prefix(&folder)?.with_fsync(true)), Some(folder))
             }
         };
+        Ok(Self::new(store, location, folder))
+    }
+
+    pub(super) fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
         let (read_bytes, written_bytes) = Default::default();
-        Ok(Self { store, location: location.into(), folder, read_bytes, written_bytes })
+        Self { store, location: location.into(), folder, read_bytes, written_bytes }
     }
 
     /// Validates a backup location without creating anything. A folder that does not exist yet is valid.

@@ -94,18 +94,14 @@ impl Claims<'_> {
         Ok(taken)
     }
 
-    /// Returns the error about a cluster other than `own` that has taken the primary's place.
-    pub(in crate::backup) async fn rival(&self, own: &Claim) -> anyhow::Result<Option<Succeeded>> {
-        Ok(self
-            .taken()
-            .await?
-            .into_iter()
-            .find(|(_, claim)| claim != own)
-            .map(|(path, claim)| self.error(&path, &claim)))
+    /// Returns the error about a cluster that has taken the primary's place, unless its claim is `own`.
+    pub(in crate::backup) async fn rival(&self, own: Option<&Claim>) -> anyhow::Result<Option<Succeeded>> {
+        let rival = self.taken().await?.into_iter().find(|(_, claim)| Some(claim) != own);
+        Ok(rival.map(|(path, claim)| self.error(&path, &claim)))
     }
 
     /// Returns the UUID of a standby that was promoted.
-    pub(super) async fn successor(&self) -> anyhow::Result<Option<String>> {
+    async fn successor(&self) -> anyhow::Result<Option<String>> {
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
         Ok(self.taken().await?.into_iter().find_map(uuid))
     }
@@ -131,20 +127,8 @@ impl Claims<'_> {
         self.storage.write(&self.mark_path(seal_number), Bytes::from_static(b"sealed\n")).await
     }
 
-    /// Fails if the storage is another than at the seal. The primary fills an empty directory with a new backup, which
-    /// knows nothing of a promotion.
-    pub(super) async fn require_mark(&self, seal_number: u32) -> anyhow::Result<()> {
-        let is_marked = self.storage.read(&self.mark_path(seal_number)).await?.is_some();
-        ensure!(
-            is_marked,
-            "{} lacks the record of this seal; is it the storage that the standby follows?",
-            self.storage
-        );
-        Ok(())
-    }
-
     /// Makes a claim on the current or next seal, and returns the claim that stands.
-    pub(super) async fn claim(&self, seal_number: u32, claim: &Claim) -> anyhow::Result<Claim> {
+    async fn claim(&self, seal_number: u32, claim: &Claim) -> anyhow::Result<Claim> {
         Ok(Claim::decode(&self.storage.write_once(&self.path(seal_number), claim.encode()).await?))
     }
 
@@ -153,7 +137,7 @@ impl Claims<'_> {
         // A directory that is not mounted is empty, and a claim there would decide nothing.
         let progress = format!("{}/{PROGRESS}", self.primary);
         ensure!(self.storage.read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
-        if let Some(rival) = self.rival(own).await? {
+        if let Some(rival) = self.rival(Some(own)).await? {
             bail!(rival);
         }
         match self.claim(seal_number, own).await? {
@@ -172,8 +156,24 @@ impl Claims<'_> {
         Ok(number)
     }
 
+    /// Claims a seal for the primary, so that no standby is promoted under it. Returns the UUID of a standby that was
+    /// promoted instead.
+    pub(super) async fn undo(&self, seal_number: u32) -> anyhow::Result<Option<String>> {
+        // The primary fills an empty directory with a new backup, which knows nothing of a promotion.
+        ensure!(
+            self.storage.read(&self.mark_path(seal_number)).await?.is_some(),
+            "{} lacks the record of this seal; is it the storage that the standby follows?",
+            self.storage
+        );
+        match self.claim(seal_number, &Claim::Unsealed).await? {
+            Claim::Successor(uuid) => Ok(Some(uuid)),
+            Claim::Unsealed | Claim::Recovered => self.successor().await,
+        }
+    }
+
     /// Erases the claims of all successors, so that the primary goes on and can have standbys again.
-    pub(super) async fn disown(&self) -> anyhow::Result<()> {
+    pub(super) async fn undo_by_force(&self, seal_number: u32) -> anyhow::Result<()> {
+        self.storage.write(&self.path(seal_number), Claim::Unsealed.encode()).await?;
         for (path, _) in self.taken().await? {
             self.storage.write(&path, Claim::Unsealed.encode()).await?;
         }
@@ -208,6 +208,7 @@ pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::test_storage::Flaw;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_first_claim_on_a_seal_stands() {
@@ -222,7 +223,28 @@ mod tests {
         assert_eq!(claim(5, &Claim::Unsealed).await, Claim::Unsealed);
         claims.check_storage().await.expect("a file system has conditional writes");
         assert_eq!(claims.successor().await.ok(), Some(Some("s".into())), "a later claim does not hide it");
-        claims.disown().await.expect("it is writable");
+        claims.undo_by_force(5).await.expect("it is writable");
         assert_eq!(claims.successor().await.ok(), Some(None));
+    }
+
+    #[tokio::test]
+    async fn a_promotion_that_no_listing_shows_yet_keeps_the_seal() {
+        let storage = Flaw::ListsNothing.storage();
+        let (claims, standby) = (Claims { storage: &storage, primary: "p" }, Claim::Successor("s".into()));
+        claims.mark(1).await.expect("it is writable");
+        claims.claim(1, &standby).await.expect("it is writable");
+        assert_eq!(claims.undo(1).await.ok(), Some(Some("s".into())));
+        claims.undo_by_force(1).await.expect("it is writable");
+        assert_eq!(claims.undo(1).await.ok(), Some(None));
+    }
+
+    #[tokio::test]
+    async fn storage_without_conditional_writes_is_refused() {
+        for (flaw, why) in
+            [(Flaw::IgnoresConditions, "which this one ignores"), (Flaw::RefusesConditions, "If-None-Match")]
+        {
+            let checked = Claims { storage: &flaw.storage(), primary: "p" }.check_storage().await;
+            assert!(checked.expect_err("two standbys could be promoted").to_string().contains(why), "{flaw:?}");
+        }
     }
 }

@@ -102,7 +102,7 @@ async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Res
             sleep(POLL_INTERVAL).await;
         }
         if next_check <= Instant::now() {
-            (rival, next_check) = (claims.rival(&own).await?, Instant::now() + RIVAL_CHECK_INTERVAL);
+            (rival, next_check) = (claims.rival(Some(&own)).await?, Instant::now() + RIVAL_CHECK_INTERVAL);
         }
         router.note_standby_error(rival.as_ref().map(ToString::to_string).unwrap_or_default());
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure, Context};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::PromoteStandbyResponse;
-use statemachine::standby::{Cut, End, Fenced, Kind, Stage, Standby};
+use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::Status;
@@ -77,19 +77,20 @@ impl Switch {
     /// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number, and the moment
     /// that the shards have to reach.
     async fn claim_seal(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
-        let (primary, deadline) = (row.primary.clone().unwrap_or_default(), Instant::now() + SEAL_TIMEOUT);
-        let storage = Storage::open_existing(&primary.storage)?;
-        let claims = Claims { storage: &storage, primary: &primary.uuid };
-        let rival = timeout(SEAL_TIMEOUT, claims.rival(&own_claim(&self.router)?)).await;
-        if let Some(rival) = rival.context("the storage is silent")?? {
+        let (backup, own) = (PrimaryBackup::open(row)?, own_claim(&self.router)?);
+        let (claims, deadline) = (backup.claims(), Instant::now() + SEAL_TIMEOUT);
+        // Without this, the second standby of a lost primary would be told to seal it.
+        if let Some(rival) =
+            timeout(SEAL_TIMEOUT, claims.rival(Some(&own))).await.context("the storage is silent")??
+        {
             bail!(rival);
         }
-        let copied = timeout(SEAL_TIMEOUT, copied_until(row)).await.context("the storage is silent")??;
+        let copied = timeout(SEAL_TIMEOUT, backup.copied_until()).await.context("the storage is silent")??;
         loop {
             // A standby that is behind the storage may have a seal that the primary has undone since.
             let is_current = self.row()?.reached >= copied;
             if let Some(number) = self.router.primary_seal().filter(|_| is_current) {
-                let taken = timeout(SEAL_TIMEOUT, claims.take(number, &own_claim(&self.router)?)).await;
+                let taken = timeout(SEAL_TIMEOUT, claims.take(number, &own)).await;
                 if taken.context("the storage is silent")?? {
                     return Ok((Some(number), 0));
                 }
@@ -106,9 +107,10 @@ impl Switch {
 
     /// Like `claim_seal`, but claims the primary's next seal if it has none, and does without a storage that fails.
     async fn claim_by_force(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
+        let Ok(backup) = PrimaryBackup::open(row) else { return Ok((None, 0)) };
         let (claimed, copied) = tokio::join!(
-            timeout(STORAGE_TIMEOUT, fence(&self.router, row)),
-            timeout(STORAGE_TIMEOUT, copied_until(row))
+            timeout(STORAGE_TIMEOUT, backup.fence(&self.router, row)),
+            timeout(STORAGE_TIMEOUT, backup.copied_until())
         );
         let claimed = match claimed {
             Ok(Err(error)) if error.is::<Succeeded>() => return Err(error),
@@ -124,14 +126,10 @@ impl Switch {
         }
         let (storage, primary) = self.own_backup()?;
         let claims = Claims { storage, primary: &primary };
-        if !force {
-            claims.require_mark(number).await?;
+        match force {
+            true => claims.undo_by_force(number).await.map(|()| None),
+            false => claims.undo(number).await,
         }
-        claims.claim(number, &Claim::Unsealed).await?;
-        if force {
-            claims.disown().await?;
-        }
-        claims.successor().await
     }
 
     /// Decides the promotion as soon as all shards are at one moment from `until` on. A forced cut does not wait long.
@@ -157,23 +155,38 @@ pub(super) fn own_claim(router: &Router) -> anyhow::Result<Claim> {
     Ok(Claim::Successor(router.directory.uuid().context("the cluster has no UUID")?))
 }
 
-/// Returns the moment up to which the storage has all of the primary's shards.
-async fn copied_until(row: &Standby) -> anyhow::Result<i64> {
-    let primary = row.primary.clone().unwrap_or_default();
-    let progress = read_progress(&Storage::open_existing(&primary.storage)?, &primary).await?;
-    Ok(progress.iter().map(|shard| shard.until).min().unwrap_or_default())
+/// The backup that a standby follows.
+struct PrimaryBackup {
+    primary: Primary,
+    storage: Storage,
 }
 
-/// Claims the primary's first seal that was not undone. Returns its number.
-async fn fence(router: &Router, row: &Standby) -> anyhow::Result<u32> {
-    let primary = row.primary.clone().unwrap_or_default();
-    let claims = Claims { storage: &Storage::open_existing(&primary.storage)?, primary: &primary.uuid };
-    claims.take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own_claim(router)?).await
+impl PrimaryBackup {
+    fn open(row: &Standby) -> anyhow::Result<Self> {
+        let primary = row.primary.clone().unwrap_or_default();
+        Ok(Self { storage: Storage::open_existing(&primary.storage)?, primary })
+    }
+
+    fn claims(&self) -> Claims<'_> {
+        Claims { storage: &self.storage, primary: &self.primary.uuid }
+    }
+
+    /// Returns the moment up to which the storage has all of the primary's shards.
+    async fn copied_until(&self) -> anyhow::Result<i64> {
+        let progress = read_progress(&self.storage, &self.primary).await?;
+        Ok(progress.iter().map(|shard| shard.until).min().unwrap_or_default())
+    }
+
+    /// Claims the primary's first seal that was not undone. Returns its number.
+    async fn fence(&self, router: &Router, row: &Standby) -> anyhow::Result<u32> {
+        self.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own_claim(router)?).await
+    }
 }
 
 /// Makes the claim that a forced promotion could not make, so that a primary that comes back seals itself.
 pub(super) async fn fence_late(router: &Router, row: &Standby) -> anyhow::Result<()> {
-    fence(router, row).await.context("the old primary cannot be told of the promotion")?;
+    let fenced = async { PrimaryBackup::open(row)?.fence(router, row).await };
+    fenced.await.context("the old primary cannot be told of the promotion")?;
     commit(router, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await
 }
 
