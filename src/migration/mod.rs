@@ -121,10 +121,12 @@ impl Migration {
     /// Reopens the source, and then deletes the target's copy. Returns false if the source stays closed, because another
     /// target has taken over.
     pub async fn undo(&self) -> anyhow::Result<bool> {
-        match self.target.is_everstep() {
+        let undone = match self.target.is_everstep() {
             true => to_everstep::undo(self).await,
             false => to_temporal::undo(self).await,
-        }
+        };
+        // Whoever undoes a move has no use for the name, and must not be led to delete an unrelated namespace.
+        undone.map_err(|error| error.downcast().map_or_else(|other| other, |NameIsTaken(what)| anyhow::anyhow!(what)))
     }
 }
 
@@ -135,13 +137,14 @@ pub enum Direction {
     Export,
 }
 
-/// Explains that the target's namespace does not stem from this source.
-fn name_is_taken(target: &Server) -> String {
-    format!(
-        "{target} has a namespace {:?} that is no copy of this source's, so it is left alone; a move needs the name: \
-         if that namespace is unused, `temporal operator namespace delete` frees it",
-        target.namespace
-    )
+/// The error for a namespace at the target that does not stem from this source.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; a move needs the name: if that namespace is unused, `temporal operator namespace delete` frees it")]
+struct NameIsTaken(String);
+
+fn name_is_taken(target: &Server) -> NameIsTaken {
+    let name = &target.namespace;
+    NameIsTaken(format!("{target} has a namespace {name:?} that is no copy of this source's, so it is left alone"))
 }
 
 /// Returns this machine's time in nanoseconds since the epoch.

@@ -154,8 +154,9 @@ pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: 
 }
 
 async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> Result<Option<String>, Failed> {
-    let config = describe_queue(&migration.source, name, kind).await?.config.unwrap_or_default();
-    let present = describe_queue(&migration.target, name, kind).await?.config.unwrap_or_default();
+    let (source, target) =
+        tokio::try_join!(describe_queue(&migration.source, name, kind), describe_queue(&migration.target, name, kind))?;
+    let (config, present) = (source.config.unwrap_or_default(), target.config.unwrap_or_default());
     if config == Default::default() && present == config {
         return Ok(None);
     }

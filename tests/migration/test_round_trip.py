@@ -167,6 +167,8 @@ async def move_back(application, temporal, cluster):
     parent = await application.client.get_workflow_handle("child").fetch_history()
     await reset(application.client, "child", parent.events[-1].event_id)
     assert "namespace delete" in await commands.run("export check", code=1)
+    refusal = await commands.run("export undo", "--yes", code=1)
+    assert "is left alone" in refusal and "delete" not in refusal
     temporal.cli("operator namespace delete --namespace default --yes")
     cluster.cli("workflow pause --workflow-id update")
     assert [problem["id"] for problem in (await commands.run("export check", code=1))["problems"]] == ["update"]

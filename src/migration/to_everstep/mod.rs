@@ -60,7 +60,7 @@ async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
         }
         Some(Stage::Copying) if is_ours => Ok((Standing::Copying(namespace.into()), limits)),
         Some(Stage::Waking) | None if is_ours => Ok((Standing::Finished(namespace.import_epoch), limits)),
-        _ => bail!("{}", name_is_taken(target)),
+        _ => bail!(name_is_taken(target)),
     }
 }
 

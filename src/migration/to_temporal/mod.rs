@@ -69,7 +69,7 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
     let target = &migration.target;
     let Some(described) = target.describe_namespace().await? else { return Ok(None) };
     let info = described.namespace_info.unwrap_or_default();
-    ensure!(info.data.get(SOURCE_KEY).is_some_and(|id| id == migration.namespace_id()), "{}", name_is_taken(target));
+    ensure!(info.data.get(SOURCE_KEY).is_some_and(|id| id == migration.namespace_id()), name_is_taken(target));
     let time = |key| info.data.get(key).and_then(|time| time.parse().ok());
     let (copied_until, cut) = (time(COPIED_KEY).unwrap_or_default(), time(CUT_KEY));
     let is_finished = time(FINISHED_KEY).is_some();
