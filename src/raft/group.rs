@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
-use openraft::{ChangeMembers, ReadPolicy};
+use openraft::{ChangeMembers, RaftMetrics, ReadPolicy};
 use statemachine::{op, Format};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -303,6 +303,15 @@ impl Group {
         if !self.is_leader() {
             return Err(ChangeError::NotLeader { leader: self.leader() });
         }
+        // A transfer stops all writes, and only an election resumes them if it fails. So the voter first has to show that
+        // it keeps up: one that answers heartbeats may still get no entries.
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        let has_log = |metrics: &RaftMetrics<TypeConfig>| {
+            let matching = metrics.replication.as_ref().and_then(|followers| *followers.get(&to)?);
+            matching.map(|id| id.index) >= last
+        };
+        let caught_up = self.raft.wait(Some(self.config.election_max)).metrics(has_log, "transfer").await;
+        caught_up.map_err(|_| ChangeError::Refused { why: format!("node {to} is behind") })?;
         let mut leadership = self.leadership();
         let asked = self.raft.trigger().transfer_leader(to).await;
         asked.map_err(|fatal| ChangeError::Refused { why: fatal.to_string() })?;
