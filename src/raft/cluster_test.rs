@@ -8,7 +8,7 @@ use prost::Message;
 use statemachine::{op, Format};
 
 use super::test_kit::{proposal, Cluster, Node, SHARD, TEST_TIMEOUT};
-use super::{Command, ProposeError, RaftConfig, Work};
+use super::{ChangeError, Command, ProposeError, RaftConfig, Work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_agree_and_survive_their_leader() {
@@ -129,6 +129,38 @@ async fn leadership_can_be_handed_over() {
     let last = cluster.propose("two").await;
     assert_eq!(cluster.leader().await, to);
     cluster.all_equal_at(last).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_not_handed_to_a_node_that_gets_no_entries() {
+    let cluster = Cluster::start(3, RaftConfig::default()).await;
+    cluster.propose("one").await;
+    let leader = cluster.leader().await;
+    let (group, to) = (&cluster.nodes[&leader].group, leader % 3 + 1);
+    cluster.proxies.isolate(to, true);
+    cluster.propose("two").await;
+    let refused = group.transfer_leader(to).await;
+    assert!(matches!(refused, Err(ChangeError::Refused { .. })), "{refused:?}");
+    group.propose(proposal("three")).await.expect("it still leads");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_probes_only_the_end_of_a_followers_log() {
+    let name = |number: u32| format!("{number:x<2000}");
+    let cluster = Cluster::start(3, RaftConfig::default()).await;
+    let mut last = 0;
+    for number in 0..256 {
+        last = cluster.propose(&name(number)).await;
+    }
+    cluster.all_equal_at(last).await;
+    let leader = cluster.leader().await;
+    let to = leader % 3 + 1;
+    let sent = || (1..=3).map(|node| cluster.proxies.bytes(to, node)).sum::<usize>();
+    let before = sent();
+    cluster.nodes[&leader].group.transfer_leader(to).await.expect("the other takes over");
+    cluster.all_equal_at(cluster.propose("after").await).await;
+    // Each probe has eight entries. Bisecting this log would send about forty to each of the two followers.
+    assert!(sent() - before < 2 * 20 * proposal(&name(0)).len(), "{} bytes", sent() - before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

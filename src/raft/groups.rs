@@ -171,8 +171,8 @@ impl Groups {
         let recipients = Arc::new(Recipients::new(self.identity.node, log.vote()));
         let failed_entries = Arc::new(FailedEntries::new(log.clone(), recipients.clone(), inherited));
         let raft_log = Log::new(log.clone(), self.config.append_bytes_max);
-        let (peers, appended) = (self.peers.clone(), raft_log.appended());
-        let network = Factory { shard, peers, log: self.log.clone(), appended, recipients };
+        let network =
+            Factory { shard, peers: self.peers.clone(), logs: self.log.clone(), log: raft_log.clone(), recipients };
         let (raft, applied) = self.start_raft(&context, raft_log, &captures, &network, &failed_entries).await?;
         let (publish, leadership) = watch::channel(Leadership::default());
         let watcher = LeadershipWatcher {

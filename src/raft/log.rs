@@ -45,6 +45,15 @@ impl Log {
         self.appended.subscribe()
     }
 
+    pub fn last_index(&self) -> Option<u64> {
+        self.log.bounds().1.map(|last| last.index)
+    }
+
+    /// Returns the id of an entry, if the log has it.
+    pub async fn id_at(&self, index: u64) -> io::Result<Option<RaftLogId>> {
+        Ok(self.read(index, index.saturating_add(1), 1).await?.first().map(|entry| entry.log_id))
+    }
+
     /// Reads entries without blocking the runtime: the newest are in memory, older ones are read on a blocking thread.
     async fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let found = if self.log.is_in_memory(from) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -76,6 +77,7 @@ pub struct Proxy {
     answers_blocked: watch::Sender<bool>,
     severed: watch::Sender<()>,
     answers_lost: watch::Sender<()>,
+    bytes: Arc<AtomicUsize>,
 }
 
 impl Proxy {
@@ -85,6 +87,8 @@ impl Proxy {
         let (target, target_now) = watch::channel(String::new());
         let (requests_blocked, requests) = watch::channel(false);
         let (answers_blocked, answers) = watch::channel(false);
+        let bytes = Arc::new(AtomicUsize::new(0));
+        let counted = bytes.clone();
         let blocked_now = Blocked { requests, answers };
         let (severed, severed_now) = watch::channel(());
         let (answers_lost, lost_now) = watch::channel(());
@@ -92,7 +96,7 @@ impl Proxy {
             while let Ok((from, _)) = listener.accept().await {
                 let mut lost = lost_now.clone();
                 lost.mark_unchanged();
-                let carried = carry(from, target_now.borrow().clone(), blocked_now.clone(), lost);
+                let carried = carry(from, target_now.borrow().clone(), blocked_now.clone(), lost, counted.clone());
                 let mut severed = severed_now.clone();
                 severed.mark_unchanged();
                 tokio::spawn(async move {
@@ -103,7 +107,7 @@ impl Proxy {
                 });
             }
         });
-        Self { address, target, requests_blocked, answers_blocked, severed, answers_lost }
+        Self { address, target, requests_blocked, answers_blocked, severed, answers_lost, bytes }
     }
 }
 
@@ -113,15 +117,21 @@ struct Blocked {
     answers: watch::Receiver<bool>,
 }
 
-async fn carry(from: TcpStream, target: String, blocked: Blocked, answers_lost: watch::Receiver<()>) {
+async fn carry(
+    from: TcpStream,
+    target: String,
+    blocked: Blocked,
+    answers_lost: watch::Receiver<()>,
+    bytes: Arc<AtomicUsize>,
+) {
     let Ok(to) = TcpStream::connect(target).await else { return };
     from.set_nodelay(true).expect("a socket");
     to.set_nodelay(true).expect("a socket");
     let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
     let (_never, nothing_lost) = watch::channel(());
     tokio::select! {
-        () = copy(from_read, to_write, blocked.requests, nothing_lost) => {}
-        () = copy(to_read, from_write, blocked.answers, answers_lost) => {}
+        () = copy(from_read, to_write, blocked.requests, nothing_lost, &bytes) => {}
+        () = copy(to_read, from_write, blocked.answers, answers_lost, &bytes) => {}
     }
 }
 
@@ -130,9 +140,11 @@ async fn copy(
     mut to: OwnedWriteHalf,
     mut blocked: watch::Receiver<bool>,
     lost: watch::Receiver<()>,
+    bytes: &AtomicUsize,
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        bytes.fetch_add(length, Ordering::Relaxed);
         if lost.has_changed().unwrap_or(false) {
             continue;
         }
@@ -160,6 +172,11 @@ impl Proxies {
     /// Returns the address at which `from` reaches `to`.
     pub fn address(&self, from: u64, to: u64) -> &str {
         &self.0[&(from, to)].address
+    }
+
+    /// Returns the bytes that have passed in both directions on the connections from `from` to `to`.
+    pub fn bytes(&self, from: u64, to: u64) -> usize {
+        self.0[&(from, to)].bytes.load(Ordering::Relaxed)
     }
 
     pub fn lead_to(&self, node: u64, address: &str) {

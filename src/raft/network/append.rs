@@ -33,7 +33,7 @@ const QUEUE_MAX: usize = 2;
 /// How long a new commit index waits for entries to travel with, if the follower has no readers.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
-type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type Pump = Pin<Box<dyn Future<Output = Result<(), RPCError<TypeConfig>>> + Send>>;
 
 /// The log that a stream sends.
@@ -45,7 +45,26 @@ pub struct Source {
     pub recipients: Arc<Recipients>,
 }
 
+/// The request with which a stream begins.
+pub struct FirstRequest {
+    pub request: AppendEntriesRequest<TypeConfig>,
+    pub read: BeforeRead,
+    /// Saves the round trip of waiting for the stream to open. This is only for a node that has just responded, because
+    /// a node that is down should not count as a recipient of the entries.
+    pub is_sent_at_once: bool,
+}
+
 impl Source {
+    /// Waits until there is something to send. After a failure, openraft backs off by delaying its first request, and a
+    /// peer that is down must not be contacted before then.
+    pub async fn first_request(
+        &self,
+        input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+    ) -> Option<FirstRequest> {
+        let read = self.recipients.before_read();
+        Some(FirstRequest { request: input.next().await?, read, is_sent_at_once: false })
+    }
+
     /// Encodes an append request and records `target` as a recipient of its entries. Fails if an entry may have been
     /// rewritten since it was read.
     fn message(
@@ -100,12 +119,11 @@ struct Session {
     failed: bool,
 }
 
-/// Opens an append stream once there is something to send: after a failure, openraft backs off by delaying its first
-/// request, and a peer that is down must not be contacted before then. The stream ends with the first error, or when
-/// `input` has ended and every request has its response.
+/// Opens an append stream. It ends with the first error, or when `input` has ended and every request has its response.
 pub async fn open<S>(
     connection: Arc<Connection>,
     mut source: Source,
+    FirstRequest { request: first, read, is_sent_at_once }: FirstRequest,
     mut input: S,
     answer_timeout: Duration,
 ) -> Result<impl Stream<Item = Item> + Send, RPCError<TypeConfig>>
@@ -113,13 +131,17 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let unreachable = |why: String| RPCError::Unreachable(Unreachable::from_string(why));
-    let read = source.recipients.before_read();
-    let Some(first) = input.next().await else { return Ok(futures::stream::empty().left_stream()) };
     if connection.is_cut() {
         return Err(unreachable("cut off".to_owned()));
     }
     let mut connected = connection.connect().map_err(unreachable)?;
     let (requests, queue) = mpsc::channel(QUEUE_MAX);
+    let target = connection.target();
+    let send_first =
+        || requests.try_send(source.message(target, &first, read)?).map_err(|error| unreachable(error.to_string()));
+    if is_sent_at_once {
+        send_first()?;
+    }
     let call = connection.request(ReceiverStream::new(queue));
     let replies = match tokio::time::timeout(answer_timeout, connected.client.append(call)).await {
         Ok(Ok(replies)) => replies.into_inner(),
@@ -129,10 +151,9 @@ where
             return Err(unreachable("timed out while opening a stream".to_owned()));
         }
     };
-    // Record the recipient only after the stream has opened, so that a node that is down does not count as holding the
-    // entries.
-    let target = connection.target();
-    requests.try_send(source.message(target, &first, read)?).map_err(|error| unreachable(error.to_string()))?;
+    if !is_sent_at_once {
+        send_first()?;
+    }
     let (unanswered, mut answers) = watch::channel(Unanswered::default());
     unanswered.send_modify(|unanswered| unanswered.add(Sent::of(&first)));
     let mut last_sent = last_index(&first);
@@ -170,11 +191,10 @@ where
         answer_timeout,
         failed: false,
     };
-    let items = futures::stream::unfold(session, |mut session| async move {
+    Ok(futures::stream::unfold(session, |mut session| async move {
         let item = session.next().await?;
         Some((item, session))
-    });
-    Ok(items.right_stream())
+    }))
 }
 
 /// Waits until a commit index may be sent without entries.

@@ -90,8 +90,15 @@ fn request(index: u64) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-fn source(appended: watch::Receiver<u64>) -> append::Source {
-    append::Source { shard: SHARD, appended, recipients: Arc::default() }
+async fn open(
+    connection: Arc<Connection>,
+    appended: watch::Receiver<u64>,
+    mut input: impl futures::Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    answer_timeout: Duration,
+) -> impl futures::Stream<Item = append::Item> {
+    let source = append::Source { shard: SHARD, appended, recipients: Arc::default() };
+    let first = source.first_request(&mut input).await.expect("there is a request");
+    append::open(connection, source, first, input, answer_timeout).await.expect("it opens")
 }
 
 /// Sends `requests` requests on a stream to a server that responds only to the first `answers`. Returns whether each
@@ -101,7 +108,7 @@ async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
     let epoch = connection.connect().expect("an address").epoch;
     let input = futures::stream::iter((1..=requests).map(request));
     let (_log, appended) = watch::channel(0);
-    let results = append::open(connection.clone(), source(appended), input, ANSWER_TIMEOUT).await.expect("it opens");
+    let results = open(connection.clone(), appended, input, ANSWER_TIMEOUT).await;
     let items = tokio::time::timeout(TEST_TIMEOUT, results.map(|item| matches!(item, Ok(Ok(_)))).collect::<Vec<_>>());
     (items.await.expect("it ends"), connection.connect().expect("an address").epoch > epoch)
 }
@@ -124,7 +131,7 @@ async fn pause_between_requests(pause: Duration, delay: Duration) {
     requests.send(request(1)).await.expect("it is open");
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
     let (_log, appended) = watch::channel(0);
-    let results = append::open(connection.clone(), source(appended), input, ANSWER_TIMEOUT).await.expect("it opens");
+    let results = open(connection.clone(), appended, input, ANSWER_TIMEOUT).await;
     let mut results = Box::pin(results);
     assert!(matches!(results.next().await, Some(Ok(Ok(_)))));
     let silent = tokio::time::timeout(pause, results.next()).await;
@@ -152,7 +159,7 @@ async fn first_result(appended: u64) -> (usize, Option<u64>) {
     let (count, taken) = watch::channel(0);
     let input = futures::stream::iter([1, 2].map(request)).inspect(move |_| count.send_modify(|count| *count += 1));
     let (_log, appended) = watch::channel(appended);
-    let results = append::open(connection, source(appended), input, TEST_TIMEOUT).await.expect("it opens");
+    let results = open(connection, appended, input, TEST_TIMEOUT).await;
     let Some(Ok(Ok(last))) = Box::pin(results).next().await else { panic!("nothing was acknowledged") };
     let taken = *taken.borrow();
     (taken, last.map(|id| id.index))

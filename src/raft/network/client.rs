@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -15,13 +16,14 @@ use openraft::raft::{
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request};
-use tokio::sync::watch;
 
 use super::append::{self, request_to_peer, result_from_peer};
+use super::common_entry::{self, CommonEntry};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
 use super::{snapshot, Peer, Peers, Recipients};
 use crate::raft::codec;
+use crate::raft::log::Log;
 use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
 use crate::storage::{Checkpoint, LogStore};
 
@@ -34,9 +36,8 @@ pub struct Factory {
     pub shard: u32,
     pub peers: Arc<Peers>,
     /// This node's log store, which is marked as damaged if a snapshot turns out to be corrupt on disk.
-    pub log: Arc<LogStore>,
-    /// Index of the last entry that was appended to the shard's log.
-    pub appended: watch::Receiver<u64>,
+    pub logs: Arc<LogStore>,
+    pub log: Log,
     pub recipients: Arc<Recipients>,
 }
 
@@ -48,14 +49,17 @@ impl Factory {
             target,
             answer_timeout: self.peers.answer_timeout,
             peer: self.peers.peer(target),
+            logs: self.logs.clone(),
             log: self.log.clone(),
             source: append::Source {
                 shard: self.shard,
-                appended: self.appended.clone(),
+                appended: self.log.appended(),
                 recipients: self.recipients.clone(),
             },
             is_heartbeat,
             acknowledged: None,
+            common: CommonEntry::Unknown { end: self.log.last_index().unwrap_or_default() },
+            is_reachable: false,
         }
     }
 }
@@ -78,12 +82,16 @@ pub struct Client {
     target: u64,
     answer_timeout: Duration,
     peer: Arc<Peer>,
-    log: Arc<LogStore>,
+    logs: Arc<LogStore>,
+    log: Log,
     source: append::Source,
     /// Heartbeats are appends without entries; they use the control connection.
     is_heartbeat: bool,
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
     acknowledged: Option<RaftLogId>,
+    common: CommonEntry,
+    /// Whether the target responded to the latest request.
+    is_reachable: bool,
 }
 
 impl Client {
@@ -132,6 +140,18 @@ impl Client {
                 Err(self.expose(&vote, &acknowledged, option).await)
             }
             (answer, _) => Ok(answer),
+        }
+    }
+
+    /// Asks the target which of the last entries it has, unless it has said so before. If it does not respond in time,
+    /// openraft's probes are sent as they are.
+    async fn find_common_entry(&mut self, vote: RaftVote, option: &RPCOption) {
+        let CommonEntry::Unknown { end } = self.common else { return };
+        let Ok(questions) = common_entry::questions(&self.log, end, vote).await else { return };
+        let answers = try_join_all(questions.into_iter().map(|question| self.urgent_append(question, option))).await;
+        if let Ok(answers) = answers {
+            self.is_reachable = !answers.is_empty();
+            self.common = CommonEntry::Known(answers.into_iter().flatten().flatten().max());
         }
     }
 
@@ -214,11 +234,23 @@ impl RaftNetworkV2<C> for Client {
                 let result = self.heartbeat(request, &option).await;
                 return Ok(Box::pin(futures::stream::iter([result])) as Results<'s>);
             }
+            let Some(first) = self.source.first_request(&mut input).await else {
+                return Ok(Box::pin(futures::stream::empty()) as Results<'s>);
+            };
+            self.find_common_entry(first.request.vote, &option).await;
+            if let Some(known) = self.common.answer(&first.request, self.acknowledged) {
+                self.acknowledged = Some(known);
+                return Ok(Box::pin(futures::stream::iter([Ok(Ok(Some(known)))])) as Results<'s>);
+            }
+            let first = append::FirstRequest { is_sent_at_once: std::mem::take(&mut self.is_reachable), ..first };
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
-            let results = append::open(self.peer.bulk.clone(), self.source.clone(), input, answer_timeout).await?;
-            let acknowledged = &mut self.acknowledged;
-            Ok(Box::pin(results.map(move |answer| check_acknowledged(acknowledged, answer))) as Results<'s>)
+            let results =
+                append::open(self.peer.bulk.clone(), self.source.clone(), first, input, answer_timeout).await?;
+            Ok(Box::pin(results.map(move |answer| {
+                self.is_reachable = answer.is_ok();
+                check_acknowledged(&mut self.acknowledged, answer)
+            })) as Results<'s>)
         })
     }
 
@@ -246,7 +278,7 @@ impl RaftNetworkV2<C> for Client {
                 }
                 // No follower could use this snapshot, and the rows themselves may be damaged as well.
                 Err(snapshot::Failure::Damaged(error)) => {
-                    self.log.forbid_reopening(&format!("{error} (shard {}); replace this node", self.shard))
+                    self.logs.forbid_reopening(&format!("{error} (shard {}); replace this node", self.shard))
                 }
             },
             closed = cancel => Err(StreamingError::Closed(closed)),

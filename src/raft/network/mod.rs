@@ -14,6 +14,7 @@ mod append;
 #[cfg(test)]
 mod append_test;
 mod client;
+mod common_entry;
 mod connection;
 mod control;
 mod lost_entries;

@@ -1,0 +1,80 @@
+//! Lets a new leader find the end of a follower's log in a few round trips, however long the log is.
+//!
+//! openraft bisects the whole log, with a round trip for each probe, and commits nothing until it is done. But a
+//! follower's log nearly always ends at or just before the leader's. So the leader asks about a few of its last entries
+//! at once. By Raft's log matching property, the follower has everything before the highest match, and probes of that
+//! part are answered without being sent.
+
+use futures::future::try_join_all;
+use openraft::raft::AppendEntriesRequest;
+
+use crate::raft::log::Log;
+use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
+
+/// How far before the end of the log the entries are that a new leader asks about. The last entry may be its own.
+const DISTANCES: [u64; 5] = [0, 1, 16, 128, 1024];
+
+#[derive(Clone, Copy)]
+pub enum CommonEntry {
+    /// The follower has not responded yet. The leader's log ended at this index when it began to lead the follower.
+    Unknown { end: u64 },
+    /// A late entry that both logs have, if one was found.
+    Known(Option<RaftLogId>),
+}
+
+impl CommonEntry {
+    /// Returns the response to a probe whose outcome is known, unless it would tell openraft nothing new.
+    ///
+    /// The response acknowledges only the entry *before* the probe's entries. openraft takes any later one as a sign of
+    /// life, which would confirm reads although the follower was not asked.
+    pub fn answer(
+        self,
+        probe: &AppendEntriesRequest<TypeConfig>,
+        acknowledged: Option<RaftLogId>,
+    ) -> Option<RaftLogId> {
+        let Self::Known(common) = self else { return None };
+        let previous = probe.prev_log_id;
+        previous.filter(|_| !probe.entries.is_empty() && acknowledged < previous && previous <= common)
+    }
+}
+
+/// Returns requests without entries, each of which succeeds if the follower has one entry shortly before `end`.
+pub async fn questions(log: &Log, end: u64, vote: RaftVote) -> std::io::Result<Vec<AppendEntriesRequest<TypeConfig>>> {
+    let indexes = DISTANCES.into_iter().filter_map(|distance| end.checked_sub(distance));
+    let ids = try_join_all(indexes.map(|index| log.id_at(index))).await?;
+    let question = |id| AppendEntriesRequest { vote, prev_log_id: Some(id), entries: Vec::new(), leader_commit: None };
+    Ok(ids.into_iter().flatten().map(question).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::codec;
+    use crate::raft::types::RaftEntry;
+    use crate::storage::{LogId, Vote};
+
+    fn id(index: u64) -> RaftLogId {
+        codec::log_id_from_store(LogId { term: 1, leader: 1, index })
+    }
+
+    #[test]
+    fn only_a_probe_of_the_common_part_is_answered_and_none_of_its_entries_is_acknowledged() {
+        let answer = |common: CommonEntry, previous: u64, entries: u64, acknowledged: Option<u64>| {
+            let entry = |index| RaftEntry { log_id: id(index), payload: openraft::EntryPayload::Blank };
+            let probe = AppendEntriesRequest {
+                vote: codec::vote_from_store(Vote { term: 2, node: 2, committed: true }),
+                prev_log_id: Some(id(previous)),
+                entries: (previous + 1..=previous + entries).map(entry).collect(),
+                leader_commit: None,
+            };
+            common.answer(&probe, acknowledged.map(id)).map(|id| id.index)
+        };
+        let known = CommonEntry::Known(Some(id(100)));
+        assert_eq!([answer(known, 50, 8, None), answer(known, 100, 8, Some(50))], [Some(50), Some(100)]);
+        assert_eq!(answer(known, 101, 8, None), None, "the follower may lack it");
+        assert_eq!(answer(known, 90, 8, Some(90)), None, "openraft would repeat the probe without end");
+        assert_eq!(answer(known, 50, 0, None), None, "a commit index has to reach the follower");
+        assert_eq!(answer(CommonEntry::Known(None), 50, 8, None), None);
+        assert_eq!(answer(CommonEntry::Unknown { end: 100 }, 50, 8, None), None);
+    }
+}
