@@ -214,6 +214,11 @@ impl Cluster {
         self.nodes[&id].process.lock().await.signal("CONT").await
     }
 
+    /// Returns whether a node's process runs (or is paused), and is not being started or stopped.
+    pub fn is_alive(&self, id: u64) -> bool {
+        self.nodes[&id].process.try_lock().is_ok_and(|mut process| process.is_running())
+    }
+
     /// Nodes whose process runs (or is paused).
     pub async fn alive(&self) -> Vec<u64> {
         let mut alive = Vec::new();

@@ -131,7 +131,8 @@ async fn balancer(context: &Context, node: u64) -> std::io::Result<Balancer> {
     let cluster = context.cluster.clone();
     let targets = move || {
         let mut members = cluster.ids();
-        members.sort_by_key(|&member| member != node);
+        // A node's proxy accepts connections even while the node is dead.
+        members.sort_by_cached_key(|&member| (!cluster.is_alive(member), member != node));
         members.into_iter().map(|member| cluster.api(member)).collect()
     };
     Balancer::start(Arc::new(targets)).await
