@@ -28,6 +28,7 @@ struct Follower {
     node: u64,
     lag: u64,
     silent_millis: Option<u64>,
+    is_slow: bool,
 }
 
 impl Follower {
@@ -39,6 +40,7 @@ impl Follower {
             node: status.node,
             lag,
             silent_millis: status.silent_millis.map(|time| time.saturating_sub(round_trip * 2)),
+            is_slow: status.is_slow,
         }
     }
 }
@@ -55,7 +57,7 @@ pub(super) fn caught_up_followers<'a>(router: &'a Router, status: &'a GroupStatu
 
 fn caught_up(follower: &Follower) -> bool {
     let silent = follower.silent_millis.map_or(Duration::MAX, Duration::from_millis);
-    follower.lag < LAG_MAX && silent < SILENCE_MAX
+    follower.lag < LAG_MAX && silent < SILENCE_MAX && !follower.is_slow
 }
 
 /// A data shard, as seen by the deciding node.
@@ -162,7 +164,7 @@ fn read_shards(router: &Router, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shar
 mod tests {
     use super::*;
 
-    const NEAR: Follower = Follower { node: 0, lag: 3, silent_millis: Some(50) };
+    const NEAR: Follower = Follower { node: 0, lag: 3, silent_millis: Some(50), is_slow: false };
 
     /// Returns shards with three voters each, as seen by node 1.
     fn shards(leaders: &[u64], follower: impl Fn(u64) -> Follower) -> Vec<Shard> {
@@ -190,12 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lagging_or_silent_replica_gets_no_leadership() {
+    fn a_lagging_silent_or_slow_replica_gets_no_leadership() {
         let three_lags = |node| Follower { node, lag: if node == 3 { LAG_MAX } else { 0 }, ..NEAR };
         assert_eq!(choose(1, &shards(&[1, 1, 2], three_lags)), None);
         assert_eq!(choose(1, &shards(&[1, 1, 1], three_lags)), Some((1, 2)));
         let silent = |node| Follower { node, silent_millis: None, ..NEAR };
         assert_eq!(choose(1, &shards(&[1, 1, 1], silent)), None);
+        let two_is_slow = |node| Follower { node, is_slow: node == 2, ..NEAR };
+        assert_eq!(choose(1, &shards(&[1, 1, 1], two_is_slow)), Some((1, 3)));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::balance::caught_up_followers;
 use super::Router;
 use crate::raft::Group;
 
-/// Time for one transfer, on top of the round trips that it takes.
+/// Time for one transfer, on top of its round trips and the wait for the voter to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Flag that is set when this node starts to shut down.
@@ -60,8 +60,9 @@ pub async fn drain(router: &Arc<Router>, time_limit: Duration) {
             return;
         }
         let transfers = plan.into_iter().map(|(group, to)| async move {
-            let moved =
-                timeout(TRANSFER_TIMEOUT + router.groups.config().round_trip * 3, group.transfer_leader(to)).await;
+            let raft = router.groups.config();
+            let limit = TRANSFER_TIMEOUT + raft.election_min + raft.round_trip * 3;
+            let moved = timeout(limit, group.transfer_leader(to)).await;
             (group.shard(), to, matches!(moved, Ok(Ok(()))))
         });
         let remaining = deadline.saturating_duration_since(Instant::now());

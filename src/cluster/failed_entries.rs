@@ -172,7 +172,9 @@ impl Router {
             // This node is at fault but must not stop yet: if all failing nodes stopped, some shard would lose its
             // quorum. This happens in an upgrade that has reached only a few nodes.
             (Verdict::Applied(node), Stage::Failed) if is_needed => {
-                let voter = answers.applied().intersection(&answers.voters).next().copied();
+                let followers = group.status().followers;
+                let is_slow = |node: &u64| followers.iter().any(|follower| follower.node == *node && follower.is_slow);
+                let voter = answers.applied().intersection(&answers.voters).copied().min_by_key(is_slow);
                 if let Some(voter) = voter.filter(|_| group.is_leader()) {
                     group.transfer_leader(voter).await.ok();
                 }

@@ -141,6 +141,8 @@ async fn leadership_is_not_handed_to_a_node_that_gets_no_entries() {
     cluster.propose("two").await;
     let refused = group.transfer_leader(to).await;
     assert!(matches!(refused, Err(ChangeError::Refused { .. })), "{refused:?}");
+    let slow: Vec<_> = group.status().followers.iter().filter(|one| one.is_slow).map(|one| one.node).collect();
+    assert_eq!(slow, [to]);
     group.propose(proposal("three")).await.expect("it still leads");
 }
 

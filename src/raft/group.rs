@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
-use openraft::{ChangeMembers, RaftMetrics, ReadPolicy};
+use openraft::{ChangeMembers, ReadPolicy};
 use statemachine::{op, Format};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -21,6 +21,7 @@ use super::deferred_commit::{DeferredCommit, Reader};
 use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::shard_time::ShardTime;
+use super::transfer::SlowVoters;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
 use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, ReadView};
 use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
@@ -71,6 +72,7 @@ pub struct Group {
     pub(super) unwanted_log: AtomicU64,
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
+    pub(super) slow_voters: SlowVoters,
     pub(super) leadership_task: JoinHandle<()>,
     pub(super) opened_at: Instant,
     /// Time of the last message from a leader, in microseconds after `opened_at`.
@@ -296,32 +298,6 @@ impl Group {
 
     pub fn status(&self) -> GroupStatus {
         super::status::of(self)
-    }
-
-    /// Transfers leadership to the voter `to`, and waits until that voter leads or the attempt has failed.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), ChangeError> {
-        if !self.is_leader() {
-            return Err(ChangeError::NotLeader { leader: self.leader() });
-        }
-        // A transfer stops all writes, and only an election resumes them if it fails. So the voter first has to show that
-        // it keeps up: one that answers heartbeats may still get no entries.
-        let last = self.raft.metrics().borrow_watched().last_log_index;
-        let has_log = |metrics: &RaftMetrics<TypeConfig>| {
-            let matching = metrics.replication.as_ref().and_then(|followers| *followers.get(&to)?);
-            matching.map(|id| id.index) >= last
-        };
-        let caught_up = self.raft.wait(Some(self.config.election_max)).metrics(has_log, "transfer").await;
-        caught_up.map_err(|_| ChangeError::Refused { why: format!("node {to} is behind") })?;
-        let mut leadership = self.leadership();
-        let asked = self.raft.trigger().transfer_leader(to).await;
-        asked.map_err(|fatal| ChangeError::Refused { why: fatal.to_string() })?;
-        let timeout = self.config.election_max * 3;
-        let taken = async { leadership.wait_for(|leadership| leadership.leader == Some(to)).await.map(|_| ()) };
-        match tokio::time::timeout(timeout, taken).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Unknown { why: "the group has stopped on this node".to_owned() }),
-            Err(_) => Err(ChangeError::Unknown { why: format!("node {to} did not take over within {timeout:?}") }),
-        }
     }
 
     /// Adds a learner: a member that gets the log but has no vote. Returns before it has caught up.

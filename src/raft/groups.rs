@@ -205,6 +205,7 @@ impl Groups {
             log_hold: Default::default(),
             unwanted_log: AtomicU64::new(0),
             is_stepping_down: AtomicBool::new(false),
+            slow_voters: Default::default(),
             leadership_task: tokio::spawn(watcher.run()),
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),

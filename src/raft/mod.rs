@@ -64,6 +64,7 @@ mod recover;
 mod server;
 mod shard_time;
 mod status;
+mod transfer;
 mod types;
 mod waiting_leader;
 

@@ -42,6 +42,8 @@ pub struct FollowerStatus {
     pub lag: u64,
     /// Milliseconds since the follower's last response; `None` if it has not responded in this term.
     pub silent_millis: Option<u64>,
+    /// True for a few seconds after the follower was too far behind to take over the leadership.
+    pub is_slow: bool,
 }
 
 /// Returns true if a quorum has answered this leader within the given time.
@@ -76,6 +78,7 @@ pub(super) fn of(group: &Group) -> GroupStatus {
         matching: matching.as_ref().map(|id| id.index),
         lag: last_log.map_or(0, |last| last + 1).saturating_sub(matching.as_ref().map_or(0, |id| id.index + 1)),
         silent_millis: silent(node),
+        is_slow: group.slow_voters.contains(*node),
     };
     GroupStatus {
         shard: group.shard,

@@ -16,9 +16,10 @@ use openraft::raft::{
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request};
+use tokio::time::Instant;
 
 use super::append::{self, request_to_peer, result_from_peer};
-use super::common_entry::{self, CommonEntry};
+use super::common_entry::{self, CommonEntry, QUESTIONS_PER_ROUND};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
 use super::{snapshot, Peer, Peers, Recipients};
@@ -59,7 +60,7 @@ impl Factory {
             is_heartbeat,
             acknowledged: None,
             common: CommonEntry::Unknown { end: self.log.last_index().unwrap_or_default() },
-            is_reachable: false,
+            responded_at: None,
         }
     }
 }
@@ -90,8 +91,8 @@ pub struct Client {
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
     acknowledged: Option<RaftLogId>,
     common: CommonEntry,
-    /// Whether the target responded to the latest request.
-    is_reachable: bool,
+    /// When the target responded to the latest request, if it did.
+    responded_at: Option<Instant>,
 }
 
 impl Client {
@@ -143,16 +144,21 @@ impl Client {
         }
     }
 
-    /// Asks the target which of the last entries it has, unless it has said so before. If it does not respond in time,
-    /// openraft's probes are sent as they are.
+    /// Asks the target which of the last entries it has. If it does not respond in time, openraft's probes are sent as
+    /// they are.
     async fn find_common_entry(&mut self, vote: RaftVote, option: &RPCOption) {
-        let CommonEntry::Unknown { end } = self.common else { return };
-        let Ok(questions) = common_entry::questions(&self.log, end, vote).await else { return };
-        let answers = try_join_all(questions.into_iter().map(|question| self.urgent_append(question, option))).await;
-        if let Ok(answers) = answers {
-            self.is_reachable = !answers.is_empty();
-            self.common = CommonEntry::Known(answers.into_iter().flatten().flatten().max());
+        let Some(candidates) = self.common.candidates(&self.log).await else { return };
+        let mut common = None;
+        for round in candidates.chunks(QUESTIONS_PER_ROUND) {
+            let asked = round.iter().map(|entry| self.urgent_append(common_entry::question(vote, *entry), option));
+            let Ok(answers) = try_join_all(asked).await else { return };
+            self.responded_at = Some(Instant::now());
+            common = answers.into_iter().flatten().flatten().max();
+            if common.is_some() {
+                break;
+            }
         }
+        self.common = CommonEntry::Known(common);
     }
 
     /// Informs the target that its log has lost an acknowledged entry, and reports it to openraft as unreachable.
@@ -242,13 +248,14 @@ impl RaftNetworkV2<C> for Client {
                 self.acknowledged = Some(known);
                 return Ok(Box::pin(futures::stream::iter([Ok(Ok(Some(known)))])) as Results<'s>);
             }
-            let first = append::FirstRequest { is_sent_at_once: std::mem::take(&mut self.is_reachable), ..first };
+            let has_just_responded = self.responded_at.take().is_some_and(|at| at.elapsed() < option.hard_ttl());
+            let first = append::FirstRequest { is_sent_at_once: has_just_responded, ..first };
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
             let results =
                 append::open(self.peer.bulk.clone(), self.source.clone(), first, input, answer_timeout).await?;
             Ok(Box::pin(results.map(move |answer| {
-                self.is_reachable = answer.is_ok();
+                self.responded_at = answer.is_ok().then(Instant::now);
                 check_acknowledged(&mut self.acknowledged, answer)
             })) as Results<'s>)
         })

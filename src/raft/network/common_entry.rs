@@ -1,8 +1,8 @@
 //! Lets a new leader find the end of a follower's log in a few round trips, however long the log is.
 //!
 //! openraft bisects the whole log, with a round trip for each probe, and commits nothing until it is done. But a
-//! follower's log nearly always ends at or just before the leader's. So the leader asks about a few of its last entries
-//! at once. By Raft's log matching property, the follower has everything before the highest match, and probes of that
+//! follower's log nearly always ends at or just before the leader's. So the leader asks about a few of its last
+//! entries. By Raft's log matching property, the follower has everything before the highest match, and probes of that
 //! part are answered without being sent.
 
 use futures::future::try_join_all;
@@ -11,39 +11,52 @@ use openraft::raft::AppendEntriesRequest;
 use crate::raft::log::Log;
 use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// How far before the end of the log the entries are that a new leader asks about. The last entry may be its own.
-const DISTANCES: [u64; 5] = [0, 1, 16, 128, 1024];
+/// How far before the end of the log the entries are that a new leader asks about, in two rounds. The second is rarely
+/// needed, which spares the control stream when many shards elect at once.
+const DISTANCES: [u64; 4] = [0, 16, 128, 1024];
+pub const QUESTIONS_PER_ROUND: usize = 2;
 
-#[derive(Clone, Copy)]
 pub enum CommonEntry {
-    /// The follower has not responded yet. The leader's log ended at this index when it began to lead the follower.
+    /// The leader's log ended at this index when it began to lead the follower.
     Unknown { end: u64 },
+    /// The follower has not yet said which of these entries it has.
+    Among(Vec<RaftLogId>),
     /// A late entry that both logs have, if one was found.
     Known(Option<RaftLogId>),
 }
 
 impl CommonEntry {
+    /// Returns the entries to ask about, latest first, or `None` if the follower has responded or the log cannot be read.
+    pub async fn candidates(&mut self, log: &Log) -> Option<Vec<RaftLogId>> {
+        if let Self::Unknown { end } = *self {
+            let indexes = DISTANCES.into_iter().filter_map(|distance| end.checked_sub(distance));
+            let ids = try_join_all(indexes.map(|index| log.id_at(index))).await.ok()?;
+            *self = Self::Among(ids.into_iter().flatten().collect());
+        }
+        if let Self::Among(ids) = self {
+            return Some(ids.clone());
+        }
+        None
+    }
+
     /// Returns the response to a probe whose outcome is known, unless it would tell openraft nothing new.
     ///
     /// The response acknowledges only the entry *before* the probe's entries. openraft takes any later one as a sign of
     /// life, which would confirm reads although the follower was not asked.
     pub fn answer(
-        self,
+        &self,
         probe: &AppendEntriesRequest<TypeConfig>,
         acknowledged: Option<RaftLogId>,
     ) -> Option<RaftLogId> {
-        let Self::Known(common) = self else { return None };
+        let Self::Known(common) = *self else { return None };
         let previous = probe.prev_log_id;
         previous.filter(|_| !probe.entries.is_empty() && acknowledged < previous && previous <= common)
     }
 }
 
-/// Returns requests without entries, each of which succeeds if the follower has one entry shortly before `end`.
-pub async fn questions(log: &Log, end: u64, vote: RaftVote) -> std::io::Result<Vec<AppendEntriesRequest<TypeConfig>>> {
-    let indexes = DISTANCES.into_iter().filter_map(|distance| end.checked_sub(distance));
-    let ids = try_join_all(indexes.map(|index| log.id_at(index))).await?;
-    let question = |id| AppendEntriesRequest { vote, prev_log_id: Some(id), entries: Vec::new(), leader_commit: None };
-    Ok(ids.into_iter().flatten().map(question).collect())
+/// Returns a request without entries, which succeeds if the follower has this entry.
+pub fn question(vote: RaftVote, entry: RaftLogId) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None }
 }
 
 #[cfg(test)]
@@ -59,7 +72,7 @@ mod tests {
 
     #[test]
     fn only_a_probe_of_the_common_part_is_answered_and_none_of_its_entries_is_acknowledged() {
-        let answer = |common: CommonEntry, previous: u64, entries: u64, acknowledged: Option<u64>| {
+        let answer = |common: &CommonEntry, previous: u64, entries: u64, acknowledged: Option<u64>| {
             let entry = |index| RaftEntry { log_id: id(index), payload: openraft::EntryPayload::Blank };
             let probe = AppendEntriesRequest {
                 vote: codec::vote_from_store(Vote { term: 2, node: 2, committed: true }),
@@ -69,12 +82,12 @@ mod tests {
             };
             common.answer(&probe, acknowledged.map(id)).map(|id| id.index)
         };
-        let known = CommonEntry::Known(Some(id(100)));
+        let known = &CommonEntry::Known(Some(id(100)));
         assert_eq!([answer(known, 50, 8, None), answer(known, 100, 8, Some(50))], [Some(50), Some(100)]);
         assert_eq!(answer(known, 101, 8, None), None, "the follower may lack it");
         assert_eq!(answer(known, 90, 8, Some(90)), None, "openraft would repeat the probe without end");
         assert_eq!(answer(known, 50, 0, None), None, "a commit index has to reach the follower");
-        assert_eq!(answer(CommonEntry::Known(None), 50, 8, None), None);
-        assert_eq!(answer(CommonEntry::Unknown { end: 100 }, 50, 8, None), None);
+        assert_eq!(answer(&CommonEntry::Known(None), 50, 8, None), None);
+        assert_eq!(answer(&CommonEntry::Unknown { end: 100 }, 50, 8, None), None);
     }
 }
