@@ -23,6 +23,7 @@ use crate::raft::{ChangeError, DiskState, Group, GroupStatus};
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RESPONSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -180,7 +181,10 @@ async fn perform(router: &Router, group: &Group, desired: &DesiredGroup, step: &
     let text = |error: ChangeError| error.to_string();
     match step {
         Step::AddLearner(node) => group.add_learner(*node).await.map_err(text),
-        Step::ChangeVoters(voters) => group.change_voters(voters.clone()).await.map_err(text),
+        Step::ChangeVoters(voters) => {
+            confirm_quorum(router, group, voters).await?;
+            group.change_voters(voters.clone()).await.map_err(text)
+        }
         Step::RemoveLearners(nodes) => group.remove_learners(nodes.clone()).await.map_err(text),
         Step::HandOver(to) => match timeout(TRANSFER_TIMEOUT, group.transfer_leader(*to)).await {
             Ok(moved) => moved.map_err(text),
@@ -197,6 +201,25 @@ async fn perform(router: &Router, group: &Group, desired: &DesiredGroup, step: &
         }
         Step::Wait(_) => Ok(()),
     }
+}
+
+/// Waits until most of `voters` respond from now on. A node counts as ready for a second after it has died, and once a
+/// change has begun, the shard needs a quorum of the new voters.
+async fn confirm_quorum(router: &Router, group: &Group, voters: &BTreeSet<u64>) -> Result<(), String> {
+    let (asked, raft) = (Instant::now(), router.groups.config());
+    // A read index sends heartbeats at once.
+    group.read_index().await.map_err(|error| error.to_string())?;
+    while asked.elapsed() < raft.heartbeat + raft.election_max {
+        let waited = asked.elapsed();
+        let mut followers = group.status().followers;
+        followers.retain(|follower| follower.silent_millis.is_some_and(|time| Duration::from_millis(time) <= waited));
+        let live = followers.iter().map(|follower| follower.node).chain([router.directory.this_node()]);
+        if live.filter(|node| voters.contains(node)).count() * 2 > voters.len() {
+            return Ok(());
+        }
+        sleep(RESPONSE_CHECK_INTERVAL).await;
+    }
+    Err("too few of the new voters respond".into())
 }
 
 fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {

@@ -177,8 +177,10 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
     for (&shard, voters) in &planned {
         let placement = &rows.placements[&shard];
         let before = voters_of(placement);
-        // A change under way is completed first, unless a voter is leaving or a planned new voter is down.
-        let possible = before.is_subset(&plan_input.eligible) && plan_input.voters_now[&shard] == before;
+        // A change under way is completed first, unless a voter is leaving or dead, or a planned new voter is down.
+        let possible = before.is_subset(&plan_input.eligible)
+            && before.is_disjoint(&plan_input.dead)
+            && plan_input.voters_now[&shard] == before;
         let under_way = !rows.is_settled(shard) && possible;
         if *voters != before && !under_way {
             return Some(place(shard, voters, placement.version));
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsettled_shard_is_replanned_only_for_a_leaving_node() {
+    fn an_unsettled_shard_is_replanned_only_for_a_leaving_or_dead_node() {
         let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
         settle(&mut rows);
         for place in rows.placements.values_mut() {
@@ -291,6 +293,11 @@ mod tests {
         rows.members.extend([member(4, MemberState::Joining, 0)]);
         let next = |rows: &Rows| next_op(rows, &rows.plan_input(BTreeMap::new(), rows.nodes.clone()), &|_| None);
         assert_eq!(next(&rows), None);
+        rows.placements.values_mut().for_each(|place| place.previous = vec![1, 2, 3]);
+        let two_is_down = rows.plan_input(BTreeMap::new(), BTreeSet::from([1, 3, 4]));
+        assert_eq!(next_op(&rows, &two_is_down, &|_| None), None);
+        let replanned = next_op(&rows, &PlanInput { dead: BTreeSet::from([2]), ..two_is_down }, &|_| None);
+        assert!(matches!(&replanned, Some(Kind::PlaceShard(op)) if op.voters == [1, 3, 4]), "{replanned:?}");
         rows.members.extend([member(3, MemberState::Leaving, 0)]);
         assert!(matches!(next(&rows), Some(Kind::PlaceShard(PlaceShard { shard: 0, .. }))));
     }
