@@ -22,6 +22,7 @@ const PAGE_MAX: usize = 256;
 
 /// Starts the scan for open runs and schedules. A scan that is in progress starts over.
 pub fn begin(ctx: &mut Context<'_, '_>) -> answer::Kind {
+    ctx.shard.lost_at = ctx.now;
     continue_from(ctx, Vec::new());
     answer::Kind::Done(Done {})
 }

@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use proto::everstep::admin::v1::PromoteStandbyResponse;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
+use statemachine::Rule;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::Status;
 
@@ -64,14 +65,16 @@ impl Switch {
         if row.stage() == Stage::Following {
             let until;
             (claimed, until) = if force { self.claim_by_force(&row).await? } else { self.claim_seal(&row).await? };
-            self.cut(until, Cut { force, is_fenced: claimed.is_some() }).await?;
+            self.cut(until, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
         }
         let row = self.row()?;
         let is_resynced = row.aim != row.reached;
         let is_complete = claimed.is_some() && (!force || claimed == self.router.primary_seal());
+        // A primary finds the claim in any format, but it needs a format with seals to act on it.
+        let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
         open_shards(&self.router, &row).await?;
         tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
-        Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced: row.is_fenced, is_resynced })
+        Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced })
     }
 
     /// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number, and the moment
@@ -192,7 +195,8 @@ pub(super) async fn fence_late(router: &Router, row: &Standby) -> anyhow::Result
 
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
 pub(super) async fn open_shards(router: &Router, row: &Standby) -> anyhow::Result<()> {
-    let end = |shard| commit(router, shard, Kind::End(End { resync: row.aim != row.reached }));
+    let end = End { resync: row.aim != row.reached, may_lack_entries: row.may_lack_entries };
+    let end = |shard| commit(router, shard, Kind::End(end));
     try_join_all(router.directory.data_shards().into_iter().map(end)).await?;
     end(SYSTEM_SHARD).await
 }

@@ -38,7 +38,8 @@ pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind
             Some(Standby { aim: row.aim.max(op.aim).max(op.reached), reached: row.reached.max(op.reached), ..row })
         }
         (Some(Kind::Cut(op)), Some(row)) if op.force || row.aim == row.reached => {
-            Some(Standby { stage: Stage::Cut.into(), is_fenced: op.is_fenced, ..row })
+            let Cut { is_fenced, may_lack_entries, .. } = *op;
+            Some(Standby { stage: Stage::Cut.into(), is_fenced, may_lack_entries, ..row })
         }
         (Some(Kind::Cut(_)), Some(_)) => return refuse("the standby's shards are at different moments"),
     };
@@ -69,7 +70,9 @@ fn end(ctx: &mut Context<'_, '_>, op: End, row: Standby) -> Decided<Option<Stand
         Stage::Following if is_system => return refuse("the standby is not cut"),
         Stage::Following | Stage::Cut => {}
     }
-    ctx.shard.access = Access { slots: ShardRow::decode(&row.shard_row)?.access.slots, ..Access::default() };
+    let primary = ShardRow::decode(&row.shard_row)?;
+    ctx.shard.access = Access { slots: primary.access.slots, ..Access::default() };
+    ctx.shard.lost_at = if op.may_lack_entries { ctx.now } else { primary.lost_at };
     if op.resync && !is_system {
         resync::begin(ctx);
     }

@@ -137,6 +137,16 @@ fn a_standby_accepts_writes_only_after_its_end_and_then_no_replay() {
 }
 
 #[test]
+fn only_an_end_that_may_lack_entries_counts_as_a_loss() {
+    for may_lack_entries in [false, true] {
+        let mut pair = Pair::new(Format::V3, None);
+        pair.at_standby(Kind::End(End { resync: false, may_lack_entries }));
+        let shard = tables::shard_row(&pair.standby).expect("readable");
+        assert_eq!(shard.lost_at, if may_lack_entries { shard.time } else { 0 });
+    }
+}
+
+#[test]
 fn a_cut_needs_all_shards_at_one_moment_and_ends_the_following() {
     let mut pair = Pair::new(Format::V3, Some(Primary::default()));
     pair.at_standby(Kind::Advance(Advance { aim: 5, reached: 0 }));

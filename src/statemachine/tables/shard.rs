@@ -25,6 +25,8 @@ pub struct ShardRow {
     /// Format of the last op.
     pub format: Format,
     pub access: Access,
+    /// When the shard last went on without some of its entries, or 0.
+    pub lost_at: i64,
 }
 
 /// Which ops a shard accepts. The default accepts all.
@@ -56,17 +58,21 @@ const IS_STANDBY: u8 = 2;
 
 impl ShardRow {
     /// The time takes eight bytes. From format 2 on, four bytes with the format follow, so that a binary that knows only
-    /// format 1 does not open the shard. A restricted access adds nine: flags, the slots and the seal number.
+    /// format 1 does not open the shard. A restricted access adds nine: flags, the slots and the seal number. The
+    /// time of a loss adds those and eight more.
     pub fn encode(self) -> Vec<u8> {
         let mut value = self.time.to_be_bytes().to_vec();
         if self.format.has(Rule::FormatIsStored) {
             value.extend(self.format.number().to_be_bytes());
         }
-        if self.access != Access::default() {
+        if self.access != Access::default() || self.lost_at != 0 {
             let Access { slots, seal_number, is_standby } = self.access;
             value.push(if slots.is_some() { HAS_SLOTS } else { 0 } | if is_standby { IS_STANDBY } else { 0 });
             let (first, last) = slots.unwrap_or_default();
             value.extend(first.to_be_bytes().into_iter().chain(last.to_be_bytes()).chain(seal_number.to_be_bytes()));
+        }
+        if self.lost_at != 0 {
+            value.extend(self.lost_at.to_be_bytes());
         }
         value
     }
@@ -80,7 +86,11 @@ impl ShardRow {
         }
         let (format, rest) = rest.split_first_chunk::<4>().ok_or_else(damaged)?;
         row.format = Format::from_number(u32::from_be_bytes(*format))?;
-        row.access = match *rest {
+        let (access, lost_at) = rest.split_at_checked(9).unwrap_or((rest, &[]));
+        if !lost_at.is_empty() {
+            row.lost_at = i64::from_be_bytes(lost_at.try_into().map_err(|_| damaged())?);
+        }
+        row.access = match *access {
             [] => Access::default(),
             [flags, f0, f1, l0, l1, s0, s1, s2, s3] => Access {
                 slots: (flags & HAS_SLOTS != 0).then_some((u16::from_be_bytes([f0, f1]), u16::from_be_bytes([l0, l1]))),
@@ -125,10 +135,13 @@ mod tests {
     #[test]
     fn the_bytes_of_the_shard_row_never_change() {
         let access = Access { slots: Some((1, 258)), seal_number: 3, is_standby: true };
-        let row = ShardRow { time: 7, format: Format::V3, access };
+        let row = ShardRow { time: 7, format: Format::V3, access, lost_at: 0 };
         let bytes = [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 3, 3, 0, 1, 1, 2, 0, 0, 0, 3];
         assert_eq!((row.encode(), ShardRow::decode(&bytes).ok()), (bytes.to_vec(), Some(row)));
         assert_eq!(ShardRow { access: Access::default(), ..row }.encode(), bytes[..12]);
         assert!(ShardRow::decode(&bytes[..20]).is_err());
+        let (row, bytes) = (ShardRow { lost_at: 5, ..row }, [&bytes[..], &[0, 0, 0, 0, 0, 0, 0, 5]].concat());
+        assert_eq!((row.encode(), ShardRow::decode(&bytes).ok()), (bytes.clone(), Some(row)));
+        assert!(ShardRow::decode(&bytes[..28]).is_err());
     }
 }

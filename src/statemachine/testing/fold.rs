@@ -201,6 +201,7 @@ fn project_row(mut row: Row) -> Row {
         last_batch_event_id: 0,
         last_close_batch_event_id: 0,
         close_attempted: false,
+        evicted_caches: None,
         first_task_withheld: false,
         cancel_request_id: String::new(),
         last_started_identity: String::new(),

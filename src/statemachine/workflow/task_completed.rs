@@ -11,7 +11,7 @@ use proto::temporal::api::history::v1::WorkflowTaskCompletedEventAttributes;
 use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 
 use super::commands::{self, Refused, Results, Scope};
-use super::{buffer, close, history_limits, problems, run, task, Run};
+use super::{buffer, close, history_limits, problems, run, stale_cache, task, Run};
 use crate::activity::{self, EagerTarget};
 use crate::deployment::{route, transition, version, Version};
 use crate::op::{
@@ -45,6 +45,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::CompleteWorkflowTask<'_>) 
     if run.row.pause.is_some() && request.force_create_new_workflow_task {
         let why = "Workflow is paused and force create new workflow task is not allowed.";
         return Err(Reject::failed_precondition(why).into());
+    }
+    if stale_cache::must_evict(ctx, &mut run, request) {
+        return repeat_task(ctx, run, request);
     }
     commands::check_sequence(&request.commands)?;
     let (key, mark) = (run.key, ctx.mark());
@@ -232,6 +235,24 @@ fn heartbeat_timeout(ctx: &mut Context<'_, '_>, mut run: Run) -> Result<answer::
     Ok(answer::Kind::Reject(*reject.0))
 }
 
+/// Refuses a completion, which makes the worker evict the run, and gives the same worker a new task.
+fn repeat_task(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Decided<answer::Kind> {
+    let reject = Reject::not_found(stale_cache::MESSAGE);
+    run.remember_refusal(&ctx.op_id, &reject);
+    let failure = Some(server_failure(stale_cache::MESSAGE));
+    task::fail(ctx, &mut run, Cause::ResetStickyTaskQueue, failure, &request.identity, "")?;
+    run.row.task_attempt = 1;
+    set_sticky(ctx, &mut run, request);
+    task::schedule(ctx, &mut run, 0)?;
+    run.finish(ctx)?;
+    Ok(answer::Kind::Reject(*reject.0))
+}
+
+fn server_failure(message: &str) -> Failure {
+    let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default()));
+    Failure { message: message.into(), failure_info, ..Default::default() }
+}
+
 /// Makes the run sticky if the worker names its own queue, and not sticky otherwise.
 fn set_sticky(ctx: &Context<'_, '_>, run: &mut Run, request: &Request) {
     let attributes = request.sticky_attributes.as_ref();
@@ -353,17 +374,12 @@ fn refuse(
     if repeated && !terminates && cause != Cause::UnhandledCommand {
         return Ok(rejected);
     }
-    let failure = Failure {
-        message: text.clone(),
-        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
-        ..Default::default()
-    };
     #[expect(deprecated, reason = "older SDKs send checksums")]
     let checksum = request.binary_checksum.as_str();
     if cause == Cause::BadUpdateWorkflowExecutionMessage {
         update::abort_sent(ctx, &mut run)?;
     }
-    task::fail(ctx, &mut run, cause, Some(failure), &request.identity, checksum)?;
+    task::fail(ctx, &mut run, cause, Some(server_failure(&text)), &request.identity, checksum)?;
     if terminates {
         close::terminate_by_server(ctx, &mut run, &text)?;
         close::finish(ctx, run)?;

@@ -118,6 +118,9 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     fs_err::rename(&storage, &aside).expect("the storage is lost too");
     expect(&standby, "standby promote --force --yes", true, "could NOT be told");
     start_workflow(&standby, "next").await.expect("it is promoted");
+    let rows = standby.router().read(Target::Shard(1), soon()).await.expect("it leads");
+    assert!(statemachine::tables::shard_row(&rows).is_ok_and(|row| row.lost_at > 0), "workers' caches are distrusted");
+    drop(rows);
 
     fs_err::rename(&aside, &storage).expect("the storage is back");
     until(&standby, "it tells the primary", |status| {
