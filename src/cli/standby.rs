@@ -127,10 +127,10 @@ impl Promote {
         }
         text += match (is_complete, is_fenced) {
             (true, _) => "",
-            (false, true) => "If the primary still runs, it seals itself once it reaches its backup storage.\n",
-            (false, false) => {
-                "The primary could NOT be told through its backup storage: stop it, or keep all clients from it.\n"
+            (false, true) => {
+                "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
             }
+            (false, false) => "The primary could NOT be told to seal itself: stop it, or keep all clients from it.\n",
         };
         let json = json!({ "moment": moment, "complete": is_complete, "fenced": is_fenced, "resynced": is_resynced });
         output.print(&text, &json)

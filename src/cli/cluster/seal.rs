@@ -25,7 +25,8 @@ impl Seal {
         let answer = self.nodes.any().await?.seal_cluster(SealClusterRequest { undo: false, force: false }).await;
         report(
             answer,
-            "the cluster is sealed: run `everstep standby promote` on its standby, or `everstep cluster unseal`",
+            "the cluster is sealed: run `everstep standby promote` on its standby, or `everstep cluster unseal`\n\
+             Keep it running until the promotion has succeeded, because it may still be copying its log.",
         )
     }
 }
@@ -33,6 +34,7 @@ impl Seal {
 impl Unseal {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let answer = self.nodes.any().await?.seal_cluster(SealClusterRequest { undo: true, force: self.force }).await;
-        report(answer, "the cluster accepts writes")
+        let warning = "\nIts standby may still take the seal for valid: do not promote it before it has caught up.";
+        report(answer, &format!("the cluster accepts writes{}", if self.force { warning } else { "" }))
     }
 }
