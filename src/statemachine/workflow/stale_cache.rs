@@ -17,7 +17,7 @@ pub const MESSAGE: &str = "the cluster may have lost this workflow's latest even
 /// How long after a loss caches are distrusted. Without a limit, every new worker would fail a task of every old run.
 const DISTRUST_FOR: i64 = DAY;
 /// Number of workers that a run remembers. One that is forgotten only has to replay the run once more.
-const WORKERS_MAX: usize = 4;
+const WORKERS_MAX: usize = 32;
 
 /// Returns whether the worker has to evict the run. If so, records that it will: the caller must refuse the completion.
 pub fn must_evict(ctx: &Context<'_, '_>, run: &mut Run, request: &RespondWorkflowTaskCompletedRequest) -> bool {

@@ -237,9 +237,10 @@ fn heartbeat_timeout(ctx: &mut Context<'_, '_>, mut run: Run) -> Result<answer::
 
 /// Refuses a completion, which makes the worker evict the run, and gives the same worker a new task.
 fn repeat_task(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Decided<answer::Kind> {
-    let reject = Reject::not_found(stale_cache::MESSAGE);
+    let text = refusal_text(Cause::ResetStickyTaskQueue, stale_cache::MESSAGE);
+    let reject = Reject::not_found(text.as_str());
     run.remember_refusal(&ctx.op_id, &reject);
-    let failure = Some(server_failure(stale_cache::MESSAGE));
+    let failure = Some(server_failure(&text));
     task::fail(ctx, &mut run, Cause::ResetStickyTaskQueue, failure, &request.identity, "")?;
     run.row.task_attempt = 1;
     set_sticky(ctx, &mut run, request);
