@@ -111,22 +111,23 @@ impl Migration {
 
     /// Returns the number of runs that [`Self::undo`] would delete. Fails if the migration cannot be undone.
     pub async fn check_undo(&self) -> anyhow::Result<i64> {
-        match self.target.is_everstep() {
-            true => to_everstep::unfinished(self).await.map(drop)?,
-            false => to_temporal::check_undo(self).await.map(drop)?,
-        }
+        let checked = match self.target.is_everstep() {
+            true => to_everstep::unfinished(self).await.map(drop),
+            false => to_temporal::check_undo(self).await.map(drop),
+        };
+        // Whoever undoes a move has no use for the name, and must not be led to delete an unrelated namespace.
+        checked
+            .map_err(|error| error.downcast().map_or_else(|other| other, |NameIsTaken(why)| anyhow::anyhow!(why)))?;
         self.target.count_runs("").await
     }
 
     /// Reopens the source, and then deletes the target's copy. Returns false if the source stays closed, because another
     /// target has taken over.
     pub async fn undo(&self) -> anyhow::Result<bool> {
-        let undone = match self.target.is_everstep() {
+        match self.target.is_everstep() {
             true => to_everstep::undo(self).await,
             false => to_temporal::undo(self).await,
-        };
-        // Whoever undoes a move has no use for the name, and must not be led to delete an unrelated namespace.
-        undone.map_err(|error| error.downcast().map_or_else(|other| other, |NameIsTaken(what)| anyhow::anyhow!(what)))
+        }
     }
 }
 
