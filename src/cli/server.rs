@@ -8,7 +8,7 @@ use clap::Subcommand;
 
 use super::stop::{self, Hangup};
 use super::{options, start_dev};
-use crate::config::{duration, Config};
+use crate::config::{duration, Bootstrap, Config};
 use crate::node::managed;
 use crate::version;
 use crate::{node, telemetry};
@@ -24,6 +24,9 @@ pub(super) struct Args {
     /// Stop when standard input is closed, so that the node does not outlive its supervisor.
     #[arg(long)]
     stop_on_stdin_eof: bool,
+    /// Ignore the `[bootstrap]` section, so that deleted namespaces and search attributes are not created again.
+    #[arg(long, hide = true)]
+    skip_bootstrap: bool,
     #[command(flatten)]
     kubernetes: Kubernetes,
     #[command(subcommand)]
@@ -83,6 +86,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = Config::load(&file)?;
     let warnings = args.dynamic.apply(&mut config)?;
     config.location = config.location.or_else(|| args.kubernetes.location());
+    if args.skip_bootstrap {
+        config.bootstrap = Bootstrap::default();
+    }
     config.validate()?;
     telemetry::init(&config.log)?;
     log_start(&file, &config);

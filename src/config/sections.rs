@@ -81,12 +81,12 @@ setting::section! {
 }
 
 setting::section! {
-    /// Namespaces and search attributes created once a new cluster has a leader. Existing ones stay unchanged.
+    /// Namespaces and search attributes that a node creates at each start if they are missing. Existing ones stay unchanged.
     pub struct Bootstrap: "bootstrap." {
         /// Custom search attributes (`Name = "Keyword"`) for the namespaces in `bootstrap.namespaces`.
         search_attributes: BTreeMap<String, SearchAttributeKind> = BTreeMap::new();
-        /// Namespaces to create, if missing, once the cluster has a leader: `[[bootstrap.namespaces]]` with `name` and `retention`
-        /// (default 24h). Empty: a new cluster gets `default`.
+        /// Namespaces that this node creates whenever it starts, even if they were deleted: `[[bootstrap.namespaces]]` with `name`
+        /// and `retention` (default 24h). Empty: a new cluster gets `default`.
         namespaces: Vec<NamespaceSeed> = Vec::new();
     }
 }

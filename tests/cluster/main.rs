@@ -28,6 +28,7 @@ mod ports;
 mod process;
 mod quarantine;
 mod replace;
+mod restarts;
 mod scrub;
 mod slots;
 mod sweeps;

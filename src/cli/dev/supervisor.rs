@@ -106,7 +106,7 @@ impl NodeSupervisor {
             return Ok(());
         }
         loop {
-            let mut child = self.spawn()?;
+            let mut child = self.spawn(was_ready)?;
             // Taken out of `child`, because `Child::wait` closes standard input, which would stop the node.
             let lifeline = child.stdin.take();
             let alive = self.fleet.started(id, child.id(), restarts);
@@ -148,10 +148,12 @@ impl NodeSupervisor {
         Ok(())
     }
 
-    fn spawn(&self) -> anyhow::Result<Child> {
+    fn spawn(&self, was_ready: bool) -> anyhow::Result<Child> {
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         let mut command = Command::new(binary);
         command.arg("server").arg("--config").arg(self.fleet.layout().config_file(self.id)).arg("--stop-on-stdin-eof");
+        // A node that restarts in a running cluster must not bring back a namespace that was deleted.
+        command.args(was_ready.then_some("--skip-bootstrap"));
         // A separate process group keeps Ctrl-C from reaching the node, so the supervisor can stop it gracefully.
         command.process_group(0).kill_on_drop(true).stdin(Stdio::piped());
         let prefixed = self.log_format == LogFormat::Text;
