@@ -44,6 +44,7 @@ pub struct Factory {
 
 impl Factory {
     fn client(&self, target: u64, is_heartbeat: bool) -> Client {
+        let first_end = self.log.last_index().unwrap_or_default();
         Client {
             shard: self.shard,
             node: self.peers.identity.node,
@@ -59,7 +60,8 @@ impl Factory {
             },
             is_heartbeat,
             acknowledged: None,
-            common: CommonEntry::Unknown { end: self.log.last_index().unwrap_or_default() },
+            first_end,
+            common: CommonEntry::Unknown,
             responded_at: None,
         }
     }
@@ -90,6 +92,8 @@ pub struct Client {
     is_heartbeat: bool,
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
     acknowledged: Option<RaftLogId>,
+    /// The index at which this node's log ended when it began to lead the target.
+    first_end: u64,
     common: CommonEntry,
     /// When the target responded to the latest request, if it did.
     responded_at: Option<Instant>,
@@ -147,7 +151,7 @@ impl Client {
     /// Asks the target which of the last entries it has. If it does not respond in time, openraft's probes are sent as
     /// they are.
     async fn find_common_entry(&mut self, vote: RaftVote, option: &RPCOption) {
-        let Some(candidates) = self.common.candidates(&self.log).await else { return };
+        let Some(candidates) = self.common.candidates(&self.log, self.first_end).await else { return };
         let mut common = None;
         for round in candidates.chunks(QUESTIONS_PER_ROUND) {
             let asked = round.iter().map(|entry| self.urgent_append(common_entry::question(vote, *entry), option));
@@ -243,6 +247,10 @@ impl RaftNetworkV2<C> for Client {
             let Some(first) = self.source.first_request(&mut input).await else {
                 return Ok(Box::pin(futures::stream::empty()) as Results<'s>);
             };
+            if common_entry::delays_search(&first.request, self.first_end) {
+                // openraft drops the request after this error. A made-up response would count as a sign of life.
+                return Err(RPCError::Network(NetworkError::from_string("the commit index waits for entries")));
+            }
             self.find_common_entry(first.request.vote, &option).await;
             if let Some(known) = self.common.answer(&first.request, self.acknowledged) {
                 self.acknowledged = Some(known);

@@ -17,8 +17,7 @@ const DISTANCES: [u64; 4] = [0, 16, 128, 1024];
 pub const QUESTIONS_PER_ROUND: usize = 2;
 
 pub enum CommonEntry {
-    /// The leader's log ended at this index when it began to lead the follower.
-    Unknown { end: u64 },
+    Unknown,
     /// The follower has not yet said which of these entries it has.
     Among(Vec<RaftLogId>),
     /// A late entry that both logs have, if one was found.
@@ -26,9 +25,10 @@ pub enum CommonEntry {
 }
 
 impl CommonEntry {
-    /// Returns the entries to ask about, latest first, or `None` if the follower has responded or the log cannot be read.
-    pub async fn candidates(&mut self, log: &Log) -> Option<Vec<RaftLogId>> {
-        if let Self::Unknown { end } = *self {
+    /// Returns the entries up to `end` to ask about, latest first, or `None` if the follower has responded or the log
+    /// cannot be read.
+    pub async fn candidates(&mut self, log: &Log, end: u64) -> Option<Vec<RaftLogId>> {
+        if let Self::Unknown = self {
             let indexes = DISTANCES.into_iter().filter_map(|distance| end.checked_sub(distance));
             let ids = try_join_all(indexes.map(|index| log.id_at(index))).await.ok()?;
             *self = Self::Among(ids.into_iter().flatten().collect());
@@ -59,6 +59,13 @@ pub fn question(vote: RaftVote, entry: RaftLogId) -> AppendEntriesRequest<TypeCo
     AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None }
 }
 
+/// Returns true for a request that only carries a new commit index to a follower that is not known to have the entry
+/// `end` yet. In a busy shard, openraft puts one between any two probes, and each would cost two round trips. The entries
+/// that follow carry the commit index anyway.
+pub fn delays_search(request: &AppendEntriesRequest<TypeConfig>, end: u64) -> bool {
+    request.entries.is_empty() && request.prev_log_id.map(|id| id.index) < Some(end)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,17 +77,26 @@ mod tests {
         codec::log_id_from_store(LogId { term: 1, leader: 1, index })
     }
 
+    fn probe(previous: u64, entries: u64) -> AppendEntriesRequest<TypeConfig> {
+        let entry = |index| RaftEntry { log_id: id(index), payload: openraft::EntryPayload::Blank };
+        AppendEntriesRequest {
+            vote: codec::vote_from_store(Vote { term: 2, node: 2, committed: true }),
+            prev_log_id: Some(id(previous)),
+            entries: (previous + 1..=previous + entries).map(entry).collect(),
+            leader_commit: None,
+        }
+    }
+
+    #[test]
+    fn a_commit_index_is_held_back_only_while_entries_are_sure_to_follow() {
+        assert!(delays_search(&probe(99, 0), 100));
+        assert!(!delays_search(&probe(100, 0), 100) && !delays_search(&probe(50, 8), 100));
+    }
+
     #[test]
     fn only_a_probe_of_the_common_part_is_answered_and_none_of_its_entries_is_acknowledged() {
         let answer = |common: &CommonEntry, previous: u64, entries: u64, acknowledged: Option<u64>| {
-            let entry = |index| RaftEntry { log_id: id(index), payload: openraft::EntryPayload::Blank };
-            let probe = AppendEntriesRequest {
-                vote: codec::vote_from_store(Vote { term: 2, node: 2, committed: true }),
-                prev_log_id: Some(id(previous)),
-                entries: (previous + 1..=previous + entries).map(entry).collect(),
-                leader_commit: None,
-            };
-            common.answer(&probe, acknowledged.map(id)).map(|id| id.index)
+            common.answer(&probe(previous, entries), acknowledged.map(id)).map(|id| id.index)
         };
         let known = &CommonEntry::Known(Some(id(100)));
         assert_eq!([answer(known, 50, 8, None), answer(known, 100, 8, Some(50))], [Some(50), Some(100)]);
@@ -88,6 +104,6 @@ mod tests {
         assert_eq!(answer(known, 90, 8, Some(90)), None, "openraft would repeat the probe without end");
         assert_eq!(answer(known, 50, 0, None), None, "a commit index has to reach the follower");
         assert_eq!(answer(&CommonEntry::Known(None), 50, 8, None), None);
-        assert_eq!(answer(&CommonEntry::Unknown { end: 100 }, 50, 8, None), None);
+        assert_eq!(answer(&CommonEntry::Unknown, 50, 8, None), None);
     }
 }
