@@ -23,7 +23,8 @@ pub fn too_large(message: &str) -> Failure {
     server(message, true)
 }
 
-fn server(message: &str, non_retryable: bool) -> Failure {
+/// Returns a failure that the server itself has caused.
+pub fn server(message: &str, non_retryable: bool) -> Failure {
     Failure {
         message: message.into(),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable })),

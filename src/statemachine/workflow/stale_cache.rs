@@ -5,8 +5,6 @@
 //! with wrong commands. But every SDK evicts a run if its completion is refused. So each worker's first completion is
 //! refused, and that worker gets the task again.
 
-use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
-
 use super::Run;
 use crate::state::EvictedCaches;
 use crate::time::DAY;
@@ -19,15 +17,15 @@ const DISTRUST_FOR: i64 = DAY;
 /// Number of workers that a run remembers. One that is forgotten only has to replay the run once more.
 const WORKERS_MAX: usize = 32;
 
-/// Returns whether the worker has to evict the run. If so, records that it will: the caller must refuse the completion.
-pub fn must_evict(ctx: &Context<'_, '_>, run: &mut Run, request: &RespondWorkflowTaskCompletedRequest) -> bool {
+/// Returns whether the worker with this sticky queue has to evict the run. If so, records that it will: the caller must
+/// refuse the completion.
+pub fn must_evict(ctx: &Context<'_, '_>, run: &mut Run, sticky_queue: Option<&String>) -> bool {
     let lost_at = ctx.shard.lost_at;
     if lost_at == 0 || run.row.start_time > lost_at || ctx.now.saturating_sub(lost_at) > DISTRUST_FOR {
+        run.row.evicted_caches = None;
         return false;
     }
-    // Each worker has a sticky queue of its own, unless it has no cache.
-    let queue = request.sticky_attributes.as_ref().and_then(|sticky| sticky.worker_task_queue.as_ref());
-    let Some(queue) = queue.map(|queue| &queue.name).filter(|name| !name.is_empty()) else { return false };
+    let Some(queue) = sticky_queue else { return false };
     run.row.evicted_caches.take_if(|evicted| evicted.lost_at != lost_at);
     let evicted = run.row.evicted_caches.get_or_insert(EvictedCaches { lost_at, sticky_queues: Vec::new() });
     if evicted.sticky_queues.contains(queue) {

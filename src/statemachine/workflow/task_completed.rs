@@ -5,7 +5,6 @@
 //! and the run remembers that Reject for retries of the request.
 
 use proto::temporal::api::enums::v1::{CommandType, TimeoutType, WorkflowTaskFailedCause as Cause};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, ServerFailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowTaskCompletedEventAttributes;
 use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
@@ -25,7 +24,7 @@ use crate::state::Sticky;
 use crate::text::pascal_case;
 use crate::time::nanos_or_zero;
 use crate::update::messages::{self, Messages};
-use crate::{checked, external, update, Context, Fault, Reject, Rule};
+use crate::{checked, external, failure, update, Context, Fault, Reject, Rule};
 
 /// A speculative task is discarded only if it delivered at most this many new events, which the worker must rewind
 /// (Temporal: history.discardSpeculativeWorkflowTaskMaximumEventsCount).
@@ -46,7 +45,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::CompleteWorkflowTask<'_>) 
         let why = "Workflow is paused and force create new workflow task is not allowed.";
         return Err(Reject::failed_precondition(why).into());
     }
-    if stale_cache::must_evict(ctx, &mut run, request) {
+    if stale_cache::must_evict(ctx, &mut run, sticky_queue(request)) {
         return repeat_task(ctx, run, request);
     }
     commands::check_sequence(&request.commands)?;
@@ -240,7 +239,7 @@ fn repeat_task(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> De
     let text = refusal_text(Cause::ResetStickyTaskQueue, stale_cache::MESSAGE);
     let reject = Reject::not_found(text.as_str());
     run.remember_refusal(&ctx.op_id, &reject);
-    let failure = Some(server_failure(&text));
+    let failure = Some(failure::server(&text, false));
     task::fail(ctx, &mut run, Cause::ResetStickyTaskQueue, failure, &request.identity, "")?;
     run.row.task_attempt = 1;
     set_sticky(ctx, &mut run, request);
@@ -249,17 +248,17 @@ fn repeat_task(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> De
     Ok(answer::Kind::Reject(*reject.0))
 }
 
-fn server_failure(message: &str) -> Failure {
-    let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default()));
-    Failure { message: message.into(), failure_info, ..Default::default() }
+/// Returns the name of the worker's own queue. A worker without a cache has none.
+fn sticky_queue(request: &Request) -> Option<&String> {
+    let queue = request.sticky_attributes.as_ref()?.worker_task_queue.as_ref()?;
+    Some(&queue.name).filter(|name| !name.is_empty())
 }
 
 /// Makes the run sticky if the worker names its own queue, and not sticky otherwise.
 fn set_sticky(ctx: &Context<'_, '_>, run: &mut Run, request: &Request) {
     let attributes = request.sticky_attributes.as_ref();
-    let queue = attributes.and_then(|a| a.worker_task_queue.as_ref()).filter(|queue| !queue.name.is_empty());
-    run.row.sticky = queue.map(|queue| Sticky {
-        queue: queue.name.clone(),
+    run.row.sticky = sticky_queue(request).map(|queue| Sticky {
+        queue: queue.clone(),
         schedule_to_start: nanos_or_zero(attributes.and_then(|a| a.schedule_to_start_timeout.as_ref())),
         identity: request.identity.clone(),
         version: worker_version(ctx, request),
@@ -380,7 +379,7 @@ fn refuse(
     if cause == Cause::BadUpdateWorkflowExecutionMessage {
         update::abort_sent(ctx, &mut run)?;
     }
-    task::fail(ctx, &mut run, cause, Some(server_failure(&text)), &request.identity, checksum)?;
+    task::fail(ctx, &mut run, cause, Some(failure::server(&text, false)), &request.identity, checksum)?;
     if terminates {
         close::terminate_by_server(ctx, &mut run, &text)?;
         close::finish(ctx, run)?;
