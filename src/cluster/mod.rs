@@ -82,7 +82,7 @@ pub use drain::{drain, Draining};
 pub use error::RouteError;
 pub use health::{watch_health, Troubles};
 pub use leader::{LeaderHooks, Reservations};
-pub use members::{keep_members, says_removed};
+pub use members::{has_planned_voters, keep_members, says_removed};
 pub use namespaces::{NamespaceError, Namespaces};
 pub use peers::{Peer, Peers, Traffic};
 pub use problems::{problems, NodeState, VOTERS_MIN};

@@ -5,7 +5,8 @@ use statemachine::state::{Loss, Survival};
 
 use super::change::{report, wait, Waiting};
 use super::Nodes;
-use crate::cluster::survival::{describe, summary, survived};
+use crate::cluster::has_planned_voters;
+use crate::cluster::survival::{self, describe, summary, survived};
 use crate::output::Output;
 
 #[derive(clap::Args)]
@@ -57,7 +58,7 @@ impl Survive {
         }
         output.step(&begun)?;
         let is_reached = |status: &ClusterStatusResponse| {
-            survived(status).contains(&goal) && status.shards.iter().all(|shard| shard.settled)
+            survival::goal(status) == Some(goal) && survived(status).contains(&goal) && has_planned_voters(status)
         };
         let missed = "the goal is set, but not reached: see `everstep cluster status` for nodes that are down";
         wait(&self.nodes, self.waiting.timeout, &is_reached, missed, output).await?;
