@@ -18,7 +18,7 @@ use super::planner::Rows;
 use crate::cluster::balance::caught_up_followers;
 use crate::cluster::{Router, Target};
 use crate::periodic;
-use crate::raft::{ChangeError, DiskState, Group, GroupStatus};
+use crate::raft::{ChangeError, DiskState, FollowerStatus, Group, GroupStatus};
 
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -154,11 +154,18 @@ async fn one_step(router: &Arc<Router>, group: Arc<Group>) -> bool {
         return true;
     };
     let desired = DesiredGroup { avoided: desired.avoided.union(&full).copied().collect(), ..desired };
+    // A read index sends heartbeats at once.
+    let heartbeats_sent = Instant::now();
     if group.read_index().await.is_err() {
         return true;
     }
     let Some(step) = next(&desired, &observe(router, &group)) else { return false };
-    let result = perform(router, &group, &desired, &step).await;
+    let result = match &step {
+        Step::ChangeVoters(voters) if !confirm_quorum(router, &group, voters, heartbeats_sent).await => {
+            Err("too few of the new voters respond".into())
+        }
+        _ => perform(router, &group, &desired, &step).await,
+    };
     match (&step, result) {
         (Step::Wait(why), _) => tracing::debug!(shard = group.shard(), why, "membership step has to wait"),
         (_, Ok(())) => tracing::info!(shard = group.shard(), ?step, "membership step completed"),
@@ -181,10 +188,7 @@ async fn perform(router: &Router, group: &Group, desired: &DesiredGroup, step: &
     let text = |error: ChangeError| error.to_string();
     match step {
         Step::AddLearner(node) => group.add_learner(*node).await.map_err(text),
-        Step::ChangeVoters(voters) => {
-            confirm_quorum(router, group, voters).await?;
-            group.change_voters(voters.clone()).await.map_err(text)
-        }
+        Step::ChangeVoters(voters) => group.change_voters(voters.clone()).await.map_err(text),
         Step::RemoveLearners(nodes) => group.remove_learners(nodes.clone()).await.map_err(text),
         Step::HandOver(to) => match timeout(TRANSFER_TIMEOUT, group.transfer_leader(*to)).await {
             Ok(moved) => moved.map_err(text),
@@ -203,23 +207,27 @@ async fn perform(router: &Router, group: &Group, desired: &DesiredGroup, step: &
     }
 }
 
-/// Waits until most of `voters` respond from now on. A node counts as ready for a second after it has died, and once a
-/// change has begun, the shard needs a quorum of the new voters.
-async fn confirm_quorum(router: &Router, group: &Group, voters: &BTreeSet<u64>) -> Result<(), String> {
-    let (asked, raft) = (Instant::now(), router.groups.config());
-    // A read index sends heartbeats at once.
-    group.read_index().await.map_err(|error| error.to_string())?;
-    while asked.elapsed() < raft.heartbeat + raft.election_max {
+/// Returns whether most of `voters` respond to the heartbeats sent at `asked`. A node counts as ready for a second after it
+/// has died, and once a change has begun, the shard needs a quorum of the new voters.
+async fn confirm_quorum(router: &Router, group: &Group, voters: &BTreeSet<u64>, asked: Instant) -> bool {
+    let raft = router.groups.config();
+    loop {
         let waited = asked.elapsed();
-        let mut followers = group.status().followers;
-        followers.retain(|follower| follower.silent_millis.is_some_and(|time| Duration::from_millis(time) <= waited));
-        let live = followers.iter().map(|follower| follower.node).chain([router.directory.this_node()]);
-        if live.filter(|node| voters.contains(node)).count() * 2 > voters.len() {
-            return Ok(());
+        if has_quorum_within(waited, voters, router.directory.this_node(), &group.status().followers) {
+            return true;
+        }
+        if waited >= raft.heartbeat + raft.election_max {
+            return false;
         }
         sleep(RESPONSE_CHECK_INTERVAL).await;
     }
-    Err("too few of the new voters respond".into())
+}
+
+fn has_quorum_within(time: Duration, voters: &BTreeSet<u64>, leader: u64, followers: &[FollowerStatus]) -> bool {
+    let has_responded =
+        |follower: &&FollowerStatus| follower.silent_millis.is_some_and(|millis| Duration::from_millis(millis) <= time);
+    let live = followers.iter().filter(has_responded).map(|follower| follower.node).chain([leader]);
+    live.filter(|node| voters.contains(node)).count() * 2 > voters.len()
 }
 
 fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {
@@ -304,6 +312,17 @@ mod tests {
             Some(Step::Wait("the new voters would have no quorum")),
             "with 2 dead, 1 would be alone of two"
         );
+    }
+
+    #[test]
+    fn only_new_voters_that_have_just_responded_make_a_quorum() {
+        let follower =
+            |node, silent_millis| FollowerStatus { node, matching: None, lag: 0, silent_millis, is_slow: false };
+        let followers = [follower(2, Some(500)), follower(3, None), follower(4, Some(5)), follower(5, Some(5))];
+        let has_quorum = |voters| has_quorum_within(Duration::from_millis(20), &set(voters), 1, &followers);
+        assert!(has_quorum(&[1, 2, 4]) && has_quorum(&[1, 2, 3, 4, 5]));
+        assert!(!has_quorum(&[1, 2, 3]), "node 2 died half a second ago");
+        assert!(!has_quorum(&[2, 3, 4]), "the leader is no new voter");
     }
 
     #[test]
