@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
 use statemachine::op::{op, Op, Tick};
 use tokio::time::{sleep, timeout};
@@ -14,6 +15,8 @@ use crate::storage::blocking;
 
 /// How long to wait for a replica to reach the log index at which its digest was requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(30);
+/// Number of filler entries that are proposed at once, so that distant voters do not cost a round trip for each.
+const FILLERS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the current digest of every local replica.
@@ -46,8 +49,9 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
 async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     loop {
         let applied = group.read_view().applied().ok().flatten().map_or(0, |last| last.index);
-        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
-        if !group.is_leader() || applied >= index || router.propose_locally(group.shard(), tick).await.is_err() {
+        let tick = |_| router.propose_locally(group.shard(), Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) });
+        let fillers = (applied..index).take(FILLERS_MAX).map(tick);
+        if !group.is_leader() || applied >= index || try_join_all(fillers).await.is_err() {
             sleep(RETRY_DELAY).await;
         }
     }
