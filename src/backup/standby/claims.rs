@@ -101,7 +101,7 @@ impl Claims<'_> {
     }
 
     /// Returns the UUID of a standby that was promoted.
-    async fn successor(&self) -> anyhow::Result<Option<String>> {
+    pub(in crate::backup) async fn successor(&self) -> anyhow::Result<Option<String>> {
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
         Ok(self.taken().await?.into_iter().find_map(uuid))
     }

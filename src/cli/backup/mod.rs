@@ -264,8 +264,16 @@ impl Restore {
         if config.peers.iter().any(|peer| peer.id != config.node_id) {
             text += " Once it is up, start the others with empty data directories. Until a majority runs, it only answers reads.";
         }
-        let json =
-            json!({ "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged });
+        if let Some(successor) = &restored.successor {
+            eprintln!(
+                "warning: a standby ({successor}) took this cluster's place. It has the later writes, and may still run the \
+                 same workflows."
+            );
+        }
+        let json = json!({
+            "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
+            "successor": restored.successor,
+        });
         output.print(&(text + "\n"), &json)
     }
 }

@@ -88,6 +88,10 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&second, "standby promote", false, "promoted already");
     expect(&rival, "standby promote --force --yes", false, "was promoted already");
     expect(&first, "cluster unseal", false, "was promoted");
+    let (copy, uuid) = (site(directory.path(), "copy"), first.router().directory.uuid());
+    let storage = Storage::open_existing(copy.backup.storage.as_deref().expect("it is set")).expect("it exists");
+    let restored = restore(&storage, RestoreOptions { cluster: uuid.as_deref(), ..Default::default() }, &copy).await;
+    assert_eq!(restored.expect("it has a backup").successor, second.router().directory.uuid());
 
     let third = standby_of(&second, site(directory.path(), "third")).await;
     start_workflow(&second, "three").await.expect("it is the primary");
