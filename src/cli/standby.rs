@@ -148,7 +148,7 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
         Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
     };
     if standby.is_primary_sealed && row.stage() == Stage::Following && succession::standby_error(status).is_none() {
-        text += "Sealed:   the primary is sealed, so a promotion loses nothing\n";
+        text += "Sealed:   the primary is sealed, and this standby has all of its writes\n";
     }
     if status.awaits_nodes {
         text += &format!("Waits:    {}\n", Standstill::AwaitsNodes.explain());

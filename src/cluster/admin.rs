@@ -100,7 +100,12 @@ impl AdminService {
         Ok(admin::ChangeResponse { note })
     }
 
-    fn require(&self, feature: &str, rule: Rule) -> Result<(), Status> {
+    /// Fails if the cluster's data format lacks `rule`.
+    async fn require(&self, feature: &str, rule: Rule) -> Result<(), Status> {
+        if !self.router.directory.format().has(rule) {
+            // A node that is starting or behind does not know the format yet.
+            self.rows().await?;
+        }
         self.router.directory.require(feature, rule).map_err(refused)
     }
 
@@ -294,7 +299,7 @@ impl AdminService {
     }
 
     async fn set_survival(&self, request: admin::SetSurvivalRequest) -> Result<admin::ChangeResponse, Status> {
-        self.require("survival goals", Rule::Locations)?;
+        self.require("survival goals", Rule::Locations).await?;
         let (rows, mut survival) = (self.rows().await?, request.survival.unwrap_or_default());
         state::Loss::try_from(survival.goal)
             .map_err(|_| Status::invalid_argument("this node does not know that goal"))?;
@@ -307,7 +312,7 @@ impl AdminService {
     }
 
     async fn seal_cluster(&self, request: admin::SealClusterRequest) -> Result<admin::ChangeResponse, Status> {
-        self.require("seals", Rule::Standby)?;
+        self.require("seals", Rule::Standby).await?;
         let (deadline, mut number) = (Instant::now() + REQUEST_TIMEOUT, 0);
         for shard in self.router.shards() {
             let rows = self.router.read(Target::Shard(shard), deadline).await;
@@ -389,7 +394,7 @@ impl AdminService {
         if !self.router.directory.data_shards().contains(&request.shard) {
             return Err(Status::invalid_argument(format!("there is no data shard {}", request.shard)));
         }
-        self.require("releases from quarantine", Rule::Quarantine)?;
+        self.require("releases from quarantine", Rule::Quarantine).await?;
         let release = request.release.unwrap_or_default();
         let (subject, discard_messages) = (release.subject.clone().unwrap_or_default(), release.discard_messages);
         self.commit_in(request.shard, Kind::Release(release)).await?;
@@ -399,7 +404,7 @@ impl AdminService {
     }
 
     async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
-        self.require("resyncs", Rule::Resync)?;
+        self.require("resyncs", Rule::Resync).await?;
         for shard in self.router.directory.data_shards() {
             self.commit_in(shard, Kind::Resync(Resync {})).await?;
         }
@@ -412,7 +417,7 @@ impl AdminService {
 
     async fn update_time_zones(&self, request: admin::UpdateTimeZonesRequest) -> Result<admin::ChangeResponse, Status> {
         let admin::UpdateTimeZonesRequest { version, zones, force } = request;
-        self.require("updates of time zones", Rule::TimeZonesAreData)?;
+        self.require("updates of time zones", Rule::TimeZonesAreData).await?;
         database::check(&version, &zones).map_err(Status::invalid_argument)?;
         let before = time_zones::status(&self.router, Instant::now() + REQUEST_TIMEOUT).await?;
         let (edition, note) = time_zones::edition_for(&version, force, &before).map_err(refused)?;
@@ -429,7 +434,7 @@ impl AdminService {
 
     async fn create_key(&self, request: admin::CreateKeyRequest) -> Result<admin::ChangeResponse, Status> {
         let created = request.key.unwrap_or_default();
-        self.require("API keys", Rule::ApiKeys)?;
+        self.require("API keys", Rule::ApiKeys).await?;
         if created.id.is_empty() || created.hash.len() != 32 || created.encoded_len() > KEY_BYTES_MAX {
             return Err(Status::invalid_argument("the API key needs an id, a SHA-256, and at most 64 KiB"));
         }
@@ -454,7 +459,7 @@ impl AdminService {
         request: admin::LimitNamespaceRequest,
     ) -> Result<admin::LimitNamespaceResponse, Status> {
         let limits = request.limits.unwrap_or_default();
-        self.require("limits of a namespace", Rule::NamespaceLimits)?;
+        self.require("limits of a namespace", Rule::NamespaceLimits).await?;
         let answer = self.commit(Kind::SetNamespaceLimits(limits)).await?;
         let answer::Kind::Namespace(NamespaceAnswer { namespace: Some(namespace) }) = answer else {
             return Err(Status::internal("unexpected answer to SetNamespaceLimits"));
@@ -473,7 +478,7 @@ impl AdminService {
     }
 
     async fn allow_callers(&self, request: admin::AllowCallersRequest) -> Result<admin::AllowCallersResponse, Status> {
-        self.require("Nexus endpoints", Rule::Nexus)?;
+        self.require("Nexus endpoints", Rule::Nexus).await?;
         let kind = Some(nexus::op::Kind::AllowCallers(request.callers.unwrap_or_default()));
         match self.commit(Kind::Nexus(nexus::Op { kind })).await? {
             answer::Kind::Endpoint(endpoint) => Ok(admin::AllowCallersResponse { endpoint: Some(endpoint) }),

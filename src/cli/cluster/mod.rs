@@ -206,6 +206,10 @@ impl Nodes {
 pub(super) fn refusal(status: Status) -> anyhow::Error {
     match status.code() {
         Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
+        // Only an error of the connection has a source.
+        _ if std::error::Error::source(&status).is_some() => {
+            anyhow!("the node did not answer ({}), so it may or may not have carried out the command", status.message())
+        }
         _ => anyhow!("{}", status.message()),
     }
 }

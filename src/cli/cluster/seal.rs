@@ -23,11 +23,15 @@ pub(super) struct Unseal {
 impl Seal {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let answer = self.nodes.any().await?.seal_cluster(SealClusterRequest { undo: false, force: false }).await;
-        report(
-            answer,
-            "the cluster is sealed: run `everstep standby promote` on its standby, or `everstep cluster unseal`\n\
-             Keep it running until the promotion has succeeded, because it may still be copying its log.",
-        )
+        // With a note, there is no standby to promote.
+        let advice = match &answer {
+            Ok(sealed) if !sealed.get_ref().note.is_empty() => "",
+            _ => {
+                ": run `everstep standby promote` on its standby, or `everstep cluster unseal`\n\
+                 Keep it running until the promotion has succeeded, because it may still be copying its log."
+            }
+        };
+        report(answer, &format!("the cluster is sealed{advice}"))
     }
 }
 
