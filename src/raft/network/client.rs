@@ -62,6 +62,7 @@ impl Factory {
             acknowledged: None,
             first_end,
             common: CommonEntry::Unknown,
+            has_answered_probe: false,
             responded_at: None,
         }
     }
@@ -95,6 +96,8 @@ pub struct Client {
     /// The index at which this node's log ended when it began to lead the target.
     first_end: u64,
     common: CommonEntry,
+    /// True if the latest stream began with entries and got a response.
+    has_answered_probe: bool,
     /// When the target responded to the latest request, if it did.
     responded_at: Option<Instant>,
 }
@@ -247,16 +250,19 @@ impl RaftNetworkV2<C> for Client {
             let Some(first) = self.source.first_request(&mut input).await else {
                 return Ok(Box::pin(futures::stream::empty()) as Results<'s>);
             };
-            if common_entry::delays_search(&first.request, self.first_end) {
-                // openraft drops the request after this error. A made-up response would count as a sign of life.
+            let follows_probe = std::mem::take(&mut self.has_answered_probe);
+            if follows_probe && common_entry::delays_search(&first.request, self.first_end) {
+                // openraft drops the request after this error, but would back off after many in a row. A made-up response
+                // would count as a sign of life.
                 return Err(RPCError::Network(NetworkError::from_string("the commit index waits for entries")));
             }
             self.find_common_entry(first.request.vote, &option).await;
             if let Some(known) = self.common.answer(&first.request, self.acknowledged) {
-                self.acknowledged = Some(known);
+                (self.acknowledged, self.has_answered_probe) = (Some(known), true);
                 return Ok(Box::pin(futures::stream::iter([Ok(Ok(Some(known)))])) as Results<'s>);
             }
             let has_just_responded = self.responded_at.take().is_some_and(|at| at.elapsed() < option.hard_ttl());
+            let has_entries = !first.request.entries.is_empty();
             let first = append::FirstRequest { is_sent_at_once: has_just_responded, ..first };
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
@@ -264,6 +270,7 @@ impl RaftNetworkV2<C> for Client {
                 append::open(self.peer.bulk.clone(), self.source.clone(), first, input, answer_timeout).await?;
             Ok(Box::pin(results.map(move |answer| {
                 self.responded_at = answer.is_ok().then(Instant::now);
+                self.has_answered_probe = has_entries && answer.is_ok();
                 check_acknowledged(&mut self.acknowledged, answer)
             })) as Results<'s>)
         })
