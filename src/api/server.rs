@@ -44,11 +44,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 512 << 20;
 /// How much larger than a request an imported event may be, because the source has added to what a client had sent.
 const MIGRATION_OVERHEAD_BYTES: usize = 1 << 20;
-/// How often a starting node checks whether the cluster and its bootstrap namespaces exist.
-const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves gRPC on `listener` and the HTTP API on `http_listener` until `stop`, then gives running requests
-/// `frontend.shutdown_drain` to finish. The health service reports `serving` once the bootstrap namespaces are usable.
+/// `frontend.shutdown_drain` to finish. The health service reports `serving` while every shard has a leader.
 pub async fn serve(
     parts: ApiParts,
     listener: Listener,
@@ -88,10 +86,9 @@ pub async fn serve(
     }
 }
 
-/// Keeps `healthy` up to date: a node is healthy while it serves requests and reaches the leader of every shard, once the
-/// bootstrap namespaces are usable. Never returns.
+/// Keeps `healthy` up to date: a node is healthy while it serves requests and reaches the leader of every shard. Never
+/// returns.
 async fn update_health(parts: &ApiParts, mut serving: watch::Receiver<bool>, healthy: &watch::Sender<bool>) {
-    until_ready(parts).await;
     let mut troubles = parts.router.troubles();
     loop {
         let now = *serving.borrow_and_update() && troubles.borrow_and_update().leaderless_shards().is_empty();
@@ -134,16 +131,4 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .add_service(reflection().build_v1().context("the API's descriptors")?)
         .add_service(reflection().build_v1alpha().context("the API's descriptors")?);
     Ok(routes.routes().prepare())
-}
-
-/// Waits until the cluster exists and the bootstrap namespaces are usable.
-async fn until_ready(parts: &ApiParts) {
-    while parts.router.directory.cluster().is_none() {
-        tokio::time::sleep(READY_CHECK_INTERVAL).await;
-    }
-    for seed in &parts.config.bootstrap.namespaces {
-        while parts.namespaces.by_name(&seed.name).await.is_err() {
-            tokio::time::sleep(READY_CHECK_INTERVAL).await;
-        }
-    }
 }
