@@ -132,6 +132,7 @@ fn weak_shard(status: &ClusterStatusResponse, shard: &ShardStatus) -> Option<Str
     let is_current = |node: u64| {
         let has_log = |follower: &FollowerStatus| {
             follower.matching > 0
+                && !follower.is_late
                 && leader.committed.saturating_sub(follower.matching) <= UNSENT_ENTRIES_MAX
                 && (0..=SILENCE_MILLIS_MAX).contains(&follower.silent_millis)
         };
@@ -223,7 +224,8 @@ mod tests {
             change(&mut status);
             problems(&status).join("; ")
         };
-        let behind: [fn(&mut ClusterStatusResponse); 3] = [
+        let behind: [fn(&mut ClusterStatusResponse); 4] = [
+            |status| status.nodes[0].replicas[0].followers[1].is_late = true,
             |status| status.nodes[0].replicas[0].followers[1].matching = 100,
             |status| status.nodes[0].replicas[0].followers[1].silent_millis = -1,
             |status| status.shards[0].replicas[2].lag = 50_000,

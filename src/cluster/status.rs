@@ -170,6 +170,7 @@ fn follower(status: crate::raft::FollowerStatus) -> admin::FollowerStatus {
         matching: status.matching.unwrap_or_default(),
         lag: status.lag,
         silent_millis: status.silent_millis.and_then(|millis| i64::try_from(millis).ok()).unwrap_or(-1),
+        is_late: status.is_late,
     }
 }
 

@@ -20,6 +20,7 @@ use super::captures::Captures;
 use super::deferred_commit::{DeferredCommit, Reader};
 use super::failed_entry::FailedEntries;
 use super::network::Peers;
+use super::recent_commits::RecentCommits;
 use super::shard_time::ShardTime;
 use super::transfer::SlowVoters;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
@@ -73,6 +74,7 @@ pub struct Group {
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
     pub(super) slow_voters: SlowVoters,
+    pub(super) recent_commits: RecentCommits,
     pub(super) leadership_task: JoinHandle<()>,
     pub(super) opened_at: Instant,
     /// Time of the last message from a leader, in microseconds after `opened_at`.

@@ -206,6 +206,7 @@ impl Groups {
             unwanted_log: AtomicU64::new(0),
             is_stepping_down: AtomicBool::new(false),
             slow_voters: Default::default(),
+            recent_commits: Default::default(),
             leadership_task: tokio::spawn(watcher.run()),
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),

@@ -1,5 +1,6 @@
 //! Maintains the groups once a second: flushes rows to keep crash replay short, takes snapshots so that old log can be
-//! purged, advances each log's watermark, adapts compactions to the free disk space, and updates gauges.
+//! purged, advances each log's watermark, adapts compactions to the free disk space, notes commit indexes, and updates
+//! gauges.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
         let is_turn = disk != DiskState::Enough && round.is_multiple_of(ROUNDS_PER_SNAPSHOT);
         let in_turn = if is_turn { all.get(round / ROUNDS_PER_SNAPSHOT % all.len().max(1)) } else { None };
         for group in &all {
+            group.recent_commits.note(group.status().committed);
             flush_if_due(group, &groups.resources().config).await;
             if group.snapshot_is_due() || in_turn.is_some_and(|turn| turn.shard() == group.shard()) {
                 group.make_snapshot().await;

@@ -58,6 +58,7 @@ mod network;
 mod options;
 mod purge;
 mod rebuild;
+mod recent_commits;
 mod recent_rows;
 mod reclaim;
 mod recover;

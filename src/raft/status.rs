@@ -34,7 +34,7 @@ pub struct GroupStatus {
     pub failed_entry: Option<FailedEntry>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct FollowerStatus {
     pub node: u64,
     pub matching: Option<u64>,
@@ -44,6 +44,8 @@ pub struct FollowerStatus {
     pub silent_millis: Option<u64>,
     /// True for a few seconds after the follower was too far behind to take over the leadership.
     pub is_slow: bool,
+    /// True if the follower lacks an entry that was committed a few seconds ago.
+    pub is_late: bool,
 }
 
 /// Returns true if a quorum has answered this leader within the given time.
@@ -79,6 +81,7 @@ pub(super) fn of(group: &Group) -> GroupStatus {
         lag: last_log.map_or(0, |last| last + 1).saturating_sub(matching.as_ref().map_or(0, |id| id.index + 1)),
         silent_millis: silent(node),
         is_slow: group.slow_voters.contains(*node),
+        is_late: group.recent_commits.is_late(matching.as_ref().map(|id| id.index)),
     };
     GroupStatus {
         shard: group.shard,

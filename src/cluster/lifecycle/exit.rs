@@ -111,7 +111,10 @@ fn is_current(status: &ClusterStatusResponse, shard: &ShardStatus, node: u64) ->
     let leader = status.nodes.iter().filter(|leader| leader.node_id == shard.leader);
     let replica = leader.flat_map(|leader| &leader.replicas).filter(|replica| replica.shard == shard.shard);
     let follows = replica.flat_map(|replica| &replica.followers).any(|follower| {
-        follower.node_id == node && follower.lag < LAG_MAX && (0..SILENT_MILLIS_MAX).contains(&follower.silent_millis)
+        follower.node_id == node
+            && follower.lag < LAG_MAX
+            && !follower.is_late
+            && (0..SILENT_MILLIS_MAX).contains(&follower.silent_millis)
     });
     node == shard.leader || follows
 }
@@ -155,7 +158,8 @@ mod tests {
     fn a_voter_that_is_behind_does_not_count() {
         for (lag, silent_millis) in [(LAG_MAX, 0), (0, SILENT_MILLIS_MAX), (0, -1)] {
             let mut behind = status(3);
-            behind.nodes[0].replicas[0].followers[1] = FollowerStatus { node_id: 3, matching: 0, lag, silent_millis };
+            behind.nodes[0].replicas[0].followers[1] =
+                FollowerStatus { node_id: 3, matching: 0, lag, silent_millis, is_late: false };
             assert_eq!(decide(&behind, &[Running, Running]), Verdict::NeededBy(1));
         }
     }

@@ -316,8 +316,7 @@ mod tests {
 
     #[test]
     fn only_new_voters_that_have_just_responded_make_a_quorum() {
-        let follower =
-            |node, silent_millis| FollowerStatus { node, matching: None, lag: 0, silent_millis, is_slow: false };
+        let follower = |node, silent_millis| FollowerStatus { node, silent_millis, ..Default::default() };
         let followers = [follower(2, Some(500)), follower(3, None), follower(4, Some(5)), follower(5, Some(5))];
         let has_quorum = |voters| has_quorum_within(Duration::from_millis(20), &set(voters), 1, &followers);
         assert!(has_quorum(&[1, 2, 4]) && has_quorum(&[1, 2, 3, 4, 5]));
