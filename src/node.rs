@@ -39,8 +39,8 @@ use crate::batches::Batches;
 use crate::cluster::lifecycle::Phase;
 use crate::cluster::tasks::Tasks;
 use crate::cluster::{
-    balance, bootstrap, drain, keep_members, says_removed, watch_health, AdminService, Bootstrap, Directory,
-    Namespaces, NodeMetadata, Peers, Router, RouterOptions,
+    balance, bootstrap, drain, says_removed, AdminService, Bootstrap, Directory, Namespaces, NodeMetadata, Peers,
+    Router, RouterOptions,
 };
 use crate::config::{Config, NamespaceSeed};
 use crate::effects::{
@@ -154,9 +154,6 @@ impl Node {
             backend.tasks.clone(),
         ));
 
-        // Started before bootstrap: a joining node may lead a shard before it serves.
-        keep_members(&backend.router, &backend.tasks);
-        backend.tasks.spawn("health", watch_health(backend.router.clone(), backend.tasks.clone()));
         let started = tokio::select! {
             started = bootstrap(&backend.router, &plan) => started.map_err(anyhow::Error::from),
             why = backend.tasks.failed() => Err(anyhow!(why)),

@@ -22,7 +22,7 @@ use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::members::{self, Admission};
-use super::{access, origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
+use super::{access, health, origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
 use crate::raft::{Group, OpenError, Origin};
 use crate::storage::StoreError;
 
@@ -67,8 +67,13 @@ pub enum BootstrapError {
 
 /// Returns when this node has a replica of every shard, every shard has a leader, and the first namespaces exist.
 pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let earlier = origin::load(router, plan).await?;
+    // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
+    // because a joining node may lead a shard before it serves.
+    members::keep_members(router, &router.tasks);
+    router.tasks.spawn("health", health::watch_health(router.clone(), router.tasks.clone()));
     // The admission check must finish before any local replica can vote.
-    let plan = &check_admission(router, plan).await?;
+    let plan = &check_admission(router, plan, earlier).await?;
     if !plan.join.is_empty() && !origin::has_joined(router).await? {
         let joined = members::join(router, &plan.cluster_id, &plan.join).await.map_err(BootstrapError::Refused)?;
         origin::store(router, plan, joined).await?;
@@ -118,10 +123,14 @@ pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), Boo
     Ok(())
 }
 
-/// Asks the other nodes whether this node may take part with its configuration and data directory.
-async fn check_admission(router: &Router, plan: &Bootstrap) -> Result<Bootstrap, BootstrapError> {
+/// Asks the other nodes whether this node may take part with its configuration and data directory. `earlier` is the
+/// address at which it listened when it last ran.
+async fn check_admission(
+    router: &Router,
+    plan: &Bootstrap,
+    earlier: Option<String>,
+) -> Result<Bootstrap, BootstrapError> {
     let is_new = !router.groups.has_data(SYSTEM_SHARD);
-    let earlier = origin::load(router, plan).await?;
     // Also greet this node's previous address: if the data directory was copied, the original may still run there.
     let earlier = earlier.filter(|address| *address != router.metadata.node.peer_address);
     let addresses: Vec<String> = other_addresses(router, plan).into_iter().chain(earlier).collect();

@@ -137,7 +137,7 @@ impl Router {
 
 /// Polls the other nodes' status and updates `Troubles` and the health metrics. Runs until dropped, or until a local
 /// Raft group has stopped.
-pub async fn watch_health(router: Arc<Router>, tasks: Tasks) {
+pub(super) async fn watch_health(router: Arc<Router>, tasks: Tasks) {
     tasks.spawn("first round trips", measure_first_round_trips(router.clone()));
     loop {
         periodic::wait(CHECK_INTERVAL).await;

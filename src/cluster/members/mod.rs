@@ -40,7 +40,7 @@ use super::tasks::Tasks;
 use super::Router;
 
 /// Starts this node's background tasks for membership.
-pub fn keep_members(router: &Arc<Router>, tasks: &Tasks) {
+pub(super) fn keep_members(router: &Arc<Router>, tasks: &Tasks) {
     tasks.spawn("planner of members", planner::plan_members(router.clone()));
     tasks.spawn("driver of members", driver::drive(router.clone()));
     tasks.spawn("format", format::switch_format(router.clone()));
