@@ -1,5 +1,8 @@
 //! `everstep cluster survive`: sets the survival goal, and waits until the cluster has reached it.
 
+use std::cell::Cell;
+
+use anyhow::ensure;
 use proto::everstep::admin::v1::{ClusterStatusResponse, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
 
@@ -57,11 +60,21 @@ impl Survive {
             return Ok(begun);
         }
         output.step(&begun)?;
-        let is_reached = |status: &ClusterStatusResponse| {
-            survival::goal(status) == Some(goal) && survived(status).contains(&goal) && has_planned_voters(status)
+        // A node that is behind still shows the earlier goal, so another goal counts only after this one.
+        let was_set = Cell::new(false);
+        let is_over = |status: &ClusterStatusResponse| {
+            if survival::goal(status) != Some(goal) {
+                return was_set.get();
+            }
+            was_set.set(true);
+            survived(status).contains(&goal) && has_planned_voters(status)
         };
-        let missed = "the goal is set, but not reached: see `everstep cluster status` for nodes that are down";
-        wait(&self.nodes, self.waiting.timeout, &is_reached, missed, output).await?;
-        Ok(summary(&self.nodes.status().await?))
+        let missed =
+            "the goal is set, but the voters are not placed for it yet: see `everstep cluster status` for nodes \
+                      that are down or cut off";
+        wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
+        let status = self.nodes.status().await?;
+        ensure!(survival::goal(&status) == Some(goal), "another goal was set meanwhile. {}", summary(&status));
+        Ok(summary(&status))
     }
 }

@@ -1,49 +1,49 @@
-//! Tells from a cluster's status whether the placement of its voters has followed a change of the survival goal.
+//! Tells from a cluster's status whether its voters are where the survival goal wants them.
 
-use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
+use proto::everstep::admin::v1::ClusterStatusResponse;
 
-use super::plan::{voter_count, PlanInput};
+use super::plan::{plan, PlanInput};
 
-/// Returns whether every shard has as many voters as the goal asks for, and no change is under way.
+/// Returns true if no change of voters is under way, and the planner would begin none.
 pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
-    let nodes = || status.nodes.iter();
+    let (nodes, shards) = (|| status.nodes.iter(), || status.shards.iter());
     let input = PlanInput {
         eligible: nodes().filter(|node| node.member != "leaving").map(|node| node.node_id).collect(),
         up: nodes().filter(|node| node.up).map(|node| node.node_id).collect(),
         locations: nodes().map(|node| (node.node_id, node.location.clone())).collect(),
         survival: status.survival.clone().unwrap_or_default(),
+        voters_now: shards().map(|shard| (shard.shard, shard.voters.iter().copied().collect())).collect(),
         ..PlanInput::default()
     };
-    let is_planned = |shard: &ShardStatus| {
-        let voters = shard.voters.iter().copied().collect();
-        shard.settled && shard.voters.len() == voter_count(&input, shard.shard, &voters)
-    };
-    status.shards.iter().all(is_planned)
+    shards().all(|shard| shard.settled) && plan(&input) == input.voters_now
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::NodeStatus;
+    use proto::everstep::admin::v1::{NodeStatus, ShardStatus};
     use statemachine::state::{Loss, Survival};
 
     use super::*;
 
-    #[test]
-    fn a_lower_goal_is_reached_only_with_fewer_voters() {
-        let is_planned = |goal: Loss, voters: u64| {
-            has_planned_voters(&ClusterStatusResponse {
-                nodes: (1..=5).map(|node_id| NodeStatus { node_id, up: true, ..Default::default() }).collect(),
-                shards: vec![ShardStatus {
-                    shard: 1,
-                    voters: (1..=voters).collect(),
-                    settled: true,
-                    ..Default::default()
-                }],
-                survival: Some(Survival { goal: goal.into(), ..Default::default() }),
-                ..Default::default()
-            })
+    fn is_planned(goal: Loss, voters: &[u64]) -> bool {
+        let node = |(node_id, zone): (u64, &str)| NodeStatus {
+            node_id,
+            up: true,
+            location: zone.into(),
+            ..Default::default()
         };
-        assert!(is_planned(Loss::TwoNodes, 5) && is_planned(Loss::Node, 3));
-        assert!(!is_planned(Loss::TwoNodes, 3) && !is_planned(Loss::Node, 5));
+        has_planned_voters(&ClusterStatusResponse {
+            nodes: (1..).zip(["a", "a", "b", "c", "d"]).map(node).collect(),
+            shards: vec![ShardStatus { shard: 1, voters: voters.to_vec(), settled: true, ..Default::default() }],
+            survival: Some(Survival { goal: goal.into(), ..Default::default() }),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn voters_that_survive_the_goal_may_still_be_about_to_change() {
+        assert!(is_planned(Loss::TwoNodes, &[1, 2, 3, 4, 5]) && is_planned(Loss::Node, &[1, 3, 4]));
+        assert!(!is_planned(Loss::Node, &[1, 2, 3, 4, 5]), "three voters are enough");
+        assert!(!is_planned(Loss::Node, &[1, 2, 3]), "two voters share a zone");
     }
 }

@@ -112,7 +112,7 @@ pub(super) fn plan(plan_input: &PlanInput) -> BTreeMap<u32, BTreeSet<u64>> {
     planned
 }
 
-pub(super) fn voter_count(plan_input: &PlanInput, shard: u32, voters: &BTreeSet<u64>) -> usize {
+fn voter_count(plan_input: &PlanInput, shard: u32, voters: &BTreeSet<u64>) -> usize {
     let nodes = &plan_input.eligible & &(&plan_input.up | voters);
     let spreads_as_well = || plan_input.can_spread(&nodes, MANY_VOTERS) || !plan_input.can_spread(&nodes, VOTERS);
     let wants_many = match plan_input.survival.goal() {
