@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use chrono::DateTime;
 use clap::Subcommand;
 use proto::everstep::admin::v1::admin_client::AdminClient;
@@ -12,9 +11,9 @@ use proto::everstep::admin::v1::{CreateKeyRequest, ListKeysRequest, ListQuaranti
 use proto::everstep::key::v1::Key;
 use serde_json::{json, Value};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::Code;
 
-use super::cluster::Nodes;
+use super::cluster::{refusal, Nodes};
 use super::print;
 use crate::auth::ApiKey;
 use crate::config::{duration, Permission};
@@ -77,7 +76,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
             };
             let mut node = nodes.any().await?;
             warn_about_namespaces(&mut node, &permissions).await;
-            node.create_key(CreateKeyRequest { key: Some(row.clone()) }).await.map_err(refused)?;
+            node.create_key(CreateKeyRequest { key: Some(row.clone()) }).await.map_err(refusal)?;
             if output.is_json() {
                 let mut created = to_json(&Key { created: now, ..row });
                 created["key"] = key.text.into();
@@ -88,24 +87,20 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
             Ok(())
         }
         Command::List { nodes, output } => {
-            let keys = nodes.any().await?.list_keys(ListKeysRequest {}).await.map_err(refused)?.into_inner().keys;
+            let keys = nodes.any().await?.list_keys(ListKeysRequest {}).await.map_err(refusal)?.into_inner().keys;
             match output.is_json() {
                 true => print(&format!("{:#}\n", keys.iter().map(to_json).collect::<Value>())),
                 false => print(&to_table(&keys)),
             }
         }
         Command::Revoke { id, nodes, output } => {
-            nodes.any().await?.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(refused)?;
+            nodes.any().await?.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(refusal)?;
             match output.is_json() {
                 true => print(&format!("{:#}\n", json!({ "id": id, "revoked": true }))),
                 false => Ok(()),
             }
         }
     }
-}
-
-fn refused(status: Status) -> anyhow::Error {
-    anyhow!(crate::tls::explain(&status).unwrap_or_else(|| status.message().into()))
 }
 
 /// Warns about permissions for namespaces that do not exist. This is not an error, because a key may be created before

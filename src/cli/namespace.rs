@@ -1,6 +1,5 @@
 //! `everstep namespace`: shows and sets a namespace's quotas, through the peer port of any node.
 
-use anyhow::anyhow;
 use clap::Subcommand;
 use proto::everstep::admin::v1::LimitNamespaceRequest;
 use proto::everstep::op::v1::SetNamespaceLimits;
@@ -8,7 +7,7 @@ use proto::everstep::state::v1::NamespaceLimits;
 use serde_json::json;
 use setting::amount;
 
-use super::cluster::Nodes;
+use super::cluster::{refusal, Nodes};
 use crate::output::Output;
 
 #[derive(clap::Args)]
@@ -56,7 +55,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         request_bytes,
     };
     let answer = nodes.any().await?.limit_namespace(LimitNamespaceRequest { limits: Some(change) }).await;
-    let answer = answer.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
+    let answer = answer.map_err(refusal)?.into_inner();
     let limits = answer.limits.unwrap_or_default();
     let json = json!({
         "requests": limits.requests_per_second,

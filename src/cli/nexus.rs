@@ -1,14 +1,12 @@
 //! `everstep nexus`: shows and sets the namespaces that may call a Nexus endpoint, through the peer port of any node.
 
-use anyhow::anyhow;
 use clap::Subcommand;
 use proto::everstep::admin::v1::{AllowCallersRequest, ListEndpointsRequest};
 use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
 use serde_json::json;
 use statemachine::nexus::endpoint::{callers_text, name, target_text};
-use tonic::Status;
 
-use super::cluster::Nodes;
+use super::cluster::{refusal, Nodes};
 use super::table::table;
 use crate::output::Output;
 
@@ -47,14 +45,13 @@ enum Command {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
-    let failed = |status: Status| anyhow!("{}", status.message());
     let mut endpoints = Vec::new();
     match args.command {
         Command::List { nodes } => {
             let mut client = nodes.any().await?;
             loop {
                 let after = endpoints.last().map(name).unwrap_or_default().to_owned();
-                let page = client.list_endpoints(ListEndpointsRequest { after }).await.map_err(failed)?.into_inner();
+                let page = client.list_endpoints(ListEndpointsRequest { after }).await.map_err(refusal)?.into_inner();
                 if page.endpoints.is_empty() {
                     break;
                 }
@@ -63,7 +60,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         }
         Command::Allow { endpoint, namespaces, any, nodes, .. } => {
             let callers = Some(AllowCallers { endpoint, any_caller: any, namespaces });
-            let answer = nodes.any().await?.allow_callers(AllowCallersRequest { callers }).await.map_err(failed)?;
+            let answer = nodes.any().await?.allow_callers(AllowCallersRequest { callers }).await.map_err(refusal)?;
             endpoints.extend(answer.into_inner().endpoint);
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::cluster::Nodes;
+use super::cluster::{refusal, Nodes};
 use super::confirm::Confirm;
 use super::table::table;
 use crate::output::Output;
@@ -164,7 +164,7 @@ async fn wait_for_releases(
 fn explain(status: Status) -> anyhow::Error {
     match status.code() {
         Code::Unimplemented => anyhow!("this node runs a version without quarantine"),
-        _ => anyhow!("{}", status.message()),
+        _ => refusal(status),
     }
 }
 

@@ -30,6 +30,8 @@ mod zoneinfo;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval of pings during a long call, and the time in which a node has to answer each.
+const KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long to wait for one address to return the cluster's status before trying the next address.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Exit code of `status` if the cluster has a problem.
@@ -183,6 +185,7 @@ impl Nodes {
         nodes
             .map(|node| {
                 let endpoint = endpoint(&node.peer_address)?.timeout(timeout);
+                let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
                 Ok((node.node_id, AdminClient::new(connector.connect_lazy(&endpoint))))
             })
             .collect()
@@ -204,6 +207,9 @@ impl Nodes {
 
 /// Converts a node's refusal of a command into the command's error.
 pub(super) fn refusal(status: Status) -> anyhow::Error {
+    if let Some(cause) = tls::explain(&status) {
+        return anyhow!(cause);
+    }
     match status.code() {
         Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
         // Only an error of the connection has a source.

@@ -48,12 +48,16 @@ impl Scrub {
             !status.frozen && !status.awaits_nodes,
             "a restored cluster that only answers reads cannot be scrubbed"
         );
+        let mut unread = BTreeSet::new();
         for shard in &status.shards {
             let started = Instant::now();
             // Reading the previous shard may have taken hours, so this shard's leader and commit index are read again.
             let latest = self.nodes.status().await?;
             let shard = latest.shards.iter().find(|latest| latest.shard == shard.shard).unwrap_or(shard);
-            let found = compare(shard, &clients).await?;
+            // A frozen node costs a timeout, so one that was not read is asked again only once it is up.
+            unread.retain(|id| !latest.nodes.iter().any(|node| node.node_id == *id && node.up));
+            let found = compare(shard, &clients, &unread).await?;
+            unread = found.iter().filter(|(_, found)| found.is_err()).map(|(node, _)| *node).collect();
             let (is_equal, text) = verdict(&found);
             output.step(&format!("shard {}: {text} ({:.1} s)", shard.shard, started.elapsed().as_secs_f64()))?;
             results.push(json!({ "shard": shard.shard, "equal": is_equal, "result": text }));
@@ -70,10 +74,11 @@ impl Scrub {
     }
 }
 
-/// Returns the digest of each of a shard's replicas, all taken at the same log index.
+/// Returns the digest of each of a shard's replicas, all taken at the same log index. Does not ask the nodes in `down`.
 async fn compare(
     shard: &ShardStatus,
     clients: &BTreeMap<u64, AdminClient<Channel>>,
+    down: &BTreeSet<u64>,
 ) -> anyhow::Result<BTreeMap<u64, Found>> {
     let is_past = |found: &BTreeMap<u64, Found>| {
         found.values().any(|found| found.as_ref().is_err_and(|status| status.code() == Code::OutOfRange))
@@ -82,6 +87,9 @@ async fn compare(
     for _ in 0..TRIES_MAX {
         let index = shard.committed + ahead;
         let asked = clients.iter().map(|(node, client)| async move {
+            if down.contains(node) {
+                return (*node, Err(Status::unavailable("it is down")));
+            }
             if *node == shard.leader {
                 tokio::time::sleep(HEAD_START).await;
             }

@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use anyhow::{anyhow, Context};
+use anyhow::Context;
 use proto::everstep::admin::v1::{TimeZonesRequest, TimeZonesResponse, UpdateTimeZonesRequest};
 use serde_json::json;
-use tonic::Status;
 
-use super::{zoneinfo, Nodes};
+use super::{refusal, zoneinfo, Nodes};
 use crate::cli::table::table;
 use crate::output::Output;
 
@@ -30,15 +29,15 @@ impl TimeZones {
             zoneinfo::read(folder).with_context(|| format!("cannot load time zones from {}", folder.display()))
         };
         let loaded = self.update.as_ref().map(read).transpose()?;
-        let (mut client, failed) = (self.nodes.any().await?, |status: Status| anyhow!("{}", status.message()));
+        let mut client = self.nodes.any().await?;
         if let Some((version, zones)) = loaded {
             let request = UpdateTimeZonesRequest { version, zones, force: self.force };
-            let note = client.update_time_zones(request).await.map_err(failed)?.into_inner().note;
+            let note = client.update_time_zones(request).await.map_err(refusal)?.into_inner().note;
             if !note.is_empty() {
                 output.step(&note)?;
             }
         }
-        let status = client.time_zones(TimeZonesRequest {}).await.map_err(failed)?.into_inner();
+        let status = client.time_zones(TimeZonesRequest {}).await.map_err(refusal)?.into_inner();
         print(&status, output)
     }
 }
