@@ -41,8 +41,8 @@ pub struct Restored {
     pub uuid: String,
     /// Damaged objects that the restore could do without.
     pub damaged: Vec<Problem>,
-    /// The UUID of a standby that has taken the original cluster's place.
-    pub successor: Option<String>,
+    /// The UUID of a standby that has taken the original cluster's place, or why that is unknown.
+    pub successor: anyhow::Result<Option<String>>,
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
@@ -57,7 +57,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     if !cluster.can_restore(moment) {
         return Err(cannot_restore(&cluster, &format!(" to {}", format_time(moment)), &[]));
     }
-    let successor = Claims { storage, primary: &cluster.uuid }.successor().await?;
+    let successor = Claims { storage, primary: &cluster.uuid }.successor().await;
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     for shard in 0..cluster.shards.len() {

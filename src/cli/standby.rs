@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{ensure, Context};
 use clap::Subcommand;
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
 use serde_json::{json, Value};
@@ -78,6 +78,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Promote(promote) => promote.run(output).await?,
         Command::Status { nodes } => {
             let status = nodes.status().await?;
+            ensure!(!status.cluster_id.is_empty(), "node {} is still starting; try again", status.answered_by);
             output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
             if status.awaits_nodes || succession::standby_error(&status).is_some() {
                 return Ok(ExitCode::from(UNHEALTHY));
@@ -148,7 +149,7 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
         Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
     };
     if standby.is_primary_sealed && row.stage() == Stage::Following && succession::standby_error(status).is_none() {
-        text += "Sealed:   the primary is sealed, and this standby has all of its writes\n";
+        text += "Sealed:   the primary was sealed at that moment\n";
     }
     if status.awaits_nodes {
         text += &format!("Waits:    {}\n", Standstill::AwaitsNodes.explain());

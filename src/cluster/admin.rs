@@ -323,7 +323,7 @@ impl AdminService {
             }
             number = number.max(access.seal_number);
         }
-        let is_sealed = number % 2 == 1;
+        let (is_sealed, successor) = (number % 2 == 1, self.router.successor());
         if request.undo && is_sealed {
             match self.succession.withdraw_seal(number, request.force).await {
                 Err(error) if request.force => tracing::warn!(why = error.message(), "unsealing by force"),
@@ -335,10 +335,19 @@ impl AdminService {
         }
         let seal = SealShard { number: number + u32::from(is_sealed == request.undo), ..Default::default() };
         self.router.set_seal(seal, Instant::now() + REQUEST_TIMEOUT).await?;
+        let has_backup = self.router.backup_status().is_some();
         let note = match request.undo {
             true if !is_sealed => "it was not sealed",
-            false if self.router.successor().is_some() => "its standby was promoted already",
-            false if self.router.backup_status().is_none() => "without `backup.storage`, no standby learns of the seal",
+            true if successor.is_some() => {
+                "its standby was promoted, and runs the same workflows until you seal or stop it"
+            }
+            true if request.force && has_backup => {
+                "a standby that was promoted runs the same workflows; promote no other before it has caught up"
+            }
+            false if successor.is_some() => "its standby was promoted already",
+            false if !has_backup => {
+                "without `backup.storage`, no standby learns of the seal, and `unseal` needs --force"
+            }
             _ => "",
         };
         Ok(admin::ChangeResponse { note: note.into() })

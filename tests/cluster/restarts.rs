@@ -14,7 +14,7 @@ use tonic::Code;
 
 use crate::dev::Cluster;
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let waiting = async {
         while !holds().await {
             sleep(Duration::from_millis(50)).await;
@@ -23,7 +23,7 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     timeout(Duration::from_secs(60), waiting).await.expect(what);
 }
 
-async fn serves(address: &str) -> bool {
+pub async fn serves(address: &str) -> bool {
     let Ok(mut health) = HealthClient::connect(format!("http://{address}")).await else { return false };
     let answer = health.check(HealthCheckRequest::default()).await;
     answer.is_ok_and(|answer| answer.get_ref().status() == ServingStatus::Serving)

@@ -264,15 +264,19 @@ impl Restore {
         if config.peers.iter().any(|peer| peer.id != config.node_id) {
             text += " Once it is up, start the others with empty data directories. Until a majority runs, it only answers reads.";
         }
-        if let Some(successor) = &restored.successor {
+        let successor = restored.successor.unwrap_or_else(|error| {
+            eprintln!("warning: it is unknown whether a standby took this cluster's place: {error:#}");
+            None
+        });
+        if let Some(uuid) = &successor {
             eprintln!(
-                "warning: a standby ({successor}) took this cluster's place. It has the later writes, and may still run the \
-                 same workflows."
+                "warning: a standby ({uuid}) took this cluster's place. It has the later writes, and may still run the same \
+                 workflows."
             );
         }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
-            "successor": restored.successor,
+            "successor": successor,
         });
         output.print(&(text + "\n"), &json)
     }

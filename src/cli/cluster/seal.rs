@@ -38,7 +38,6 @@ impl Seal {
 impl Unseal {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let answer = self.nodes.any().await?.seal_cluster(SealClusterRequest { undo: true, force: self.force }).await;
-        let warning = "\nIts standby may still take the seal for valid: do not promote it before it has caught up.";
-        report(answer, &format!("the cluster accepts writes{}", if self.force { warning } else { "" }))
+        report(answer, "the cluster is unsealed")
     }
 }

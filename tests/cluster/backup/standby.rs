@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use everstep::backup::{claim_for_recovery, restore, RestoreOptions, Storage, Succeeded};
 use everstep::cluster::{Standstill, Target};
-use everstep::config::Config;
+use everstep::config::{Config, NamespaceSeed};
 use everstep::node::Node;
 use tokio::time::sleep;
 
 use super::{config, entries, exists, Printed};
 use crate::in_process::{soon, start};
 use crate::members::until;
+use crate::restarts;
 
 fn site(directory: &Path, name: &str) -> Config {
     let mut config = config(directory.join(name));
@@ -75,7 +76,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&first, "standby promote", false, "no standby");
     expect(&second, "cluster seal", false, "is a standby");
     expect(&first, "cluster seal", true, "is sealed");
-    expect(&first, "cluster unseal", true, "accepts writes");
+    expect(&first, "cluster unseal", true, "is unsealed");
     start_workflow(&first, "one").await.expect("it is unsealed");
     expect(&first, "cluster seal", true, "is sealed");
     assert!(
@@ -91,7 +92,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     let (copy, uuid) = (site(directory.path(), "copy"), first.router().directory.uuid());
     let storage = Storage::open_existing(copy.backup.storage.as_deref().expect("it is set")).expect("it exists");
     let restored = restore(&storage, RestoreOptions { cluster: uuid.as_deref(), ..Default::default() }, &copy).await;
-    assert_eq!(restored.expect("it has a backup").successor, second.router().directory.uuid());
+    assert_eq!(restored.expect("it has a backup").successor.ok(), Some(second.router().directory.uuid()));
 
     let third = standby_of(&second, site(directory.path(), "third")).await;
     start_workflow(&second, "three").await.expect("it is the primary");
@@ -111,7 +112,11 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     let mut config = site(directory.path(), "standby");
     fill(&primary, &config, true).await;
     config.backup.storage = None;
+    config.bootstrap.namespaces.push(NamespaceSeed::named("own"));
     let standby = Node::start(config).await.expect("it starts");
+    // A namespace that has to wait for the promotion does not keep the standby from serving reads.
+    let address = standby.api_address().to_string();
+    restarts::until("the standby serves", async || restarts::serves(&address).await).await;
     start_workflow(&primary, "order").await.expect("it is the primary");
     let deadline = soon();
     while !has(&standby, "order").await {
@@ -189,13 +194,13 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
     mount(directory.path(), "empty");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     expect(&primary, "cluster unseal", false, "was promoted");
-    expect(&primary, "cluster unseal --force", true, "accepts writes");
+    expect(&primary, "cluster unseal --force", true, "standby was promoted, and runs the same workflows");
     primary.shutdown().await;
 
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     assert_eq!(primary.router().directory.standstill(), Some(Standstill::Sealed), "the claim is back");
-    expect(&primary, "cluster unseal --force", true, "accepts writes");
+    expect(&primary, "cluster unseal --force", true, "standby was promoted, and runs the same workflows");
     primary.shutdown().await;
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     start_workflow(&primary, "order").await.expect("the claim is erased");
