@@ -19,8 +19,8 @@ impl RecentCommits {
     }
 
     /// Returns whether a follower whose log matches up to this index is late.
-    pub(super) fn is_late(&self, matching: Option<u64>) -> bool {
-        matching < self.0.lock()[0]
+    pub(super) fn is_late(&self, matching: u64) -> bool {
+        Some(matching) < self.0.lock()[0]
     }
 }
 
@@ -33,7 +33,7 @@ mod tests {
         let recent = RecentCommits::default();
         let late_after = |committed| {
             recent.note(Some(committed));
-            [10, 11].map(|matching| recent.is_late(Some(matching)))
+            [10, 11].map(|matching| recent.is_late(matching))
         };
         assert_eq!([late_after(11), late_after(50)], [[false, false]; 2]);
         assert_eq!([late_after(90), late_after(90)], [[true, false], [true, true]]);

@@ -44,7 +44,7 @@ pub struct FollowerStatus {
     pub silent_millis: Option<u64>,
     /// True for a few seconds after the follower was too far behind to take over the leadership.
     pub is_slow: bool,
-    /// True if the follower lacks an entry that was committed a few seconds ago.
+    /// True if the follower lacks an entry that was committed a few seconds ago, or this leader's first entry.
     pub is_late: bool,
 }
 
@@ -81,7 +81,9 @@ pub(super) fn of(group: &Group) -> GroupStatus {
         lag: last_log.map_or(0, |last| last + 1).saturating_sub(matching.as_ref().map_or(0, |id| id.index + 1)),
         silent_millis: silent(node),
         is_slow: group.slow_voters.contains(*node),
-        is_late: group.recent_commits.is_late(matching.as_ref().map(|id| id.index)),
+        // The term covers the seconds after a restart, for which there are no earlier commit indexes.
+        is_late: matching
+            .is_none_or(|id| id.leader_id.term < metrics.current_term || group.recent_commits.is_late(id.index)),
     };
     GroupStatus {
         shard: group.shard,
