@@ -166,7 +166,8 @@ fn improved(
     let moves = plan_input.spares(voters).into_iter().flat_map(|to| voters.iter().map(move |&from| (from, to)));
     let moves = moves.map(|(from, to)| {
         let after = changed(voters, Some(from), Some(to));
-        (plan_input.flaws(&after), plan_input.leads(shard, from), load(to), Reverse(load(from)), after)
+        let harm = (plan_input.up.contains(&from), plan_input.leads(shard, from));
+        (plan_input.flaws(&after), harm, load(to), Reverse(load(from)), after)
     });
     moves.min().filter(|(flaws, ..)| *flaws < plan_input.flaws(voters)).map(|(.., after)| after)
 }
@@ -315,6 +316,17 @@ mod tests {
             (now.voters_now[&1].range(5..).count(), now.voters_now[&1].len())
         };
         assert_eq!([Loss::Zone, Loss::Region].map(in_ap), [(3, 3), (2, 5)]);
+    }
+
+    #[test]
+    fn of_two_equally_good_moves_the_one_from_a_node_that_is_down_is_made() {
+        for down in [4, 5] {
+            let mut now = located(&["eu.a", "eu.a", "eu.b", "us.a", "ap.a"], Loss::Node);
+            now.voters_now = BTreeMap::from([(1, BTreeSet::from([1, 4, 5]))]);
+            now.survival.leader_regions = vec!["eu".into()];
+            now.up.remove(&down);
+            assert!(settle(&mut now).contains(&Loss::Node), "{now:?}");
+        }
     }
 
     /// From any state, a few rounds lead to a stable plan with as many voters as possible, evenly spread.
