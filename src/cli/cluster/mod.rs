@@ -212,12 +212,16 @@ pub(super) fn refusal(status: Status) -> anyhow::Error {
     }
     match status.code() {
         Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
-        // Only an error of the connection has a source.
-        _ if std::error::Error::source(&status).is_some() => {
+        _ if is_of_connection(&status) => {
             anyhow!("the node did not answer ({}), so it may or may not have carried out the command", status.message())
         }
         _ => anyhow!("{}", status.message()),
     }
+}
+
+/// Returns true for an error of the connection. A status that the node has sent has no source.
+fn is_of_connection(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
 }
 
 fn endpoint(address: &str) -> anyhow::Result<Endpoint> {

@@ -16,7 +16,7 @@ use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::Nodes;
+use super::{is_of_connection, Nodes};
 use crate::output::Output;
 
 /// Distance from the commit index to the log index at which replicas are compared. Doubled for the next attempt
@@ -105,7 +105,11 @@ async fn compare(
 }
 
 async fn ask(mut client: AdminClient<Channel>, shard: u32, index: u64) -> Found {
-    let answer = client.shard_digests(ShardDigestsRequest { shard, index }).await?.into_inner();
+    let explain = |status: Status| match is_of_connection(&status) {
+        true => Status::unavailable(format!("it does not answer ({})", status.message())),
+        false => status,
+    };
+    let answer = client.shard_digests(ShardDigestsRequest { shard, index }).await.map_err(explain)?.into_inner();
     match answer.shards.as_slice() {
         [digest] if digest.applied == index => Ok(digest.digest.to_vec()),
         _ => Err(Status::unimplemented("its version cannot compare replicas")),

@@ -69,9 +69,8 @@ impl Survive {
             was_set.set(true);
             survived(status).contains(&goal) && has_planned_voters(status)
         };
-        let missed =
-            "the goal is set, but the voters are not placed for it yet: see `everstep cluster status` for nodes \
-                      that are down or cut off";
+        let missed = "the goal is set, but the voters are not placed for it yet: see `everstep cluster status` \
+                      for nodes that are down or cut off";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
         let status = self.nodes.status().await?;
         ensure!(survival::goal(&status) == Some(goal), "another goal was set meanwhile. {}", summary(&status));
