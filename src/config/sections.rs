@@ -86,7 +86,8 @@ setting::section! {
         /// Custom search attributes (`Name = "Keyword"`) for the namespaces in `bootstrap.namespaces`.
         search_attributes: BTreeMap<String, SearchAttributeKind> = BTreeMap::new();
         /// Namespaces that this node creates whenever it starts, even if they were deleted: `[[bootstrap.namespaces]]` with `name`
-        /// and `retention` (default 24h). Empty: a new cluster gets `default`.
+        /// and `retention` (default 24h). A standby, sealed or restored cluster creates them once it accepts writes. Empty: a
+        /// new cluster gets `default`.
         namespaces: Vec<NamespaceSeed> = Vec::new();
     }
 }
