@@ -15,6 +15,7 @@ use statemachine::op::{op, Op, SettleShard};
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::planner::Rows;
+use super::request_checks::has_quorum;
 use crate::cluster::balance::caught_up_followers;
 use crate::cluster::{Router, Target};
 use crate::periodic;
@@ -227,7 +228,7 @@ fn has_quorum_within(time: Duration, voters: &BTreeSet<u64>, leader: u64, follow
     let has_responded =
         |follower: &&FollowerStatus| follower.silent_millis.is_some_and(|millis| Duration::from_millis(millis) <= time);
     let live = followers.iter().filter(has_responded).map(|follower| follower.node).chain([leader]);
-    live.filter(|node| voters.contains(node)).count() * 2 > voters.len()
+    has_quorum(voters, &live.collect())
 }
 
 fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {

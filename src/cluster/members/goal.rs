@@ -3,13 +3,14 @@
 use proto::everstep::admin::v1::ClusterStatusResponse;
 
 use super::plan::{plan, PlanInput};
+use super::request_checks::up;
 
 /// Returns true if no change of voters is under way, and the planner would begin none.
 pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
     let (nodes, shards) = (|| status.nodes.iter(), || status.shards.iter());
     let input = PlanInput {
         eligible: nodes().filter(|node| node.member != "leaving").map(|node| node.node_id).collect(),
-        up: nodes().filter(|node| node.up).map(|node| node.node_id).collect(),
+        up: up(status),
         locations: nodes().map(|node| (node.node_id, node.location.clone())).collect(),
         survival: status.survival.clone().unwrap_or_default(),
         voters_now: shards().map(|shard| (shard.shard, shard.voters.iter().copied().collect())).collect(),

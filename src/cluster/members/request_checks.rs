@@ -169,11 +169,11 @@ fn check_known(rows: &Rows, node: u64) -> Result<(), Refusal> {
     }
 }
 
-fn up(status: &ClusterStatusResponse) -> BTreeSet<u64> {
+pub(super) fn up(status: &ClusterStatusResponse) -> BTreeSet<u64> {
     status.nodes.iter().filter(|node| node.up).map(|node| node.node_id).collect()
 }
 
-fn has_quorum(voters: &BTreeSet<u64>, up: &BTreeSet<u64>) -> bool {
+pub(super) fn has_quorum(voters: &BTreeSet<u64>, up: &BTreeSet<u64>) -> bool {
     voters.intersection(up).count() * 2 > voters.len()
 }
 
