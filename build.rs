@@ -1,4 +1,4 @@
-//! Tells the program which commit it is built from (`src/version.rs`). Outside a Git checkout, such as in a source archive,
+//! Tells the program which commit it is built from (`src/main.rs`). Outside a Git checkout, such as in a source archive,
 //! set `EVERSTEP_COMMIT`.
 
 use std::process::Command;

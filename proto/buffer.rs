@@ -5,7 +5,8 @@
 //! start with some unused bytes.
 
 use bytes::{Buf, Bytes, BytesMut};
-use prost::Message;
+
+use crate::Message;
 
 /// Smallest buffer that gets padding. Shorter copies use other instructions, and are not slowed down.
 const LARGE_BYTES_MIN: usize = 4 << 10;
@@ -14,16 +15,29 @@ const OFFSET: usize = 256;
 
 /// Returns an empty buffer with capacity for `bytes`.
 pub fn with_capacity(bytes: usize) -> BytesMut {
-    let offset = if bytes < LARGE_BYTES_MIN { 0 } else { OFFSET };
+    let offset = offset_for(bytes);
     let mut buffer = BytesMut::with_capacity(offset + bytes);
     buffer.resize(offset, 0);
     buffer.advance(offset);
     buffer
 }
 
-/// Encodes a message into a buffer from [`with_capacity`].
-pub fn encode(message: &impl Message) -> Bytes {
-    let mut buffer = with_capacity(message.encoded_len());
-    message.encode_raw(&mut buffer);
-    buffer.freeze()
+/// Encodes a message into a buffer that begins like one from [`with_capacity`].
+pub fn encode(message: &dyn Message) -> Bytes {
+    let bytes = message.encoded_len();
+    let offset = offset_for(bytes);
+    let mut buffer = Vec::with_capacity(offset + bytes);
+    buffer.resize(offset, 0);
+    message.encode_into(&mut buffer);
+    let mut encoded = Bytes::from(buffer);
+    encoded.advance(offset);
+    encoded
+}
+
+fn offset_for(bytes: usize) -> usize {
+    if bytes < LARGE_BYTES_MIN {
+        0
+    } else {
+        OFFSET
+    }
 }

@@ -2,9 +2,16 @@
 //! No protoc runs, nothing of Temporal's is vendored, and the google.api.http options survive.
 #![expect(clippy::disallowed_methods, reason = "a build script needs no better errors than the file name Cargo prints")]
 
-use std::{env, error::Error, path::PathBuf, process::Command};
+use std::collections::BTreeSet;
+use std::env;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use prost_types::FileDescriptorSet;
 
 mod build_shapes;
+mod build_unary;
 
 const ROOTS: &[&str] = &[
     "temporal/api/workflowservice/v1/service.proto",
@@ -68,8 +75,6 @@ const INTERNAL: &[&str] = &[
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=build_shapes.rs");
     println!("cargo:rerun-if-changed=internal");
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -103,17 +108,42 @@ fn main() -> Result<(), Box<dyn Error>> {
         .generate_default_stubs(true)
         .include_file("all.rs")
         .compile_fds_with_config(all.file_descriptor_set(), config)?;
-    for (name, _, export) in BY_HAND {
-        let package = name.trim_start_matches('.').rsplit_once('.').ok_or("a name without a package")?.0;
+    complete_modules(&out, &all.file_descriptor_set())
+}
+
+/// Adds to the generated modules what the generators have no option for.
+fn complete_modules(out: &Path, files: &FileDescriptorSet) -> Result<(), Box<dyn Error>> {
+    let packages: BTreeSet<_> = files.file.iter().map(|file| file.package()).collect();
+    let mut redirected = 0;
+    for package in packages {
         let module = out.join(format!("{package}.rs"));
-        let generated = std::fs::read_to_string(&module)?;
-        std::fs::write(&module, generated + export)?;
+        // A package of options or well-known types has no module.
+        if !module.exists() {
+            continue;
+        }
+        let (mut code, calls) = build_unary::redirect(&std::fs::read_to_string(&module)?);
+        redirected += calls;
+        code = code.split_inclusive('\n').map(with_message_trait).collect();
+        let by_hand = BY_HAND.iter().filter(|(name, ..)| name.starts_with(&format!(".{package}.")));
+        code.extend(by_hand.map(|(.., export)| *export));
+        std::fs::write(&module, code)?;
     }
+    let methods = files.file.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let unary = methods.filter(|method| !method.client_streaming() && !method.server_streaming()).count();
+    assert_eq!(redirected, 2 * unary, "tonic's generated code has changed: adapt build_unary.rs");
     Ok(())
 }
 
+/// Implements `crate::Message` wherever a line of generated code implements `prost::Name`, which every message has.
+fn with_message_trait(line: &str) -> String {
+    match line.trim().strip_prefix("impl ::prost::Name for ").and_then(|rest| rest.strip_suffix(" {")) {
+        Some(message) => format!("crate::impl_message!({message});\n{line}"),
+        None => line.to_owned(),
+    }
+}
+
 /// Returns the directory in which Cargo keeps the .proto files of `temporalio-protos`.
-fn temporal_protos(here: &std::path::Path) -> Result<PathBuf, Box<dyn Error>> {
+fn temporal_protos(here: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let output = Command::new(env::var("CARGO")?)
         .args(["metadata", "--format-version", "1", "--locked", "--manifest-path"])
         .arg(here.join("Cargo.toml"))

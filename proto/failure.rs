@@ -11,6 +11,7 @@ use prost::encoding::{
 };
 use prost::{DecodeError, Message, Name};
 
+use crate::message::Encoded;
 use crate::temporal::api::common::v1::Payload;
 
 /// Protobuf field number of `cause`.
@@ -78,7 +79,8 @@ impl Failure {
     }
 
     /// Decodes one failure of a chain, and returns it with its still encoded cause.
-    fn level(mut encoded: Bytes) -> Result<(Self, Option<Bytes>), DecodeError> {
+    fn level(encoded: Bytes) -> Result<(Self, Option<Bytes>), DecodeError> {
+        let mut encoded = encoded.input();
         let (mut level, mut cause) = (Self::default(), None);
         while encoded.has_remaining() {
             let (tag, wire_type) = decode_key(&mut encoded)?;

@@ -31,7 +31,7 @@ impl History {
         if self.encoded.is_empty() {
             return Ok(self.events);
         }
-        let mut events = Self::decode(self.encoded.concat().as_slice())?.events;
+        let mut events = <Self as crate::Message>::decode(self.encoded.concat().as_slice())?.events;
         events.extend(self.events);
         Ok(events)
     }

@@ -1,15 +1,19 @@
 //! Protobuf types: Temporal's public API (`temporal`, `google`, `grpc`) and Everstep's own messages (`everstep`).
 //!
-//! The crate has no server logic. Everything is generated except [`buffer`], [`codec`], [`weight`] and two messages
-//! ([`history`], [`failure`]). Maps are ordered, so that a message has the same encoding on every replica. Byte fields
-//! are [`bytes::Bytes`], so that payloads are slices of the request that carried them.
+//! The crate has no server logic. Everything is generated except [`buffer`], [`codec`], [`message`], [`unary`],
+//! [`weight`] and two messages ([`history`], [`failure`]). Maps are ordered, so that a message has the same encoding on
+//! every replica. Byte fields are [`bytes::Bytes`], so that payloads are slices of the request that carried them.
 #![allow(clippy::all, clippy::pedantic, rustdoc::all, reason = "generated code")]
 
 pub mod buffer;
 pub mod codec;
 pub mod failure;
 pub mod history;
+pub mod message;
+pub mod unary;
 pub mod weight;
+
+pub use message::Message;
 
 include!(concat!(env!("OUT_DIR"), "/all.rs"));
 

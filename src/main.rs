@@ -7,5 +7,6 @@ use std::process::ExitCode;
 use mimalloc as _;
 
 fn main() -> ExitCode {
+    everstep::version::set_commit(env!("EVERSTEP_BUILT_FROM"));
     everstep::cli::main()
 }

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use prost::Message;
 use proto::everstep::schedule::v1 as schedule;
 use proto::temporal::api::command::v1::{command::Attributes, *};
 use proto::temporal::api::common::v1::{ActivityType, Header, Memo, Payload, Payloads, WorkflowType};
@@ -11,6 +10,7 @@ use proto::temporal::api::history::v1::SignalExternalWorkflowExecutionInitiatedE
 use proto::temporal::api::schedule::v1::{self as api, schedule_action::Action};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, StartWorkflowExecutionRequest};
+use proto::Message;
 use statemachine::op::{self, op::Kind};
 use statemachine::time::{duration, timestamp, DAY, MINUTE, SECOND};
 

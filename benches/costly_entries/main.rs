@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use everstep::storage::{LogId, Resources, StateStore, StorageConfig};
 use mimalloc as _;
-use prost::Message;
+use proto::Message;
 use statemachine::op::{answer, op::Kind, Op, Proposal, Tick};
 use statemachine::tables::DeadlineKey;
 use statemachine::{MemoryKv, Txn};

@@ -1,11 +1,11 @@
 //! Builds the rows of a case in memory, by the ops that clients and workers would send.
 
-use prost::Message;
 use proto::temporal::api::command::v1::{command::Attributes, Command};
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::*;
+use proto::Message;
 use statemachine::limits::Limits;
 use statemachine::op::{self, answer, op::Kind, Op, Poller, Proposal};
 use statemachine::tables::{self, ReadyKey};

@@ -13,11 +13,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::rate_limit::{Limit, TokenBucket};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::errors::ApiError;
-use crate::rate_limit::{Limit, TokenBucket};
 
 /// Maximum number of concurrent start requests on this node, not counting the reserve.
 const STARTS_MAX: usize = 1024;

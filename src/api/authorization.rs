@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use everstep_auth::{Access, Authenticator, Caller, Credentials, Grant, Refusal, Scope};
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Client;
 use http::header::AUTHORIZATION;
 use http::Request;
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
@@ -14,9 +17,6 @@ use tonic::body::Body;
 use super::errors::ApiError;
 use super::frontend::ApiParts;
 use super::refused_change;
-use crate::audit::AuditLog;
-use crate::auth::{Access, Authenticator, Caller, Credentials, Grant, Refusal, Scope};
-use crate::listener::Client;
 
 /// Decides which clients may call an RPC. Without an authenticator, every client may call every RPC.
 #[derive(Clone)]

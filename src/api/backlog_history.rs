@@ -5,14 +5,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::periodic;
+use everstep_cluster::{now, Router};
+use everstep_reads::trend::{Trend, PERIOD, PERIODS};
+use everstep_storage::blocking;
 use parking_lot::Mutex;
 use statemachine::tables::{id_bytes, ReadyKey};
 use statemachine::Fault;
-
-use crate::cluster::{now, Router};
-use crate::periodic;
-use crate::reads::trend::{Trend, PERIOD, PERIODS};
-use crate::storage::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after a backlog count is at least this many times the count's duration, which keeps large backlogs from

@@ -6,14 +6,13 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use everstep_storage::blocking;
 use flate2::write::GzEncoder;
 use flate2::Compression;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use tonic::body::Body;
-
-use crate::storage::blocking;
 
 /// gzip level. On JSON, level 2 takes a third of the time of level 6, and its output is a seventh larger.
 const LEVEL: Compression = Compression::new(2);

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use everstep_base::listener::Listener;
 use futures::stream::{self, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -16,7 +17,6 @@ use tonic::transport::Server;
 use tower::Service;
 
 use super::gathered_writes::GatheredWrites;
-use crate::listener::Listener;
 
 /// Maximum age of a client connection. Clients then reconnect, which spreads them to nodes that joined later. This is
 /// Temporal's frontend.keepAliveMaxConnectionAge, with the same jitter as in gRPC for Go.

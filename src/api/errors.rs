@@ -2,16 +2,16 @@
 //! detail, which is sent inside a `google.rpc.Status` in the header `grpc-status-details-bin`.
 
 use bytes::Bytes;
-use prost::{Message, Name};
+use everstep_cluster::RouteError;
+use everstep_matching::Exhausted;
+use prost::Name;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use proto::temporal::api::errordetails::v1::ResourceExhaustedFailure;
+use proto::Message;
 use statemachine::reject::{code, Stop};
 use statemachine::text::{pascal_case, truncate};
 use statemachine::{op, Fault, Reject};
 use tonic::{Code, Status};
-
-use crate::cluster::RouteError;
-use crate::matching::Exhausted;
 
 /// gRPC's header for the delay before a retry, and its value in milliseconds.
 const PUSHBACK_KEY: &str = "grpc-retry-pushback-ms";

@@ -5,9 +5,20 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use prost::{Message, Name};
+use everstep_auth::{Access, Authenticator, Grant, Refusal};
+use everstep_base::audit::{self, AuditLog};
+use everstep_base::config::Config;
+use everstep_base::listener::Client;
+use everstep_base::telemetry::requests::name_namespace;
+use everstep_base::token::{bad_task_token, TokenKind, Tokens};
+use everstep_cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Target};
+use everstep_effects::{Watch, Watchers};
+use everstep_matching::Matching;
+use everstep_raft::ReadView;
+use prost::Name;
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::errordetails::v1::NamespaceInvalidStateFailure;
+use proto::Message;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{self, answer, NamespaceMetadata};
 use statemachine::reject::code;
@@ -25,16 +36,6 @@ use super::quotas::Quotas;
 use super::searches::Searches;
 use super::stored_usage::StoredUsage;
 use super::validate;
-use crate::audit::{self, AuditLog};
-use crate::auth::{Access, Authenticator, Grant, Refusal};
-use crate::cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Target};
-use crate::config::Config;
-use crate::effects::{Watch, Watchers};
-use crate::listener::Client;
-use crate::matching::Matching;
-use crate::raft::ReadView;
-use crate::telemetry::requests::name_namespace;
-use crate::token::{bad_task_token, TokenKind, Tokens};
 
 /// Timeout for proposing an op or reading, unless the client's deadline is earlier.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -317,7 +318,7 @@ pub struct Done {
     pub shard: u32,
     pub index: u64,
     pub answer: answer::Kind,
-    pub queries: crate::cluster::Queries,
+    pub queries: everstep_cluster::Queries,
 }
 
 /// Returns the answer of a committed op. A Reject becomes an error.

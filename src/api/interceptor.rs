@@ -4,6 +4,7 @@
 
 use std::task::{Context, Poll};
 
+use everstep_base::panics;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
@@ -16,7 +17,6 @@ use tower::{Layer, Service};
 use super::authorization::Authorization;
 use super::errors::ApiError;
 use super::{compression, memory, versions};
-use crate::panics;
 
 /// The client's version is checked only for RPCs whose path has this prefix.
 const CHECKED_PREFIX: &str = "/temporal.api.";

@@ -1,9 +1,12 @@
 //! The RPCs that manage Nexus endpoints.
 
-use prost::Message;
+use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_cluster::Target;
+use everstep_raft::ReadView;
 use proto::everstep::nexus::v1::{op::Kind, CreateEndpoint, DeleteEndpoint, Endpoint as Row, Op, UpdateEndpoint};
 use proto::temporal::api::nexus::v1::{endpoint_target::Variant, Endpoint, EndpointSpec};
 use proto::temporal::api::operatorservice::v1 as service;
+use proto::Message;
 use statemachine::nexus::endpoint::name;
 use statemachine::op::{answer, op};
 use statemachine::time::timestamp_if_set;
@@ -13,9 +16,6 @@ use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::{Frontend, CALL_TIMEOUT};
 use super::validate;
-use crate::cluster::Target;
-use crate::raft::ReadView;
-use crate::token::{bad_page_token, ListPage, TokenKind};
 
 const NAME_BYTES_MAX: usize = 200;
 const QUEUE_BYTES_MAX: usize = 1000;

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
-use prost::Message;
+use everstep_reads as reads;
+use everstep_reads::search_attributes::is_reserved;
 use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::operatorservice::v1 as service;
+use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, ChangeSearchAttributes, DeleteNamespace};
 use statemachine::time::nanos_or_zero;
@@ -16,8 +18,6 @@ use super::errors::ApiError;
 use super::frontend::{name_of, Frontend, CALL_TIMEOUT};
 use super::serve::serve;
 use super::{nexus_endpoints, validate};
-use crate::reads;
-use crate::reads::search_attributes::is_reserved;
 
 pub struct OperatorService {
     frontend: Arc<Frontend>,

@@ -6,14 +6,14 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 
+use everstep_base::config::Frontend;
+use everstep_base::rate_limit::{Limit, TokenBucket};
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use statemachine::{state, Reject};
 use tokio::time::Instant;
 
 use super::errors::exhausted;
-use crate::config::Frontend;
-use crate::rate_limit::{Limit, TokenBucket};
 
 /// Maximum number of per-namespace quota counters in each map. At the limit, all rate limiters are reset, and idle long
 /// poll counters are dropped.

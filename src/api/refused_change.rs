@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use everstep_auth::{Access, Caller};
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Client;
 use http::Request;
+use proto::codec::Undecoded;
 use tonic::body::Body;
-use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
-use tonic::{Code, Status, Streaming};
-
-use crate::audit::AuditLog;
-use crate::auth::{Access, Caller};
-use crate::listener::Client;
+use tonic::codec::CompressionEncoding;
+use tonic::{Code, Streaming};
 
 /// Time limit for receiving a refused request's body. After it, the audit record is written without the ids from the
 /// body.
@@ -32,17 +31,5 @@ pub(super) async fn record(log: &Arc<AuditLog>, caller: &Caller, request: Reques
     let mut messages = Streaming::new_request(Undecoded, body, encoding, Some(bytes_max));
     if let Ok(Ok(Some(message))) = tokio::time::timeout(READ_TIMEOUT, messages.message()).await {
         record.set_subject(head.uri.path(), &message);
-    }
-}
-
-/// A tonic decoder that returns a message's raw bytes.
-struct Undecoded;
-
-impl Decoder for Undecoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }

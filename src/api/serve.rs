@@ -1,9 +1,9 @@
 //! The `serve!` macro, which implements a generated gRPC service trait from a table of RPCs and their handlers.
 
+use everstep_base::audit::Record;
 use tonic::{Response, Status};
 
 use super::errors::{code_of, ApiError};
-use crate::audit::Record;
 
 /// Maps each RPC of a service to its handler, and wraps every handler in the same steps: write the audit record, repeat
 /// a read whose response had to wait for memory, recheck the API key, and count the response's memory.
@@ -15,11 +15,11 @@ macro_rules! serve {
                 &self,
                 request: tonic::Request<service::$request>,
             ) -> Result<tonic::Response<service::$response>, tonic::Status> {
-                let mut call = $crate::api::call::Call::new(request);
+                let mut call = $crate::call::Call::new(request);
                 let record = self.frontend.record(service::$module::SERVICE_NAME, &call);
-                let (grant, received) = (call.extensions.get::<$crate::auth::Grant>().cloned(), call.received);
+                let (grant, received) = (call.extensions.get::<everstep_auth::Grant>().cloned(), call.received);
                 let memory = &self.frontend.memory;
-                let mut repeat = $crate::api::memory::Repeat::of(stringify!($rpc), &call);
+                let mut repeat = $crate::memory::Repeat::of(stringify!($rpc), &call);
                 let result = loop {
                     if let Some(result) = repeat.keep(memory, $handler(&self.frontend, call).await) {
                         break result;
@@ -30,7 +30,7 @@ macro_rules! serve {
                     }
                 };
                 let result = self.frontend.unless_revoked(grant.as_ref(), received, result);
-                $crate::api::serve::answer(record, result).map(|response| memory.count(response))
+                $crate::serve::answer(record, result).map(|response| memory.count(response))
             })*
         }
     };

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use everstep_base::boxed;
+use everstep_base::listener::Listener;
+use everstep_base::telemetry::requests::MetricsLayer;
 use futures::future::{join, OptionFuture};
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
@@ -27,8 +30,6 @@ use super::migration::MigrationService;
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
 use super::{connections, memory};
-use crate::listener::Listener;
-use crate::telemetry::requests::MetricsLayer;
 
 /// Maximum number of concurrent requests on one connection. A worker keeps only a few dozen polls open, but a client
 /// has one open request for each workflow result that it awaits. The long poll quotas bound those requests.
@@ -47,6 +48,7 @@ const MIGRATION_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// Serves gRPC on `listener` and the HTTP API on `http_listener` until `stop`, then gives running requests
 /// `frontend.shutdown_drain` to finish. The health service reports `serving` while every shard has a leader.
+#[boxed]
 pub async fn serve(
     parts: ApiParts,
     listener: Listener,

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_reads::usage;
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use statemachine::reject::Decided;
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 use super::errors::{exhausted, ApiError};
 use super::frontend::{Frontend, Namespace};
-use crate::reads::usage;
 
 /// Minimum interval between two measurements of a namespace's usage.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);

@@ -1,11 +1,11 @@
 //! API keys, of the form `everstep_ID_SECRET` with 16 and 64 hexadecimal digits. The fixed form lets secret scanners
 //! recognise leaked keys. The cluster stores only a key's SHA-256 hash.
 
+use everstep_base::config::Permission;
 use proto::everstep::key::v1 as stored;
 use sha2::{Digest, Sha256};
 
 use super::Caller;
-use crate::config::Permission;
 
 const PREFIX: &str = "everstep_";
 

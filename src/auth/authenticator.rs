@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use everstep_base::config::{Auth, Login};
 use http::HeaderValue;
 use proto::everstep::key::v1 as stored;
 use statemachine::time::SECOND;
@@ -21,7 +22,6 @@ use super::login::client_secret;
 use super::session::{is_session, SessionKey};
 use super::tokens::{Purpose, Tokens};
 use super::{api_key, key_set, Caller, Refusal};
-use crate::config::{Auth, Login};
 
 /// Maximum number of concurrent cluster lookups of API keys that this node does not know.
 const SEARCHES_MAX: usize = 8;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use everstep_base::config::{Auth, Permission};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{Caller, Refusal};
-use crate::config::{Auth, Permission};
 
 /// The claims of a JWT or a UserInfo response.
 pub(super) struct Claims(pub(super) Map<String, Value>);

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
+use everstep_base::config::Auth;
+use everstep_base::http_client::HttpClient;
+use everstep_base::version::VERSION;
 use http::header::{ACCEPT, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use serde_json::Value;
 use statemachine::text::truncate;
 use url::Url;
-
-use crate::config::Auth;
-use crate::http_client::HttpClient;
-use crate::version::VERSION;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 1 << 20;

@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{ensure, Context};
+use everstep_base::config::file::decode;
+use everstep_base::config::{at_home, Auth};
+use everstep_base::telemetry::throttle::Throttle;
 use futures::future::join_all;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
@@ -12,9 +15,6 @@ use tokio::sync::{watch, Notify};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::https::Https;
-use crate::config::file::decode;
-use crate::config::{at_home, Auth};
-use crate::telemetry::throttle::Throttle;
 
 const READ_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between reads of a key source after a failed read.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use anyhow::{ensure, Context};
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use base64::Engine;
+use everstep_base::config::file::decode;
+use everstep_base::config::{at_home, Auth, Login};
 use form_urlencoded::Serializer;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::Request;
@@ -23,8 +25,6 @@ use super::claims::{Claims, Identity};
 use super::https::{Failure, Https};
 use super::tokens::Tokens;
 use super::{Authenticator, Refusal};
-use crate::config::file::decode;
-use crate::config::{at_home, Auth, Login};
 
 /// Maximum number of concurrent logins that call the provider.
 const CALLS_MAX: usize = 8;

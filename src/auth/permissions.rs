@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::{Permission, Role};
+use everstep_base::config::{Permission, Role};
 
 /// A set of roles, as a bit mask with the same values as in Temporal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

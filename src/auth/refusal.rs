@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::telemetry::throttle::Throttle;
+use everstep_base::telemetry::throttle::Throttle;
 
 /// Shortest time between two log lines about refusals of one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,6 +12,7 @@ use axum::Router;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use base64::Engine;
 use bytes::Bytes;
+use everstep_base::config::{Auth, Login};
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::key::v1::Key;
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -20,7 +21,6 @@ use sha2::{Digest, Sha256};
 use statemachine::time::SECOND;
 
 use super::{ApiKey, Authenticator, KeyStore};
-use crate::config::{Auth, Login};
 
 pub const CLIENT_ID: &str = "everstep";
 pub const CODE: &str = "c1";

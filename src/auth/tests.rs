@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
+use everstep_base::config::{Auth, Login};
 use futures::future::join_all;
 use serde_json::{json, Value};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -12,7 +13,6 @@ use tokio::net::{TcpListener, TcpStream};
 use super::permissions::Roles;
 use super::testing::{authenticator, Behavior, Keys, Provider, Signer, CODE, KEY, SECRET};
 use super::*;
-use crate::config::{Auth, Login};
 
 /// Authenticates as the API does: with local keys first, then with a lookup if the key is unknown.
 async fn ask(authenticator: &Authenticator, secret: &str) -> Result<Arc<Caller>, Refusal> {

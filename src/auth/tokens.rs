@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::config::{Auth, Login};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{decode, decode_header, Algorithm, Validation};
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::claims::Claims;
 use super::key_set::{KeySets, SigningKey};
 use super::{signatures, Caller, Refusal};
-use crate::config::{Auth, Login};
 
 /// Maximum size of a token. The 200 groups that Entra ID sends at most take 11 KB of it.
 const TOKEN_BYTES_MAX: usize = 16 << 10;

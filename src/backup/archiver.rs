@@ -8,6 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_base::config::Backup;
+use everstep_base::periodic;
+use everstep_cluster::{Router, Standstill, SYSTEM_SHARD};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
@@ -16,9 +20,6 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::copies::Round;
 use super::{format_time, prune, seal_if_succeeded, Copies, Gap, Source, Storage};
-use crate::cluster::{Router, Standstill, SYSTEM_SHARD};
-use crate::config::Backup;
-use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait before a failed log copy is retried, and shortest wait before a failed snapshot copy is.
@@ -55,6 +56,7 @@ struct Archiver {
 }
 
 /// Runs the continuous backup whenever this node leads the system shard. Never returns.
+#[boxed]
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, router: Arc<Router>) {
     metrics::gauge!("everstep_backup_time").set(0);
     let (failures, needs_snapshots) = Default::default();
@@ -91,8 +93,9 @@ impl Archiver {
         // Resume the snapshot schedule from the newest stored snapshot, which the previous leader may just have copied.
         let snapshots =
             copies.known().stored.shards.iter().flat_map(|shard| shard.snapshots.keys()).map(|name| name.time).max();
-        let age =
-            Duration::from_nanos(crate::cluster::now().saturating_sub(snapshots.unwrap_or_default()).unsigned_abs());
+        let age = Duration::from_nanos(
+            everstep_base::clock::now().saturating_sub(snapshots.unwrap_or_default()).unsigned_abs(),
+        );
         tokio::join!(
             self.keep_logs(&copies),
             self.keep_listing(&copies),

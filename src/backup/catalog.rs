@@ -7,6 +7,7 @@
 use std::fmt;
 
 use anyhow::{bail, ensure, Context};
+use everstep_base::boxed;
 use futures::{stream, StreamExt, TryStreamExt};
 
 use super::objects::{
@@ -188,6 +189,7 @@ async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
 }
 
 /// Lists the clusters in a storage, or the one with the given UUID or name.
+#[boxed]
 pub async fn stored_clusters(storage: &Storage, wanted: Option<&str>) -> anyhow::Result<Vec<StoredCluster>> {
     let uuids = uuids(storage).await?;
     if let Some(uuid) = wanted.filter(|wanted| uuids.iter().any(|uuid| uuid == wanted)) {
@@ -209,6 +211,7 @@ pub async fn stored_clusters(storage: &Storage, wanted: Option<&str>) -> anyhow:
 }
 
 /// Returns the only cluster in a storage, or the only one with the given UUID or name.
+#[boxed]
 pub async fn select(storage: &Storage, wanted: Option<&str>) -> anyhow::Result<StoredCluster> {
     only_one(storage, stored_clusters(storage, wanted).await?)
 }

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use everstep_base::rate_limit::Pacer;
+use everstep_storage::{blocking, FileHash};
 use futures::TryStreamExt;
 use proto::everstep::peer::v1::{Entry, SnapshotFile, SnapshotManifest};
 use tokio::time::Instant;
 
 use super::objects::{file_path, LogName};
 use super::{log_segment, Storage};
-use crate::rate_limit::Pacer;
-use crate::storage::{blocking, FileHash};
 
 /// How long a snapshot file that was found intact is trusted without being read again.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);

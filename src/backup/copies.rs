@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
+use everstep_base::rate_limit::Pacer;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use statemachine::time::{MILLISECOND, SECOND};
@@ -17,7 +18,6 @@ use super::log_copy::LogCopy;
 use super::objects::{Description, Missing, Progress, ShardObjects, FORMAT, PROGRESS};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
-use crate::rate_limit::Pacer;
 
 /// While `create` copies snapshots, it copies the logs this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);

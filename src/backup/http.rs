@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use everstep_base::http_client::{self, HttpClientError};
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use object_store::client::{
@@ -11,8 +12,6 @@ use object_store::client::{
 };
 use object_store::ClientOptions;
 use tokio::time::timeout;
-
-use crate::http_client::{self, HttpClientError};
 
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Slowest tolerated upload rate. A request's timeout grows with its body size at this rate.

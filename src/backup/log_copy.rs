@@ -6,6 +6,7 @@
 //! Moments inside a gap cannot be restored.
 
 use anyhow::{bail, Context};
+use everstep_storage::blocking;
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
 use tonic::{Code, Streaming};
 
@@ -14,7 +15,6 @@ use super::copies::{Copies, Round};
 use super::log_segment::SegmentWriter;
 use super::objects::{LogName, Missing, Progress};
 use super::source::{in_time, refused, Replica};
-use crate::storage::blocking;
 
 /// An idle shard's entries change nothing and are stored only once this many have accumulated. Each backup round adds
 /// one entry.

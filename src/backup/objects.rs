@@ -14,8 +14,8 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
+use proto::Message;
 use serde::{Deserialize, Serialize};
 
 pub(super) const CLUSTER: &str = "cluster.json";

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use chrono::Utc;
+use everstep_base::boxed;
 
 use super::checks::FileChecks;
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
@@ -27,6 +28,7 @@ pub struct Pruned {
 }
 
 /// Removes what is not needed to restore the moments within the last `keep`. The latest moment stays, however old it is.
+#[boxed]
 pub async fn prune(storage: &Storage, cluster: StoredCluster, keep: Duration, is_dry: bool) -> anyhow::Result<Pruned> {
     ensure!(cluster.latest().is_some(), "nothing of {} can be restored, so nothing is removed", cluster.uuid);
     with_checks(storage, cluster, keep, is_dry, &mut FileChecks::new(u64::MAX)).await
@@ -39,7 +41,7 @@ pub(super) async fn with_checks(
     is_dry: bool,
     checks: &mut FileChecks,
 ) -> anyhow::Result<Pruned> {
-    let oldest = crate::cluster::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
+    let oldest = everstep_base::clock::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
     let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, checks).await? else {
         return Ok(Pruned::default());
     };
@@ -120,6 +122,7 @@ async fn unused_files(storage: &Storage, folder: &str, objects: &ShardObjects) -
 }
 
 /// Removes a cluster's whole backup. Returns the number of its objects.
+#[boxed]
 pub async fn delete(storage: &Storage, cluster: &StoredCluster) -> anyhow::Result<usize> {
     let mut objects = storage.list(&cluster.uuid).await?;
     // Delete manifests first and `cluster.json` last: after an interruption, the cluster is still listed by name, with

@@ -135,7 +135,7 @@ pub(super) fn intersect(one: &[TimeRange], other: &[TimeRange]) -> Vec<TimeRange
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::objects::Progress;
+    use crate::objects::Progress;
 
     fn ranges(objects: &ShardObjects) -> Vec<(i64, i64)> {
         objects.ranges().iter().map(|range| (range.from, range.until)).collect()

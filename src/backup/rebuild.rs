@@ -1,14 +1,14 @@
 //! Rebuilds the replica of one shard from a snapshot and the log after it.
 
 use anyhow::Context;
+use everstep_base::rate_limit::Pacer;
+use everstep_raft::Rebuild;
+use everstep_storage::blocking;
 use futures::{stream, StreamExt, TryStreamExt};
 
 use super::checks::{read_file, read_segment};
 use super::objects::{file_path, SnapshotName};
 use super::{Storage, StoredCluster};
-use crate::raft::Rebuild;
-use crate::rate_limit::Pacer;
-use crate::storage::blocking;
 
 /// Number of log segments, about 16 MiB each, that a restore reads ahead.
 const SEGMENTS_AHEAD: usize = 4;

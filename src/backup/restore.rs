@@ -6,7 +6,11 @@
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
-use prost::Message;
+use everstep_base::boxed;
+use everstep_base::config::Config;
+use everstep_raft::{Command, Rebuild, StoppedNode};
+use everstep_storage::{blocking, RestoringDirectory, StorageConfig};
+use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::standby::{self, Begin, Primary};
 use statemachine::{op, state, tables, Format};
@@ -15,9 +19,6 @@ use super::catalog::only_one;
 use super::rebuild::rebuild;
 use super::standby::claims::Claims;
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
-use crate::config::Config;
-use crate::raft::{Command, Rebuild, StoppedNode};
-use crate::storage::{blocking, RestoringDirectory, StorageConfig};
 
 /// What is to be restored, and how.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,6 +47,7 @@ pub struct Restored {
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
+#[boxed]
 pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Config) -> anyhow::Result<Restored> {
     let clusters = stored_clusters(storage, options.cluster).await?;
     let mut cluster = match options.standby {

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
-use prost::Message;
+use everstep_storage::FileHash;
 use proto::everstep::backup::v1::{
     copy_snapshot_request, snapshot_part, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
 };
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
+use proto::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -16,7 +17,6 @@ use tonic::Streaming;
 use super::copies::Copies;
 use super::objects::{file_path, SnapshotName};
 use super::source::{in_time, Replica};
-use crate::storage::FileHash;
 
 /// Reason why a snapshot was not copied.
 enum Failure {

@@ -6,6 +6,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
+use everstep_base::tls::{self, Connector};
+use everstep_cluster::succession;
+use everstep_raft::Origin;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, ShardStatus};
@@ -13,10 +16,6 @@ use proto::everstep::backup::v1::source_client::SourceClient;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-
-use crate::cluster::succession;
-use crate::raft::Origin;
-use crate::tls::{self, Connector};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
 use chrono::{DateTime, TimeDelta, Utc};
+use everstep_storage::blocking;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
@@ -19,7 +20,6 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart};
 
 use super::http::Connector;
-use crate::storage::blocking;
 
 /// Size of the parts in which large objects are sent and read.
 const PART_BYTES: u64 = 8 << 20;
@@ -67,7 +67,7 @@ impl<'l> Location<'l> {
         };
         ensure!(!folder.is_empty(), "the name of the folder is empty");
         ensure!(!folder.to_lowercase().starts_with("s3:"), "a bucket is written s3://BUCKET/PREFIX");
-        Ok(Self::Folder(crate::config::at_home(folder.into())?))
+        Ok(Self::Folder(everstep_base::config::at_home(folder.into())?))
     }
 }
 

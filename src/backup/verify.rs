@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{bail, ensure, Context};
+use everstep_base::boxed;
+use everstep_raft::StoppedNode;
+use everstep_storage::{blocking, StorageConfig};
 
 use super::checks::{read_segment, FileChecks};
 use super::objects::{ShardObjects, SnapshotName};
 use super::rebuild::rebuild;
 use super::{Problem, Storage, StoredCluster};
-use crate::raft::StoppedNode;
-use crate::storage::{blocking, StorageConfig};
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
@@ -31,6 +32,7 @@ impl Verified {
 
 /// Reads and checks every object in a cluster's backup. Damage is reported in the result; an error means that the
 /// storage could not be read.
+#[boxed]
 pub async fn verify(storage: &Storage, mut cluster: StoredCluster) -> anyhow::Result<Verified> {
     let mut damaged = Vec::new();
     for (shard, objects) in cluster.shards.iter().enumerate() {
@@ -92,6 +94,7 @@ pub struct Rehearsal {
 
 /// Test-restores each shard to the latest moment in a folder below `scratch`, once from each of its two newest
 /// snapshots, and compares the resulting rows.
+#[boxed]
 pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Vec<Rehearsal>> {
     let moment = cluster.latest().context("nothing can be restored")?;
     let mut rehearsals = Vec::new();

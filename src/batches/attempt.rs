@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::rate_limit::Pacer;
+use everstep_cluster::Target;
 use proto::everstep::batch::v1::{Start, Target as BatchTarget};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::op::{answer, op::Kind, Op};
@@ -12,8 +14,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{operation, reset, Batches};
-use crate::cluster::Target;
-use crate::rate_limit::Pacer;
 
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use everstep_reads::query::{Query, Record, DIVISION};
 use proto::everstep::batch::v1::Target;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
@@ -14,8 +15,6 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
 use statemachine::workflow::run::find;
 use statemachine::{Fault, Kv};
-
-use crate::reads::query::{Query, Record, DIVISION};
 
 /// Begins a job's position while the job reads the runs that have closed. No page token begins with these bytes.
 pub(super) const CLOSED_RUNS: &[u8] = b"closed runs:";

@@ -12,6 +12,8 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::rate_limit::Pacer;
+use everstep_cluster::Target;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::everstep::batch::v1::{self as batch, Advance, Beginning, Job as Row, Start, Target as BatchTarget};
@@ -25,8 +27,6 @@ use tokio_util::sync::CancellationToken;
 use super::attempt::{Outcome, Shared};
 use super::targets::{Page, ReadError};
 use super::Batches;
-use crate::cluster::Target;
-use crate::rate_limit::Pacer;
 
 /// Maximum number of targets in a page. The next page is read when less than a page of targets is waiting.
 const PAGE_MAX: usize = 100;

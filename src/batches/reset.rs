@@ -106,7 +106,7 @@ fn point_of_build(base: &Run, build_id: &str, current_run_only: bool) -> Decided
     if current_run_only && point.run_id != base.row.run_id {
         return Err(refused("is in an earlier run").into());
     }
-    let now = crate::cluster::now();
+    let now = everstep_base::clock::now();
     if point.expire_time.as_ref().is_some_and(|expires| nanos_of_timestamp(expires) < now) {
         return Err(refused("has expired").into());
     }

@@ -18,6 +18,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_cluster::{Directory, RouteError, Target};
+use everstep_raft::ReadView;
+pub use everstep_reads::query::only_running;
+use everstep_reads::query::Query;
+use everstep_reads::visibility::{self, PageRequest};
 use proto::everstep::batch::v1::{Beginning, Start, Target as BatchTarget};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
@@ -31,10 +36,6 @@ use tokio::time::Instant;
 use super::attempt::Shared;
 use super::operation::is_for_activities;
 use super::{chains, Batches};
-use crate::cluster::{Directory, RouteError, Target};
-use crate::raft::ReadView;
-use crate::reads::query::Query;
-use crate::reads::visibility::{self, PageRequest};
 
 /// Timeout of the read barriers before a search.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,11 +92,6 @@ pub fn query(request: &StartBatchOperationRequest) -> String {
         ) => format!("({query})"),
         _ => only_running(query),
     }
-}
-
-/// Narrows a query to the executions that a signal, a cancellation or a termination affects: running and paused ones.
-pub fn only_running(query: &str) -> String {
-    format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')")
 }
 
 /// Returns the list that has the targets of a request.

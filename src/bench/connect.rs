@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, Context};
+use everstep_base::client::{ApiChannel, ApiConnector};
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 
 use super::options::Options;
-use crate::client::{ApiChannel, ApiConnector};
 
 pub(super) type Client = WorkflowServiceClient<ApiChannel>;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Records microseconds and reports milliseconds.
 #[derive(Debug, Clone)]
-pub(super) struct Histogram(hdrhistogram::Histogram<u64>);
+pub struct Histogram(hdrhistogram::Histogram<u64>);
 
 impl Default for Histogram {
     fn default() -> Self {
@@ -13,24 +13,24 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    pub(super) fn record(&mut self, value: Duration) {
+    pub fn record(&mut self, value: Duration) {
         self.0 += value.as_micros() as u64;
     }
 
-    pub(super) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         self.0 += &other.0;
     }
 
     /// Returns the latency in milliseconds at a quantile between 0 and 1, or 0 if the histogram is empty.
-    pub(super) fn percentile(&self, share: f64) -> f64 {
+    pub fn percentile(&self, share: f64) -> f64 {
         self.0.value_at_quantile(share) as f64 / 1000.0
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn max(&self) -> f64 {
+    pub fn max(&self) -> f64 {
         self.0.max() as f64 / 1000.0
     }
 }

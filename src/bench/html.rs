@@ -106,7 +106,7 @@ fn plot(lines: &[Line]) -> String {
 }
 
 fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    maud::html! { (text) }.into_string()
 }
 
 #[cfg(test)]

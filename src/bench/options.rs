@@ -4,27 +4,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::ensure;
+use everstep_base::client::{KeyFlag, TlsFlags};
+use everstep_base::config::duration;
+use everstep_base::output::Format;
 
 use super::load::Load;
 use super::scenario::Scenario;
-use crate::client::{KeyFlag, TlsFlags};
-use crate::config::duration;
-use crate::output::Format;
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
     #[command(subcommand)]
-    pub(super) what: Option<What>,
+    pub what: Option<What>,
     #[command(flatten)]
-    pub(super) options: Options,
+    pub options: Options,
     /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
-    pub(super) output: Format,
+    pub output: Format,
 }
 
 #[derive(clap::Subcommand, Debug)]
-pub(super) enum What {
+pub enum What {
     /// Measure only replication and storage, with nodes inside this process.
     Raft(RaftOptions),
 }
@@ -169,7 +169,7 @@ pub struct Options {
 }
 
 #[derive(clap::Args, Debug)]
-pub(super) struct RaftOptions {
+pub struct RaftOptions {
     /// Number of nodes, all in this process.
     #[arg(long, default_value_t = 1)]
     pub nodes: u64,

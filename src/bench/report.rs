@@ -4,13 +4,13 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use everstep_base::output::Output;
 use serde_json::{json, Value};
 
 use super::load::Load;
 use super::options::Options;
 use super::process::Usage;
 use super::recorder::{Counts, Recorder};
-use crate::output::Output;
 
 /// Results of one measurement.
 pub(super) struct Window {
@@ -220,7 +220,7 @@ pub(super) fn unit(metric: &Metric) -> String {
     }
 }
 
-pub(super) fn number(value: f64) -> String {
+pub fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 || value == 0.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),

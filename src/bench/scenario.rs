@@ -171,7 +171,7 @@ pub(super) fn task_queue(name: &str) -> TaskQueue {
     TaskQueue { name: name.into(), ..Default::default() }
 }
 
-pub(super) fn payloads(bytes: usize) -> Payloads {
+pub fn payloads(bytes: usize) -> Payloads {
     let metadata = [("encoding".to_owned(), bytes::Bytes::from_static(b"binary/plain"))].into_iter().collect();
     // Use random bytes, because compressible payloads would distort the results.
     let data: Vec<u8> = (0..bytes).map(|_| rand::random()).collect();

@@ -1,6 +1,6 @@
 //! Workflow updates in the benchmark: the client's request and the worker's response.
 
-use prost::{Message as _, Name};
+use prost::Name;
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{Command, ProtocolMessageCommandAttributes};
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
@@ -8,6 +8,7 @@ use proto::temporal::api::enums::v1::{CommandType, UpdateWorkflowExecutionLifecy
 use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
 use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
+use proto::Message as _;
 
 /// Accepts and completes an update. Appends both protocol messages to `messages`, and returns the commands that refer
 /// to them.
@@ -42,8 +43,11 @@ pub(super) fn handle(update: &Message, payloads: &Payloads, messages: &mut Vec<M
         .collect()
 }
 
-fn any<M: prost::Message + Name>(message: &M) -> prost_types::Any {
-    prost_types::Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: message.encode_to_vec() }
+fn any<M: proto::Message + Name>(message: &M) -> prost_types::Any {
+    prost_types::Any {
+        type_url: format!("type.googleapis.com/{}", M::full_name()),
+        value: proto::Message::encode_to_vec(message),
+    }
 }
 
 /// Returns an update request that waits for the update's completion.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::client::{ApiChannel, ApiConnector};
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
@@ -13,7 +14,6 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
 use super::journal::{Entry, Journal, Operation};
-use crate::client::{ApiChannel, ApiConnector};
 
 pub type Client = WorkflowServiceClient<ApiChannel>;
 

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure, Context};
+use everstep_base::config::location::region_of;
+use everstep_base::tls::Connector;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use tokio::process::Command;
@@ -12,8 +14,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::schedule::{Area, Fault, PossibleFaults};
-use crate::config::location::region_of;
-use crate::tls::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);

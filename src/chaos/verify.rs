@@ -171,11 +171,12 @@ fn check(record: &Record, events: &[HistoryEvent], found: &mut Vec<Violation>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proto::temporal::api::history::v1::{
         ActivityTaskCompletedEventAttributes, ActivityTaskScheduledEventAttributes,
         WorkflowExecutionCompletedEventAttributes, WorkflowExecutionSignaledEventAttributes,
     };
+
+    use super::*;
 
     fn history(attributes: Vec<Event>) -> Vec<HistoryEvent> {
         let event =

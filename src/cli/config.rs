@@ -4,15 +4,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
+use everstep_backup::Storage;
+use everstep_base::config::{document, Config};
+use everstep_base::output::Output;
+use everstep_base::tls::Section;
+use everstep_storage::identity;
 use rustix::fs::{access, Access};
 use serde_json::json;
 use statemachine::time::SECOND;
-
-use crate::backup::Storage;
-use crate::config::{document, Config};
-use crate::output::Output;
-use crate::storage::identity;
-use crate::tls::Section;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -51,15 +50,15 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Checks the files and directories that a configuration refers to. Returns the warnings that the node would log.
 fn check(config: &Config) -> anyhow::Result<Vec<String>> {
-    let now = crate::cluster::now() / SECOND;
+    let now = everstep_base::clock::now() / SECOND;
     let mut warnings = config.auth.warnings();
     warnings.extend(config.peer_port_warning());
     for section in Section::for_clients(&config.tls)?.iter().chain(&Section::for_peers(&config.peer_tls)?) {
         section.check(now)?;
         warnings.extend(section.warnings(now));
     }
-    crate::auth::check_files(&config.auth, &config.login)?;
-    crate::telemetry::traces::check(&config.traces)?;
+    everstep_auth::check_files(&config.auth, &config.login)?;
+    everstep_base::telemetry::traces::check(&config.traces)?;
     config.backup.storage.as_deref().map(Storage::check).transpose().context("backup.storage")?;
     let data_dir = std::path::absolute(&config.data_dir)?;
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(&data_dir);

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use everstep_base::config::{duration, Config};
+use everstep_base::output::Output;
+use everstep_node::managed;
 use proto::everstep::lifecycle::v1::Restore;
-
-use crate::config::{duration, Config};
-use crate::node::managed;
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

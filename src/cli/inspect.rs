@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use prost::Message;
+use everstep_base::output::Output;
+use everstep_storage::{recorded_cluster, StoppedNode};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+use proto::Message;
 use serde_json::{json, Value};
 use statemachine::tables::Table;
 use statemachine::text::pascal_case;
 use statemachine::{state, Kv};
-
-use crate::output::Output;
-use crate::storage::{recorded_cluster, StoppedNode};
 
 /// The table groups whose sizes `inspect` reports. Tables not listed here count as `other`.
 const GROUPS: [(&str, &[Table]); 4] = [

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use clap::Subcommand;
+use everstep_auth::ApiKey;
+use everstep_base::config::{duration, Permission};
+use everstep_base::output::Output;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{CreateKeyRequest, ListKeysRequest, ListQuarantinedRequest, RevokeKeyRequest};
 use proto::everstep::key::v1::Key;
@@ -15,9 +18,6 @@ use tonic::Code;
 
 use super::cluster::{refusal, Nodes};
 use super::print;
-use crate::auth::ApiKey;
-use crate::config::{duration, Permission};
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -65,7 +65,7 @@ enum Command {
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Create { name, permissions, expires, nodes, output } => {
-            let (key, now) = (ApiKey::generate(), crate::cluster::now());
+            let (key, now) = (ApiKey::generate(), everstep_base::clock::now());
             let row = Key {
                 id: key.id.clone(),
                 name,

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Subcommand;
+use everstep_base::client::{ApiConnector, KeyFlag, TlsFlags};
+use everstep_base::output::Output;
+use everstep_migration::{self as migration, Concessions, Direction, Migration, Report, Server, FINISH_RATE};
 
 use super::confirm::Confirm;
-use crate::client::{ApiConnector, KeyFlag, TlsFlags};
-use crate::migration::{self, Concessions, Direction, Migration, Report, Server, FINISH_RATE};
-use crate::output::Output;
 
 /// Requests per second to a source that is still serving.
 const COPY_RATE: u32 = 500;

@@ -1,6 +1,7 @@
 //! `everstep namespace`: shows and sets a namespace's quotas, through the peer port of any node.
 
 use clap::Subcommand;
+use everstep_base::output::Output;
 use proto::everstep::admin::v1::LimitNamespaceRequest;
 use proto::everstep::op::v1::SetNamespaceLimits;
 use proto::everstep::state::v1::NamespaceLimits;
@@ -8,7 +9,6 @@ use serde_json::json;
 use setting::amount;
 
 use super::cluster::{refusal, Nodes};
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

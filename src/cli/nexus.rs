@@ -1,6 +1,7 @@
 //! `everstep nexus`: shows and sets the namespaces that may call a Nexus endpoint, through the peer port of any node.
 
 use clap::Subcommand;
+use everstep_base::output::Output;
 use proto::everstep::admin::v1::{AllowCallersRequest, ListEndpointsRequest};
 use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
 use serde_json::json;
@@ -8,7 +9,6 @@ use statemachine::nexus::endpoint::{callers_text, name, target_text};
 
 use super::cluster::{refusal, Nodes};
 use super::table::table;
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -1,9 +1,8 @@
 //! Flags that several commands share, and their effect on the configuration.
 
+use everstep_base::config::{dynamic, Config, LogFormat, NamespaceSeed, SearchAttributeKind};
+use everstep_base::telemetry;
 use serde_json::Value;
-
-use crate::config::{dynamic, Config, LogFormat, NamespaceSeed, SearchAttributeKind};
-use crate::telemetry;
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct Seeds {

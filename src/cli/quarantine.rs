@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::Subcommand;
+use everstep_base::output::Output;
 use futures::{stream, StreamExt, TryStreamExt};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
@@ -18,7 +19,6 @@ use tonic::{Code, Status};
 use super::cluster::{refusal, Nodes};
 use super::confirm::Confirm;
 use super::table::table;
-use crate::output::Output;
 
 /// How long to wait for releases to finish.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use everstep_base::config::{duration, Bootstrap, Config};
+use everstep_base::telemetry;
+use everstep_base::version;
+use everstep_node as node;
+use everstep_node::managed;
 
 use super::stop::{self, Hangup};
 use super::{options, start_dev};
-use crate::config::{duration, Bootstrap, Config};
-use crate::node::managed;
-use crate::version;
-use crate::{node, telemetry};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -110,7 +111,7 @@ fn log_start(file: &Path, config: &Config) {
     let listen = &config.listen;
     tracing::info!(
         version = version::VERSION,
-        commit = version::COMMIT,
+        commit = version::commit(),
         formats = version::own_formats(),
         config = full(file),
         data = full(&config.data_dir),

@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
+use everstep_backup::{self as backup, format_time, RestoreOptions, Storage};
+use everstep_base::config::Config;
+use everstep_base::output::Output;
+use everstep_cluster::{succession, Standstill};
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
 use serde_json::{json, Value};
 use statemachine::standby::Stage;
@@ -13,10 +17,6 @@ use statemachine::standby::Stage;
 use super::backup::{with_progress, Stored};
 use super::cluster::{refusal, Nodes, UNHEALTHY};
 use super::confirm::Confirm;
-use crate::backup::{self, format_time, RestoreOptions, Storage};
-use crate::cluster::{succession, Standstill};
-use crate::config::Config;
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use everstep_base::config::{address, at_home, Config};
 
 use super::dev::{self, FrontPorts, Plan};
 use super::ignored::Ignored;
 use super::options;
-use crate::config::{address, at_home, Config};
 
 /// If a flag is repeated, the last value wins, as in the Temporal CLI.
 #[derive(clap::Args)]

@@ -4,12 +4,12 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use everstep_base::config::PeerTls;
+use everstep_base::output::Output;
+use everstep_base::tls::{date, CreatedFiles, Folder, Issued};
 use serde_json::{json, Value};
 
 use super::table::table;
-use crate::config::PeerTls;
-use crate::output::Output;
-use crate::tls::{date, CreatedFiles, Folder, Issued};
 
 const RENEWED: &str =
     "Copy the new files to the nodes and clients. Nodes use them within 10 seconds, SDKs after a restart.\n";

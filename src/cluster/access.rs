@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use statemachine::op::{op::Kind, AssignSlots, Op, SealShard};
 use statemachine::{tables, Rule};
 
 use super::Router;
-use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

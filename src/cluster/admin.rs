@@ -5,15 +5,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Client;
+use everstep_raft::Origin;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
 use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
+use proto::Message;
 use statemachine::op::{
     answer, op::Kind, DrainNode, JoinNode, NamespaceAnswer, PreferLeader, RemoveNode, Resync, SealShard, SetSurvival,
     SwitchFormat,
 };
+use statemachine::quarantine::describe;
 use statemachine::time_zones::database;
 use statemachine::{state, tables, Rule};
 use tokio::time::{sleep, Instant};
@@ -21,10 +25,6 @@ use tonic::{Code, Request, Response, Status};
 
 use super::members::{self, Refusal, Rows};
 use super::{digests, time_zones, Router, Succession, Target, SYSTEM_SHARD};
-use crate::audit::AuditLog;
-use crate::listener::Client;
-use crate::raft::Origin;
-use statemachine::quarantine::describe;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -225,7 +225,7 @@ impl AdminService {
             known: rows.nodes.contains(&node),
             state: members::name(member).into(),
             incarnation: member.map(|member| member.incarnation.clone()).unwrap_or_default(),
-            time: super::clock::wall(),
+            time: everstep_base::clock::wall(),
             node_id: self.router.directory.this_node(),
             started: self.router.metadata.started,
             origin: origin.to_string(),

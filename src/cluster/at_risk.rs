@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use everstep_raft::Group;
+use everstep_storage::blocking;
 use futures::future::join_all;
 use statemachine::op::{op::Kind, Proposal};
 use statemachine::quarantine::{self, describe, Subject};
@@ -11,8 +13,6 @@ use statemachine::{deadline, time};
 use tokio::time::{sleep, Instant};
 
 use super::Router;
-use crate::raft::Group;
-use crate::storage::blocking;
 
 /// How long a lagging node may fetch log entries before it lists the subjects at risk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);

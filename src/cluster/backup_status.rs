@@ -1,10 +1,10 @@
 //! Shares the continuous backup's progress between nodes. The node that runs the backup publishes the progress in its
 //! node status, and every node retains the log entries that have not been backed up yet.
 
+use everstep_raft::LogHoldOptions;
 use proto::everstep::admin::v1::BackupStatus;
 
 use super::Router;
-use crate::raft::LogHoldOptions;
 
 impl Router {
     /// Makes this node retain log entries for backups. Must be called before the node's shards start.

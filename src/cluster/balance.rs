@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_base::periodic;
+use everstep_raft::{FollowerStatus, GroupStatus};
 use tokio::time::{sleep_until, Instant};
 
 use super::callers::MainCaller;
 use super::{Router, SYSTEM_SHARD};
-use crate::periodic;
-use crate::raft::{FollowerStatus, GroupStatus};
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
 const LAG_MAX: u64 = 100;
@@ -96,6 +97,7 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
 }
 
 /// Runs the leadership balancer until dropped. Skips a round if any leadership has changed since the previous round.
+#[boxed]
 pub async fn balance(router: Arc<Router>) {
     let mut next_round = Instant::now();
     let mut before: Option<Vec<(u32, u64, Option<u64>)>> = None;

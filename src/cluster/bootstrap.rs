@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::boxed;
+use everstep_raft::{Group, OpenError, Origin};
+use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use rand::RngCore;
@@ -23,8 +26,6 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::members::{self, Admission};
 use super::{access, health, origin, standstill, time_zones, RouteError, Router, SlotMap, Target, SYSTEM_SHARD};
-use crate::raft::{Group, OpenError, Origin};
-use crate::storage::StoreError;
 
 /// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
 const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
@@ -66,6 +67,7 @@ pub enum BootstrapError {
 }
 
 /// Returns when this node has a replica of every shard, every shard has a leader, and the first namespaces exist.
+#[boxed]
 pub async fn bootstrap(router: &Arc<Router>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let earlier = origin::load(router, plan).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,

@@ -5,6 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Client;
+use everstep_raft::Group;
+use everstep_storage::{blocking, SnapshotReader};
 use futures::stream::BoxStream;
 use futures::StreamExt;
 use proto::everstep::backup::v1::source_server::Source;
@@ -19,10 +23,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Router, Target};
-use crate::audit::AuditLog;
-use crate::listener::Client;
-use crate::raft::Group;
-use crate::storage::{blocking, SnapshotReader};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 1 << 20;

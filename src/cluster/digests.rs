@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use everstep_raft::{Group, ReadView};
+use everstep_storage::blocking;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
 use statemachine::op::{op, Op, Tick};
@@ -10,8 +12,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::Router;
-use crate::raft::{Group, ReadView};
-use crate::storage::blocking;
 
 /// How long to wait for a replica to reach the log index at which its digest was requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(30);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use everstep_raft::{Group, Leadership, ReadView, Reader};
 use parking_lot::RwLock;
 use statemachine::tables::Access;
 use statemachine::{slot_of, state, tables, Format, Kv, Rule};
@@ -14,7 +15,6 @@ use tokio::sync::watch;
 
 use super::members::Rows;
 use super::{Peer, Peers, RowVersions, SlotMap, Standstill, Target, Traffic, SYSTEM_SHARD};
-use crate::raft::{Group, Leadership, ReadView, Reader};
 
 /// Maximum wait for one shard's time to catch up with another's. Nodes keep their clocks closer together than this
 /// (docs/internals/adr/0007-clocks.md).
@@ -205,7 +205,7 @@ impl Directory {
 
     /// Returns the shard's time on this node, in nanoseconds since the epoch.
     pub fn time(&self, shard: u32) -> i64 {
-        self.group(shard).map_or_else(super::now, |group| super::clock::in_shard(&group))
+        self.group(shard).map_or_else(super::now, |group| everstep_base::clock::in_shard(group.earliest_time()))
     }
 
     /// Returns the rows of the local replica without a read barrier: they may be stale.

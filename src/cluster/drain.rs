@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_raft::Group;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
 use super::balance::caught_up_followers;
 use super::Router;
-use crate::raft::Group;
 
 /// Time for one transfer, on top of its round trips and the wait for the voter to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -45,6 +46,7 @@ impl Router {
 
 /// Transfers all of this node's leaderships concurrently to voters that have caught up. Returns when all are
 /// transferred, when no voter can take the rest, or after `time_limit`.
+#[boxed]
 pub async fn drain(router: &Arc<Router>, time_limit: Duration) {
     router.draining.0.send_replace(true);
     let deadline = Instant::now() + time_limit;

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_raft::{FailedEntry, Group, Stage};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::NodeStatus;
@@ -28,7 +29,6 @@ use tonic::{Code, Status};
 use super::problems::shard_name;
 use super::verdict::{Answers, Needs, Verdict};
 use super::{members, Router};
-use crate::raft::{FailedEntry, Group, Stage};
 
 /// The delay between two rounds of `ExamineEntry` RPCs doubles from this minimum up to `ASK_INTERVAL_MAX`.
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);

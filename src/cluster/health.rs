@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
+use everstep_raft::GroupStatus;
 use futures::future::join_all;
 use proto::everstep::admin::v1::NodeStatus;
 use tokio::sync::watch;
@@ -17,8 +19,6 @@ use tokio::time::Instant;
 use super::problems::shard_name;
 use super::tasks::Tasks;
 use super::{round_trips, survival, RouteError, Router, Standstill, SYSTEM_SHARD};
-use crate::periodic;
-use crate::raft::GroupStatus;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(100);

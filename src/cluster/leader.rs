@@ -7,11 +7,13 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use everstep_base::telemetry::traces;
+use everstep_raft::{Applied, Command, Group, ProposeError, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
-use prost::Message;
 use proto::everstep::peer::v1::{ProposeRequest, RunRef, TaskHints};
 use proto::temporal::api::query::v1::WorkflowQuery;
+use proto::Message;
 use rand::RngCore;
 use statemachine::limits::Limits;
 use statemachine::op_metadata::{self, Purpose};
@@ -19,8 +21,6 @@ use statemachine::{op, Format, Rule};
 
 use super::callers::Calls;
 use super::target::{Buffered, Committed, Queries, QueryResults};
-use crate::raft::{Applied, Command, Group, ProposeError, Work};
-use crate::telemetry::traces;
 
 /// Hooks for the workflow queries that a shard's leader buffers in memory. Implemented by `effects`.
 pub trait LeaderHooks: Send + Sync + 'static {
@@ -54,7 +54,7 @@ pub trait Reservations: Send + Sync + 'static {
 
 /// An `op::Proposal` whose op is already encoded. Both have the same wire format, as a message field is encoded like a
 /// bytes field.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct EncodedProposal {
     #[prost(message, optional, tag = "1")]
     time_and_seed: Option<op::TimeAndSeed>,
@@ -71,6 +71,7 @@ struct EncodedProposal {
     #[prost(uint32, optional, tag = "9")]
     slot: Option<u32>,
 }
+proto::impl_message!(EncodedProposal);
 
 /// An op to be proposed, encoded once for all attempts.
 #[derive(Debug, Clone)]
@@ -186,7 +187,7 @@ impl Proposer {
         let proposal = EncodedProposal {
             format: if call.format.has(Rule::FormatIsStored) { call.format.number() } else { 0 },
             time_and_seed: Some(op::TimeAndSeed {
-                now: super::clock::in_shard(group),
+                now: everstep_base::clock::in_shard(group.earliest_time()),
                 seed: Bytes::copy_from_slice(&seed),
             }),
             op: call.op.clone(),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
 use parking_lot::Mutex;
 use statemachine::{state, tables, Fault, Kv};
 use tokio::sync::watch;
@@ -65,6 +66,7 @@ impl Namespaces {
         self.find(Key::Id(id)).await
     }
 
+    #[boxed]
     async fn find(&self, key: Key<'_>) -> Result<Arc<state::Namespace>, NamespaceError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         if !*self.opened.borrow() {

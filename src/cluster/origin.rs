@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use everstep_raft::Origin;
+use everstep_storage::{blocking, record_cluster, recorded_cluster, StoreError};
 use sha2::{Digest, Sha256};
 use statemachine::{state, tables};
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::members::list;
 use super::{Router, SYSTEM_SHARD};
-use crate::raft::Origin;
-use crate::storage::{blocking, record_cluster, recorded_cluster, StoreError};
 
 /// Returns the cluster's UUID. If the cluster record has none, as in clusters created by version 0.1.0, the UUID is
 /// derived from the token key, which is random and known only to members.

@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::config::location::region_of;
+use everstep_base::tls::Connector;
+use everstep_base::transport::{self, Settings};
+use everstep_raft::{Identity, PeerDirectory};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use statemachine::state;
@@ -16,10 +20,6 @@ use tonic::{Request, Status};
 use super::node_addresses::NodeAddresses;
 use super::test_delays::TestDelays;
 use super::test_partition::TestPartition;
-use crate::config::location::region_of;
-use crate::raft::{Identity, PeerDirectory};
-use crate::tls::Connector;
-use crate::transport::{self, Settings};
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };

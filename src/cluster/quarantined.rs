@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use prost::Message;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, ListQuarantinedResponse, Quarantined};
+use proto::Message;
 use statemachine::quarantine::{Quarantine, Subject, SubjectKind};
 use statemachine::{tables, Fault};
 use tokio::time::Instant;
@@ -16,13 +16,14 @@ const KINDS: [SubjectKind; 5] =
     [SubjectKind::Workflow, SubjectKind::Schedule, SubjectKind::Activity, SubjectKind::Batch, SubjectKind::Operation];
 
 /// The position after which the next page starts: the shard and subject of the previous page's last item.
-#[derive(Message)]
+#[derive(prost::Message)]
 struct PageToken {
     #[prost(uint32, tag = "1")]
     shard: u32,
     #[prost(message, optional, tag = "2")]
     subject: Option<Subject>,
 }
+proto::impl_message!(PageToken);
 
 impl Router {
     /// Returns a page of quarantined subjects. Each shard is read linearizably.

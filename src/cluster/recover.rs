@@ -8,13 +8,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use prost::Message;
+use everstep_raft::{Command, Origin, Replica, StoppedNode};
+use everstep_storage::{identity, record_cluster, StorageConfig};
+use proto::Message;
 use statemachine::{op, tables, Format};
 
 use super::bootstrap::BootstrapError;
 use super::SYSTEM_SHARD;
-use crate::raft::{Command, Origin, Replica, StoppedNode};
-use crate::storage::{identity, record_cluster, StorageConfig};
 
 /// The error for a data directory without a cluster record. After a crash, recently written rows exist only in the Raft
 /// logs until the node has started again.

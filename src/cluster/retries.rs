@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use everstep_raft::Leadership;
 use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at, Instant};
-
-use crate::raft::Leadership;
 
 /// Maximum delay between two attempts. The delay grows exponentially from `RETRY_DELAY_MIN`, with jitter.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);

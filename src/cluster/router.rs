@@ -13,6 +13,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_base::telemetry::traces;
+use everstep_raft::{Group, Groups, OpenError, ProposeError, ReadError, ReadView, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
 use parking_lot::Mutex;
@@ -37,8 +40,6 @@ use super::{
     Buffered, Committed, Directory, Draining, LeaderHooks, QueryResults, Reservations, RouteError, Standstill, Target,
     SYSTEM_SHARD,
 };
-use crate::raft::{Group, Groups, OpenError, ProposeError, ReadError, ReadView, Work};
-use crate::telemetry::traces;
 
 /// Pause before an op or a read is routed again, after its shard has refused the slot.
 const MOVED_DELAY: Duration = Duration::from_millis(20);
@@ -171,6 +172,7 @@ impl Router {
     }
 
     /// Commits an op and waits until this node has applied it. A Reject is an error.
+    #[boxed]
     pub async fn commit(&self, shard: u32, kind: op::op::Kind, deadline: Instant) -> Result<op::answer::Kind, Status> {
         let unavailable = |error: RouteError| Status::unavailable(error.to_string());
         let op = op::Op { kind: Some(kind) };
@@ -254,7 +256,8 @@ impl Router {
 
     /// Commits an op only if this node leads the shard, without forwarding or retries. For ops that a leader generates
     /// itself: after an election, the new leader generates its own.
-    pub(crate) async fn propose_locally(&self, shard: u32, op: op::Op) -> Result<Committed, ProposeError> {
+    #[boxed]
+    pub async fn propose_locally(&self, shard: u32, op: op::Op) -> Result<Committed, ProposeError> {
         let group = self.groups.group(shard).filter(|_| self.directory.standstill_for(&op).is_none());
         let group = group.ok_or(ProposeError::NotLeader { leader: None })?;
         let call = EncodedOp::new(shard, &op, QueryResults::new(), self.directory.format());
@@ -310,6 +313,7 @@ impl Router {
 
     /// Returns a linearizable read view of the target's shard: it includes every write acknowledged before the read
     /// began.
+    #[boxed]
     pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
         self.check_ready(target)?;
         let mut shard = self.directory.shard_of(target);
@@ -377,6 +381,7 @@ impl Router {
     }
 
     /// Attaches a query to the run's next workflow task and waits for its answer.
+    #[boxed]
     pub async fn query_buffered(
         &self,
         namespace_id: &str,

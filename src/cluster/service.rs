@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use everstep_base::telemetry::traces;
+use everstep_raft::ProposeError;
 use futures::stream::BoxStream;
 use futures::StreamExt;
 use proto::everstep::admin::v1 as admin;
@@ -13,8 +15,6 @@ use super::leader::EncodedOp;
 use super::peers::Caller;
 use super::sessions::{Session, Sessions};
 use super::{proposal_server, Buffered, Committed, Router};
-use crate::raft::ProposeError;
-use crate::telemetry::traces;
 
 /// Serves the proposals, read barriers and queries that other nodes forward to the shards that this node leads.
 pub struct ClusterService {
@@ -83,8 +83,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<peer::ReadIndexRequest>,
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
-        use super::router::Attempt;
         use peer::read_index_response::Outcome;
+
+        use super::router::Attempt;
         let outcome = match self.router.groups.group(request.into_inner().shard) {
             None => Outcome::NotLeader(not_leader(None)),
             Some(group) => match self.router.read_index_here(&group).await {

@@ -13,12 +13,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use statemachine::tables::Access;
 use statemachine::{access, op, op_metadata, state, Reject};
 
 use super::members::{self, Rows};
 use super::{Directory, RouteError, Router};
-use crate::periodic;
 
 const GREET_INTERVAL: Duration = Duration::from_secs(3);
 

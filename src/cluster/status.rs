@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::boxed;
+use everstep_base::version;
+use everstep_raft::Group;
+use everstep_storage::DiskState;
 use futures::future::join_all;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::peer::v1::NodeStatusRequest;
+use statemachine::tables;
 use statemachine::{state, Format};
 
 use super::failed_entries::Undecided;
 use super::members::{self, Rows};
 use super::{Router, Standstill};
-use crate::raft::Group;
-use crate::storage::DiskState;
-use crate::version;
-use statemachine::tables;
 
 /// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,7 +36,7 @@ pub struct NodeMetadata {
     /// Number of nodes that the configuration names: this one and its `peers`.
     pub configured_nodes: u32,
     pub node: state::Node,
-    pub placement: crate::config::Placement,
+    pub placement: everstep_base::config::Placement,
 }
 
 impl Router {
@@ -52,7 +53,7 @@ impl Router {
             web_address: metadata.node.web_address.clone(),
             up: true,
             version: version::VERSION.into(),
-            commit: version::COMMIT.into(),
+            commit: version::commit().into(),
             started: metadata.started,
             replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
             draining: self.draining.is_set(),
@@ -74,6 +75,7 @@ impl Router {
     }
 
     /// Returns the status of the whole cluster, by asking all nodes at once.
+    #[boxed]
     pub async fn status(self: &Arc<Self>) -> admin::ClusterStatusResponse {
         let rows = self.directory.rows();
         let mut nodes = join_all(self.directory.peers.nodes().into_iter().map(|node| self.status_of(node))).await;
@@ -164,7 +166,7 @@ fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
     }
 }
 
-fn follower(status: crate::raft::FollowerStatus) -> admin::FollowerStatus {
+fn follower(status: everstep_raft::FollowerStatus) -> admin::FollowerStatus {
     admin::FollowerStatus {
         node_id: status.node,
         matching: status.matching.unwrap_or_default(),

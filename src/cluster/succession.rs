@@ -1,6 +1,7 @@
 //! The cluster's part in a switch to a standby: sealing the primary, and the status of a standby. The steps that need
 //! the backup storage are in `src/backup`, behind [`Succession`].
 
+use everstep_base::boxed;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyResponse, StandbyStatus};
 use statemachine::op::{op::Kind, SealShard};
@@ -33,6 +34,7 @@ impl Router {
 
     /// Raises the seal number of every shard, which seals the cluster if the number is odd. The system shard goes first,
     /// so that the others follow even if this node crashes.
+    #[boxed]
     pub async fn set_seal(&self, seal: SealShard, deadline: Instant) -> Result<(), Status> {
         let set = |shard| self.commit(shard, Kind::SealShard(seal.clone()), deadline);
         set(SYSTEM_SHARD).await?;

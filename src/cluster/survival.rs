@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everstep_base::config::location::region_of;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::Loss;
-
-use crate::config::location::region_of;
 
 /// The losses that can be a goal.
 pub(super) const LOSSES: [Loss; 4] = [Loss::Node, Loss::TwoNodes, Loss::Zone, Loss::Region];

@@ -11,12 +11,11 @@ use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::transport::{Io, Open};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, Instant, Sleep};
-
-use crate::transport::{Io, Open};
 
 const CHUNK_BYTES: usize = 16 << 10;
 /// Maximum number of chunks that a connection holds back. Further data stays in the socket.

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::periodic;
+use everstep_raft::ReadView;
 use proto::everstep::admin::v1::{ShardTimeZones, TimeZonesResponse};
 use proto::everstep::time_zones::v1::{Edition, Op as Database};
 use statemachine::op::{answer, op::Kind, Op};
@@ -18,8 +20,6 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::{Router, Target};
-use crate::periodic;
-use crate::raft::ReadView;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failure that an immediate retry would only repeat.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_base::telemetry::exporter::replace_queues;
+use everstep_cluster::{now, Router};
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
 use statemachine::{Fault, Kv, TaskType};
 use tokio::time::sleep;
-
-use crate::cluster::{now, Router};
-use crate::telemetry::exporter::replace_queues;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum number of queues reported per shard. Further queues are left out.
@@ -30,6 +30,7 @@ struct Waiting {
 }
 
 /// Updates the gauges regularly. Runs until dropped.
+#[boxed]
 pub async fn report_backlogs(router: Arc<Router>) {
     loop {
         sleep(REPORT_INTERVAL).await;
@@ -91,9 +92,10 @@ fn set((namespace, queue, kind): &Queue, waiting: Waiting) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use statemachine::tables::RunKey;
     use statemachine::{state, MemoryKv, QueueKey, Txn};
+
+    use super::*;
 
     #[test]
     fn a_queue_is_counted_with_its_lanes_and_sticky_ones_are_not() {

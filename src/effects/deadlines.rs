@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
+use everstep_cluster::Router;
 use statemachine::op::{answer, op, Op, Tick};
 use statemachine::tables::DeadlineKey;
 use statemachine::time::MILLISECOND;
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, Instant};
-
-use crate::cluster::Router;
-use crate::periodic;
 
 /// Maximum number of deadlines fired by one Tick. Larger Ticks would delay the next log entry.
 const TICK_MAX: u32 = 256;
@@ -120,8 +119,9 @@ async fn tick(shard: u32, router: &Router) {
 
 #[cfg(test)]
 mod tests {
+    use everstep_base::clock::now;
+
     use super::*;
-    use crate::cluster::now;
 
     #[tokio::test]
     async fn an_earlier_deadline_shortens_the_wait() {

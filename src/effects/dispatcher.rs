@@ -3,21 +3,21 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use everstep_base::telemetry::tasks as telemetry;
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{Directory, SYSTEM_SHARD};
+use everstep_matching::{Matching, Started};
+use everstep_raft::EffectSink;
 use parking_lot::Mutex;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::ReservationAnswer;
+use statemachine::quarantine::{describe, Quarantine, Refusal};
 use statemachine::{state, tables, Effect, QueueKey, TaskType};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::ready_tasks::ready_task;
 use super::recover::{LedShard, ShardLeader};
 use super::{Progress, QueryRegistry, Watchers};
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Directory, SYSTEM_SHARD};
-use crate::matching::{Matching, Started};
-use crate::raft::EffectSink;
-use crate::telemetry::tasks as telemetry;
-use statemachine::quarantine::{describe, Quarantine, Refusal};
 
 /// Capacity of the channel that hands newly led shards to [`lead_shards`](super::lead_shards), which drains it without
 /// delay.

@@ -14,14 +14,13 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::{Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use statemachine::op::{answer, deliver::Later, op, AckOutbox, Deliver, Op};
 use statemachine::{state, tables, Fault, Rule};
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
-
-use crate::cluster::{Router, Target};
 
 /// Maximum number of workflows to which messages are being delivered.
 const TARGETS_MAX: usize = 512;

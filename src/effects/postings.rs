@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::Router;
 use statemachine::op::{answer, op, MakePostings, Op};
 use statemachine::{tables, Rule};
 use tokio::time::sleep;
-
-use crate::cluster::Router;
 
 /// Number of rows indexed by one op.
 const PAGE_ROWS: u32 = 256;

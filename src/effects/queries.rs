@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::{Buffered, Directory, LeaderHooks, Queries, QueryResults};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::RunRef;
@@ -13,8 +14,6 @@ use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::{self, RunKey};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-
-use crate::cluster::{Buffered, Directory, LeaderHooks, Queries, QueryResults};
 
 /// Maximum number of queries waiting on one node.
 const WAITING_MAX: usize = 10_000;
@@ -225,9 +224,10 @@ impl LeaderHooks for QueryRegistry {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::cluster::Peers;
+    use everstep_cluster::Peers;
     use proto::temporal::api::query::v1::WorkflowQueryResult;
+
+    use super::*;
 
     fn registry() -> Arc<QueryRegistry> {
         let peers = Peers::new("test", 1, Vec::new()).expect("a printable cluster id");

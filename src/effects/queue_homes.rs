@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{Directory, Traffic};
+use everstep_matching::{send, Call, Matching, Reply, Topology};
 use futures::future::{BoxFuture, FutureExt};
 use statemachine::deployment::version::task_queue_of;
 use statemachine::{QueueKey, Rule, SLOTS};
-
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Directory, Traffic};
-use crate::matching::{send, Call, Matching, Reply, Topology};
 
 pub struct QueueHomes {
     directory: Arc<Directory>,
@@ -68,7 +67,7 @@ impl Topology for QueueHomes {
     }
 
     fn time(&self) -> i64 {
-        crate::cluster::now()
+        everstep_base::clock::now()
     }
 
     fn home(&self, queue: &QueueKey) -> Option<u64> {
@@ -109,8 +108,9 @@ impl Topology for QueueHomes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use statemachine::TaskType;
+
+    use super::*;
 
     #[test]
     fn queues_spread_over_the_data_shards() {

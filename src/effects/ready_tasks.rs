@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use everstep_matching::Task;
+use everstep_storage::blocking;
 use proto::temporal::api::common::v1::Priority;
 use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;
@@ -14,8 +16,6 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, Instant};
 
 use super::LeaderContext;
-use crate::matching::Task;
-use crate::storage::blocking;
 
 const BATCH_MAX: usize = 1024;
 /// Interval of scans of the ready table while it may contain rows.
@@ -130,9 +130,10 @@ fn fairness_weight(weight: f32) -> f32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use statemachine::tables::RunKey;
     use statemachine::{MemoryKv, TaskType, Txn};
+
+    use super::*;
 
     const NAMESPACE: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 

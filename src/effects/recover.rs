@@ -3,6 +3,11 @@
 
 use std::sync::Arc;
 
+use everstep_base::boxed;
+use everstep_base::config::Config;
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{Router, SYSTEM_SHARD};
+use everstep_matching::{Matching, Task};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, Notify};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -15,10 +20,6 @@ use super::postings::make_postings;
 use super::ready_tasks::offer_ready_tasks;
 use super::sweep::sweep;
 use super::{CallbackSender, NexusSender};
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Router, SYSTEM_SHARD};
-use crate::config::Config;
-use crate::matching::{Matching, Task};
 
 /// Maximum number of ready tasks queued between the apply thread and matching. The scan of the ready table finds the
 /// rest.
@@ -147,6 +148,7 @@ pub struct LeaderContext {
 }
 
 /// Starts the background tasks of every shard that this node begins to lead. Runs until dropped.
+#[boxed]
 pub async fn lead_shards(context: LeaderContext, tasks: Tasks, mut led: mpsc::Receiver<LedShard>) {
     while let Some(led) = led.recv().await {
         tasks.spawn_until("work of a leader", &led.stop.clone(), led.work(tasks.clone(), context.clone()));

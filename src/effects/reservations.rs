@@ -8,13 +8,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use everstep_cluster::{Directory, Reservations, Target, SYSTEM_SHARD};
+use everstep_matching::{Matching, Reservation, Task};
 use proto::everstep::peer::v1::{MatchingQueue, RunRef, TaskHints};
 use statemachine::deployment::route::{self, Routes};
 use statemachine::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
-
-use crate::cluster::{Directory, Reservations, Target, SYSTEM_SHARD};
-use crate::matching::{Matching, Reservation, Task};
 
 /// Maximum number of due deadlines that are examined to reserve pollers for one Tick.
 const DUE_MAX: usize = 16;
@@ -155,8 +154,9 @@ impl Reservations for PollerReservations {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use statemachine::{MemoryKv, Txn};
+
+    use super::*;
 
     const ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_cluster::{Router, Target};
+use everstep_matching::{Count, Matching};
+use everstep_raft::ReadView;
+use everstep_storage::blocking;
 use futures::future::try_join_all;
 use statemachine::activity::concurrency;
 use statemachine::{tables, Fault};
 use tokio::time::Instant;
 
-use crate::cluster::{Router, Target};
-use crate::matching::{Count, Matching};
-use crate::raft::ReadView;
-use crate::storage::blocking;
-
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until dropped. While a data shard cannot be read, nothing is counted, so the limited queues stop at their limit.
+#[boxed]
 pub async fn count_running_tasks(router: Arc<Router>, matching: Matching) {
     loop {
         let mut counts = matching.begin_counts().await;

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
 use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::tables;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
-
-use crate::cluster::{now, Router, Target, SYSTEM_SHARD};
 
 /// Number of runs changed by one op. Deletions have smaller pages, as a run may have a long history.
 const RETENTION_PAGE: u32 = 256;

@@ -5,15 +5,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{Router, Target};
+use everstep_matching::{Task, TaskKey};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::{op, NamespaceMetadata, Op, ResetSticky, ReturnTask, TaskRef, UnqueueTask};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, Instant};
-
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Router, Target};
-use crate::matching::{Task, TaskKey};
 
 /// Capacity of the channel to [`TaskProposer::run`], which drains it without waiting for proposals to commit.
 pub const TASK_REQUESTS_MAX: usize = 16_384;
@@ -44,6 +44,7 @@ impl TaskProposer {
     }
 
     /// Spawns a proposal for each request. Runs until dropped.
+    #[boxed]
     pub async fn run(self, mut requests: mpsc::Receiver<TaskRequest>) {
         while let Some(request) = requests.recv().await {
             match request {

@@ -3,6 +3,9 @@
 
 use std::sync::Arc;
 
+use everstep_cluster::Directory;
+use everstep_matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
+use everstep_raft::ReadView;
 use futures::future::{BoxFuture, FutureExt};
 use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::TaskRef;
@@ -13,9 +16,6 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;
-use crate::cluster::Directory;
-use crate::matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
-use crate::raft::ReadView;
 
 /// Maximum number of ready tasks counted per shard when a queue's backlog is described.
 const COUNTED_MAX: usize = 1_000_000;

@@ -4,11 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_raft::Reader;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-
-use crate::raft::Reader;
 
 /// Maximum number of runs watched on one node. Watches beyond the limit get no notifications, and wake on a timer
 /// instead.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everstep_cluster::Peer;
 use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::matching_client::MatchingClient;
@@ -9,7 +10,6 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::service::Matching;
-use crate::cluster::Peer;
 
 /// Timeout for RPCs to peers, except long polls.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use everstep_base::boxed;
 use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 pub use proto::everstep::peer::v1::describe_queue_response::{Level as QueueLevel, Poller as PollerInfo};
@@ -74,11 +75,13 @@ impl Core {
 
 impl Matching {
     /// Describes the queue, merging the descriptions from all nodes that respond.
+    #[boxed]
     pub async fn describe(&self, queue: &QueueKey) -> QueueInfo {
         self.describe_together(std::slice::from_ref(queue)).await
     }
 
     /// Describes several queues as one, such as a task queue's queues of all versions.
+    #[boxed]
     pub async fn describe_together(&self, queues: &[QueueKey]) -> QueueInfo {
         let mut views = Vec::new();
         for some in queues.chunks(DESCRIBED_AT_ONCE) {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use everstep_base::boxed;
 use parking_lot::Mutex;
 use proto::everstep::nexus::v1::Reply as NexusReply;
 use proto::everstep::peer::v1 as peer;
@@ -62,6 +63,7 @@ enum QueryOutcome {
 
 impl Matching {
     /// Sends the query to a worker and waits for the answer. Dropping the future cancels the query.
+    #[boxed]
     pub async fn query(&self, request: QueryRequest) -> Result<QueryAnswer, QueryError> {
         let QueryRequest { sticky, normal, mut task, deadline } = request;
         let mut pending = self.register_query()?;
@@ -99,6 +101,7 @@ impl Matching {
     }
 
     /// Sends a Nexus task to a worker and waits for the reply.
+    #[boxed]
     pub async fn nexus_task(
         &self,
         queue: &QueueKey,
@@ -121,12 +124,14 @@ impl Matching {
     }
 
     /// Sends a worker's answer to the node where the caller waits. Returns `false` if the caller is gone.
+    #[boxed]
     pub async fn complete_query(&self, asking_node: u64, id: u64, answer: QueryAnswer) -> bool {
         self.complete_at(asking_node, Box::new(peer::CompleteQueryRequest { id, answer: Some(answer), nexus: None }))
             .await
     }
 
     /// Like [`Self::complete_query`], for a Nexus task.
+    #[boxed]
     pub async fn complete_nexus_task(&self, asking_node: u64, id: u64, reply: NexusReply) -> bool {
         self.complete_at(asking_node, Box::new(peer::CompleteQueryRequest { id, answer: None, nexus: Some(reply) }))
             .await

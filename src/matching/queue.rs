@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use everstep_base::rate_limit::{Limit, TokenBucket};
+
 use super::backlog::{Backlog, Page};
 use super::expected_polls::ExpectedPolls;
 use super::messages::{PollSource, PollerId, QueueHome};
@@ -10,7 +12,6 @@ use super::rate_limits::RateLimits;
 use super::rate_meter::PriorityRates;
 use super::recent_tasks::RecentTasks;
 use super::types::{span, LaneKey, Place, Started, Task, DEFAULT_PRIORITY};
-use crate::rate_limit::{Limit, TokenBucket};
 
 /// A worker is advised to add pollers if tasks wait longer than this, ns.
 const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;

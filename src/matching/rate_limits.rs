@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use everstep_base::rate_limit::{Limit, TokenBucket};
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
 
 use super::types::{LaneKey, Task};
-use crate::rate_limit::{Limit, TokenBucket};
 
 /// The rate that stands for no limit. Workers of the Go SDK send it by default.
 pub const RATE_UNLIMITED: f64 = 100_000.0;

@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_base::periodic;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
@@ -26,7 +28,6 @@ use super::topology::{TaskSource, Topology};
 use super::types::{span, Exhausted, Limits, PollRequest, Reservation, Started, Task};
 use super::wire;
 use super::workers::Workers;
-use crate::periodic;
 
 /// Extra time that a reserved poll waits for its proposal's entry to be applied: beyond the poll's deadline, or after
 /// the proposal's outcome has become unknown.
@@ -117,6 +118,7 @@ impl Matching {
     /// Prepares this node's shutdown. Polls from directly connected workers return empty from here on, and the other
     /// nodes learn which sticky queues lost their worker. Everything else continues, because this node may still lead
     /// shards and be the home of queues.
+    #[boxed]
     pub async fn drain(&self) {
         self.shared.draining.cancel();
         let sticky = self.with_inner(|inner, now| inner.core.drain(now));
@@ -160,6 +162,7 @@ impl Matching {
     // ---- pollers ----
 
     /// Waits for a task until the deadline. Dropping the future loses no task.
+    #[boxed]
     pub async fn poll(&self, request: PollRequest) -> Result<PollResult, Exhausted> {
         let poll = Poll {
             home: self.home_of(&request.queue),
@@ -230,6 +233,7 @@ impl Matching {
     }
 
     /// Ends the worker's polls on all nodes, at once and for the next 30 s, and treats its sticky queue as unpolled.
+    #[boxed]
     pub async fn shutdown_worker(&self, namespace_id: &str, sticky_queue: &str, worker_instance_key: &str) {
         self.end_worker_polls(namespace_id, sticky_queue, worker_instance_key);
         let request = peer::EndWorkerPollsRequest {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use everstep_base::boxed;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::find_workers_response::Seen as WireSeen;
@@ -90,6 +91,7 @@ impl Matching {
     }
 
     /// Returns the latest heartbeat of a worker, from whichever node received it.
+    #[boxed]
     pub async fn worker(&self, namespace_id: &str, instance_key: &str) -> Option<WorkerHeartbeat> {
         let request = peer::FindWorkersRequest {
             namespace_id: namespace_id.into(),
@@ -101,6 +103,7 @@ impl Matching {
     }
 
     /// Returns the workers of the namespace that follow `after`, as known to all nodes that respond.
+    #[boxed]
     pub async fn workers(&self, namespace_id: &str, after: &str) -> WorkerPage {
         let max = PAGE_MAX as u32;
         let request = peer::FindWorkersRequest {

@@ -5,7 +5,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context};
-use prost::Message;
+use everstep_base::boxed;
+use everstep_base::http_json as json;
 use proto::everstep::migration::v1::{op::Kind, BeginImport};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -14,6 +15,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryResponse;
+use proto::Message;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
 use statemachine::time::{duration, TIMEOUT_MAX};
@@ -24,25 +26,26 @@ use super::settings::{self, refusal, Names};
 use super::to_everstep::parts::{parts, State, Trial};
 use super::verify::comparable;
 use super::{decoded_payloads, events, runs, time_of};
-use crate::api::http::json;
 
 /// Maximum size of a file, after unpacking.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 const FOLDER_DEPTH_MAX: usize = 32;
 
 /// Temporal Cloud's `export.v1.WorkflowExecutions`.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct CloudExport {
     #[prost(message, repeated, tag = "1")]
     items: Vec<CloudItem>,
 }
+proto::impl_message!(CloudExport);
 
 /// The history stays encoded, so that only one is decoded at a time.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct CloudItem {
     #[prost(bytes = "bytes", tag = "1")]
     history: bytes::Bytes,
 }
+proto::impl_message!(CloudItem);
 
 struct Importer<'i> {
     target: &'i Server,
@@ -53,6 +56,7 @@ struct Importer<'i> {
 }
 
 /// Imports files, and the files in folders, into a namespace that holds nothing else.
+#[boxed(?Send)]
 pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report> {
     let mut files = Vec::new();
     paths.iter().try_for_each(|path| find_files(path, 0, &mut files))?;
@@ -210,8 +214,8 @@ fn from_json(text: &str) -> anyhow::Result<Vec<HistoryEvent>> {
 }
 
 fn read<M: Message + Default>(name: &str, text: &str) -> anyhow::Result<M> {
-    let descriptor =
-        crate::proto_json::descriptor(&format!("temporal.api.{name}")).context("not a message of Temporal's API")?;
+    let descriptor = everstep_base::proto_json::descriptor(&format!("temporal.api.{name}"))
+        .context("not a message of Temporal's API")?;
     let options = json::Options { shorthand: true, bytes_max: FILE_BYTES_MAX as usize, skips_unknown: true };
     let encoded =
         json::read(&descriptor, text.as_bytes(), options).map_err(|status| anyhow::anyhow!("{}", status.message()))?;

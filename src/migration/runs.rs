@@ -3,7 +3,6 @@
 use std::future::Future;
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use prost::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{History, HistoryEvent};
@@ -11,6 +10,7 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
 };
+use proto::Message;
 use statemachine::callback::is_done;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, rfc3339, runs, time_of};
-use crate::client::MIGRATION_CLIENT;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
 const NOTE_TIME: &str = ", and was paused at ";

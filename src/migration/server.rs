@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
+use everstep_base::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
+use everstep_base::rate_limit::Pacer;
 use futures::{stream, Stream};
 use parking_lot::Mutex;
-use prost::{Message, Name};
+use prost::Name;
 use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op};
 use proto::everstep::migration_service::v1 as own;
 use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
@@ -17,14 +19,12 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::server::api::adminservice::v1 as admin;
+use proto::Message;
 use statemachine::state;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
-
-use crate::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
-use crate::rate_limit::Pacer;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -212,7 +212,7 @@ impl Server {
     /// Sends a request once.
     pub async fn call_once<R: Rpc>(&self, message: R, limit: Duration) -> Result<R::Response, Failed> {
         self.pacer.take(1.0).await;
-        let method = crate::audit::method_of::<R>();
+        let method = everstep_base::audit::method_of::<R>();
         let mut request = Request::new(message);
         request.set_timeout(limit);
         request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::everstep::deployment::v1::Import;
 use proto::temporal::api::common::v1::SearchAttributes;
@@ -20,7 +21,6 @@ use tonic::Code;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::Migration;
-use crate::client::MIGRATION_CLIENT;
 
 /// Maximum number of task queues and of search attributes that are remembered. Some SDKs make a queue for each worker.
 const NAMES_MAX: usize = 10_000;

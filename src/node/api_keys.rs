@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_auth::{Authenticator, KeyStore};
+use everstep_base::config::Config;
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{Router, Target, SYSTEM_SHARD};
 use proto::everstep::key::v1::Key;
 use statemachine::tables;
 use tokio::time::{sleep, Instant};
 use tonic::async_trait;
-
-use crate::auth::{Authenticator, KeyStore};
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Router, Target, SYSTEM_SHARD};
-use crate::config::Config;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval at which a starting node looks for its replica of the system shard.
@@ -46,7 +45,7 @@ impl KeyStore for Keys {
     }
 
     fn now(&self) -> i64 {
-        crate::cluster::now()
+        everstep_base::clock::now()
     }
 }
 

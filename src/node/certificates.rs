@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::cluster::tasks::Tasks;
-use crate::config::Config;
-use crate::tls::{keep_current, Connector, Section, ServerTls};
+use everstep_base::config::Config;
+use everstep_base::tls::{keep_current, Connector, Section, ServerTls};
+use everstep_cluster::tasks::Tasks;
 
 /// TLS settings for the node's listeners and for its connections to other nodes.
 pub(super) struct Certificates {
@@ -29,7 +29,7 @@ impl Certificates {
     /// Starts background tasks that reload the certificate files when they change.
     pub(super) fn keep_current(&mut self, tasks: &Tasks) {
         for section in self.sections.drain(..) {
-            let seconds = || crate::cluster::now() / statemachine::time::SECOND;
+            let seconds = || everstep_base::clock::now() / statemachine::time::SECOND;
             tasks.spawn("certificates", keep_current(section, seconds));
         }
     }

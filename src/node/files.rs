@@ -58,7 +58,7 @@ impl Files {
 
 /// Raises the soft open-file limit to the hard limit, and returns the limit in effect. The default soft limit is low
 /// only to protect programs that use `select`.
-pub(crate) fn raise_limit() -> u64 {
+pub fn raise_limit() -> u64 {
     let before = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });
     let now = if raised.is_ok() { before.maximum } else { before.current };

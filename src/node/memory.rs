@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use everstep_base::config::{Config, MEMORY_BYTES_MIN};
+use everstep_storage::StorageConfig;
 use fs_err::read_to_string;
-
-use crate::config::{Config, MEMORY_BYTES_MIN};
-use crate::storage::StorageConfig;
 
 /// Memory limit to assume if the system does not report one.
 const UNKNOWN_BYTES: usize = 4 << 30;

@@ -3,19 +3,18 @@
 
 use std::sync::Arc;
 
+use everstep_api::call::Call;
+use everstep_api::workflow_service::inspect;
+use everstep_api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
+use everstep_cluster::{AdminService, Standstill};
+use everstep_reads::attention::Attention;
+use everstep_reads::pending::Pending;
+use everstep_reads::trend::Trend;
+use everstep_web::{Inspect, Services};
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
-
-use crate::api::call::Call;
-use crate::api::workflow_service::inspect;
-use crate::api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
-use crate::cluster::{AdminService, Standstill};
-use crate::reads::attention::Attention;
-use crate::reads::pending::Pending;
-use crate::reads::trend::Trend;
-use crate::web::{Inspect, Services};
 
 /// Builds the web UI's services, and starts a task that records the backlog history until `stop` is cancelled.
 pub(super) fn services(parts: &ApiParts, admin: Arc<AdminService>, stop: &CancellationToken) -> Services {

@@ -3,6 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Listener;
+use everstep_cluster::lifecycle::{LifecycleService, Phase};
+use everstep_cluster::{AdminService, ClusterService, CopyService};
+use everstep_matching::{self as matching, PeerService};
 use proto::everstep::admin::v1::admin_server::AdminServer;
 use proto::everstep::backup::v1::source_server::SourceServer;
 use proto::everstep::peer::v1::cluster_server::ClusterServer;
@@ -15,11 +20,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::service::Routes;
 
 use super::Backend;
-use crate::audit::AuditLog;
-use crate::cluster::lifecycle::{LifecycleService, Phase};
-use crate::cluster::{AdminService, ClusterService, CopyService};
-use crate::listener::Listener;
-use crate::matching::{self, PeerService};
 
 const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent RPCs on a peer connection. The limit is high because every poll that is registered at a
@@ -59,7 +59,7 @@ impl PeerServer {
             .initial_connection_window_size(16 << 20)
             .max_concurrent_streams(Some(PEER_STREAMS_MAX))
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
-            .layer(tower::util::MapFutureLayer::new(crate::panics::answer_internal))
+            .layer(tower::util::MapFutureLayer::new(everstep_base::panics::answer_internal))
             .add_routes(routes)
             .add_service(LifecycleService::server(phase, None))
             .add_service(AdminServer::from_arc(admin.clone()))

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use openraft::storage::{ApplyResponder, EntryResponder};
 use openraft::EntryPayload;
 use parking_lot::Mutex;
-use prost::Message;
+use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::quarantine::{About, Refusal};
 use statemachine::{op, tables, Effect, Fault, Outcome, Txn};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use prost::Message;
+use proto::Message;
 use statemachine::{op, Format};
 
 use super::test_kit::{proposal, Cluster, Node, SHARD, TEST_TIMEOUT};

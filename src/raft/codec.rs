@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use openraft::impls::{leader_id_adv::LeaderId, EmptyNode};
 use openraft::EntryPayload;
-use prost::Message;
 use proto::everstep::peer::v1 as peer;
+use proto::Message;
 
 use super::types::{Command, RaftEntry, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
 use crate::storage::{LogEntry, LogId, StoreError, Vote};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::boxed;
 use proto::everstep::peer::v1::Entry;
 
 use super::{codec, Group, LogHold};
@@ -18,6 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 impl Group {
     /// Returns a snapshot that includes entry `index`, building a new snapshot if necessary. The entry must already be
     /// applied.
+    #[boxed]
     pub async fn snapshot_with(&self, index: u64) -> Result<Arc<Checkpoint>, StoreError> {
         let (started, mut requested) = (Instant::now(), None::<Instant>);
         loop {

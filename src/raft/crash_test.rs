@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message;
+use proto::Message;
 use statemachine::{op, Effect, Format, Kv};
 
 use super::test_kit::proposal;
@@ -112,7 +112,7 @@ async fn child() {
 
 fn run_child(directory: &Path, test: &str, points: &str) -> Output {
     Command::new(std::env::current_exe().expect("this test binary"))
-        .args(["--exact", &format!("raft::crash_test::{test}"), "--ignored", "--nocapture"])
+        .args(["--exact", &format!("crash_test::{test}"), "--ignored", "--nocapture"])
         .env(CHILD, directory)
         .env("EVERSTEP_FAILPOINTS", points)
         .env("RUST_BACKTRACE", "0")

@@ -69,7 +69,7 @@ impl PeerDirectory for Nobody {
 async fn a_leader_with_a_damaged_snapshot_ends_itself_for_good() {
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(std::env::current_exe().expect("this test binary"))
-        .args(["--exact", "raft::damaged_snapshot_test::child", "--ignored", "--nocapture"])
+        .args(["--exact", "damaged_snapshot_test::child", "--ignored", "--nocapture"])
         .env(CHILD, directory.path())
         .env("TMPDIR", directory.path())
         .stdin(Stdio::null())

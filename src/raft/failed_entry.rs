@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use openraft::EntryPayload;
 use prost::encoding::{decode_key, skip_field, DecodeContext};
-use prost::Message;
+use proto::Message;
 use statemachine::op;
 use statemachine::quarantine::Refusal;
 use tokio::sync::{oneshot, watch, Mutex};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use prost::Message;
+use proto::Message;
 use statemachine::{op, tables};
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use openraft::EntryPayload;
-use prost::Message;
+use proto::Message;
 use statemachine::op::{op::Kind, Op, Proposal, Tick};
 use statemachine::quarantine::{FailedDeadline, Refusal};
 use statemachine::tables::{self, DeadlineKey};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use everstep_base::boxed;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::{EmptyNode, ProgressResponder};
@@ -113,6 +114,7 @@ impl Group {
 
     /// Replicates a proposal of any format. With a `term`, it is accepted only while this node leads in that term, so that a proposal
     /// that arrives late is refused by a later leader, whose log has everything that was committed in `term`.
+    #[boxed]
     pub async fn propose_in(&self, term: Option<u64>, command: Command, work: Work) -> Result<Applied, ProposeError> {
         let started = Instant::now();
         let result = match self.has_room_for(work) {
@@ -188,6 +190,7 @@ impl Group {
 
     /// Returns the index that a replica must have applied to show every write acknowledged before this call (Raft's ReadIndex).
     /// Only a leader can answer: a quorum must confirm in a round of heartbeats that it still leads. Concurrent calls share a round.
+    #[boxed]
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         if cfg!(feature = "bug-lease-read-no-guard") && self.is_leader() {
             // Planted bug: a node that believes it leads answers without a quorum.
@@ -303,17 +306,20 @@ impl Group {
     }
 
     /// Adds a learner: a member that gets the log but has no vote. Returns before it has caught up.
+    #[boxed]
     pub async fn add_learner(&self, node: u64) -> Result<(), ChangeError> {
         self.await_change(self.raft.add_learner(node, EmptyNode::default(), false)).await
     }
 
     /// Replaces the group's voters by `voters`, all of which must be members. Former voters stay as learners. Also finishes a change that
     /// another leader began.
+    #[boxed]
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
         self.await_change(self.raft.change_membership(voters, true)).await
     }
 
     /// Removes learners from the group.
+    #[boxed]
     pub async fn remove_learners(&self, nodes: BTreeSet<u64>) -> Result<(), ChangeError> {
         self.await_change(self.raft.change_membership(ChangeMembers::RemoveNodes(nodes), true)).await
     }

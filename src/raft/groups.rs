@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::boxed;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::EmptyNode;
 use parking_lot::Mutex;
@@ -68,6 +69,7 @@ struct Stores {
 
 impl Groups {
     /// Opens the node's log store. Groups run only after `start_shard`.
+    #[boxed]
     pub async fn open(
         options: RaftOptions,
         sink: Arc<dyn EffectSink>,
@@ -150,6 +152,7 @@ impl Groups {
 
     /// Opens the shard's state store and starts its group, or returns the group if it is already running. Starting the
     /// first group makes this node accept peer RPCs, so the cluster's origin must be set by then.
+    #[boxed]
     pub async fn start_shard(&self, shard: u32) -> Result<Arc<Group>, OpenError> {
         let _starting = self.starting.lock().await;
         if let Some(group) = self.group(shard) {
@@ -272,6 +275,7 @@ impl Groups {
     }
 
     /// Gives a new group its first voters. Does nothing if the group already has a log.
+    #[boxed]
     pub async fn initialize(&self, shard: u32, voters: BTreeSet<u64>) -> Result<(), OpenError> {
         let group = self.group(shard).ok_or(OpenError::UnknownShard(shard))?;
         let members: BTreeMap<u64, EmptyNode> = voters.into_iter().map(|node| (node, EmptyNode::default())).collect();
@@ -338,6 +342,7 @@ impl Groups {
     }
 
     /// Stops every group and flushes all state. To avoid an interruption, callers transfer leaderships away first.
+    #[boxed]
     pub async fn shutdown(&self) {
         self.opened.lock().clear();
         let groups = std::mem::take(&mut *self.lock());

@@ -104,7 +104,7 @@ impl Third {
         let errors = cluster.data.path().join("third.log");
         let others = [1, 2].map(|id| format!("{id}={}", cluster.proxies.address(THIRD, id)));
         let mut process = Command::new(std::env::current_exe().expect("this test binary"))
-            .args(["--exact", "raft::lost_log_test::child", "--ignored", "--nocapture"])
+            .args(["--exact", "lost_log_test::child", "--ignored", "--nocapture"])
             .env(CHILD, cluster.data.path())
             .env(OTHERS, others.join(","))
             .stdin(Stdio::null())

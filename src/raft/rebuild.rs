@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use openraft::impls::EmptyNode;
 use openraft::EntryPayload;
-use prost::Message;
 use proto::everstep::peer::v1 as peer;
+use proto::Message;
 use statemachine::tables::{self, ShardRow};
 use statemachine::{op, shard_row_for, Effect};
 use tokio::sync::watch;

@@ -1,10 +1,11 @@
 //! Tests the recovery of a cluster from one surviving node of three, or from a backup.
 
+use statemachine::Format;
+
 use super::test_kit::{proposal, Cluster, SHARD};
 use super::types::Command;
 use super::{codec, RaftConfig, StoppedNode};
 use crate::storage::StorageConfig;
-use statemachine::Format;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_surviving_node_leads_with_all_its_data() {

@@ -56,7 +56,7 @@ fn run(path: &Path) {
 
 #[test]
 fn every_script_on_a_store_that_is_reopened_after_every_line() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/statemachine/testscripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../statemachine/testscripts");
     let scripts: Vec<PathBuf> =
         fs_err::read_dir(folder).expect("scripts").map(|entry| entry.expect("an entry").path()).collect();
     assert!(scripts.len() > 30, "only {} scripts", scripts.len());

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use everstep_base::boxed;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
 use parking_lot::Mutex;
@@ -35,6 +36,7 @@ impl SlowVoters {
 
 impl Group {
     /// Transfers leadership to the voter `to`, and waits until that voter leads or the attempt has failed.
+    #[boxed]
     pub async fn transfer_leader(&self, to: u64) -> Result<(), ChangeError> {
         self.wait_for_voter(to).await?;
         let mut leadership = self.leadership();

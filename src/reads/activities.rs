@@ -1,6 +1,5 @@
 //! Standalone activities: DescribeActivityExecution, outcomes, and entries of lists.
 
-use prost::Message;
 use proto::everstep::standalone::v1::{Definition, Execution};
 use proto::temporal::api::activity::v1::{
     activity_execution_outcome::Value, ActivityExecutionInfo, ActivityExecutionListInfo, ActivityExecutionOutcome,
@@ -10,6 +9,7 @@ use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, Pending
 use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{DescribeActivityExecutionRequest, DescribeActivityExecutionResponse};
+use proto::Message;
 use statemachine::reject::Decided;
 use statemachine::standalone::{self, activity_status};
 use statemachine::state::Activity;

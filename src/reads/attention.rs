@@ -107,7 +107,7 @@ impl Attention {
         group.count += 1;
         if let Some(FailureMessage::Encoded(payload)) = &run.message {
             group.is_encoded = true;
-            used.encoded_bytes += prost::Message::encoded_len(payload);
+            used.encoded_bytes += proto::Message::encoded_len(payload);
             run.message.take_if(|_| used.encoded_bytes > ENCODED_BYTES_MAX);
         }
         if group.runs.is_empty() || group.runs.len() < GROUP_RUNS_MAX && used.runs < RUNS_MAX {

@@ -33,7 +33,7 @@ pub fn count(
 }
 
 /// Like [`count`], for a checked query.
-pub(crate) fn count_of(
+pub fn count_of(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
     query: &Query,

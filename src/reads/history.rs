@@ -3,10 +3,10 @@
 //! A page consists of whole batches, up to a number and a size. The events of a transient workflow task are not stored; they are
 //! generated and added after the last stored event.
 
-use prost::Message;
 use proto::temporal::api::common::v1::DataBlob;
 use proto::temporal::api::enums::v1::{EncodingType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::Message;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, batch_at_or_before, read_batches_up_to, RunKey};
 use statemachine::workflow::task;
@@ -29,6 +29,7 @@ pub struct Token {
     #[prost(int64, tag = "2")]
     pub event_id: i64,
 }
+proto::impl_message!(Token);
 
 /// Request extension with which the web UI starts a history read at this event id instead of the first event.
 #[derive(Debug, Clone, Copy)]

@@ -79,12 +79,12 @@ pub fn get_search_attributes() -> GetSearchAttributesResponse {
 
 #[cfg(test)]
 mod tests {
+    use proto::temporal::api::enums::v1::NamespaceState;
+    use proto::temporal::api::namespace::v1::NamespaceInfo;
     use statemachine::reject::Stop;
     use statemachine::{MemoryKv, Txn};
 
     use super::*;
-    use proto::temporal::api::enums::v1::NamespaceState;
-    use proto::temporal::api::namespace::v1::NamespaceInfo;
 
     fn row(n: u8, name: &str, state: NamespaceState) -> state::Namespace {
         state::Namespace {

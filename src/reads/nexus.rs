@@ -1,6 +1,5 @@
 //! Describes Nexus operations: a run's pending ones, and standalone ones.
 
-use prost::Message;
 use proto::everstep::nexus::v1::{outcome::Kind as Outcome, Cancellation, Operation};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::NexusOperationWaitStage as Stage;
@@ -14,6 +13,7 @@ use proto::temporal::api::nexus::v1::{
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflow::v1::{NexusOperationCancellationInfo, PendingNexusOperationInfo};
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 use statemachine::nexus::operation::is_started;
 use statemachine::nexus::standalone::{self, Execution};
 use statemachine::tables::{self, RunKey};

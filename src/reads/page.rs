@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use proto::Message;
 use statemachine::reject::{code, Decided};
 use statemachine::tables::{List, ListId, Place, RunKey, VisibleKey};
 use statemachine::{state, Kv, Reject};

@@ -1,7 +1,7 @@
 //! Reads the records of one shard that may match a query, in list order: those found by the index, or all.
 
-use prost::Message;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use proto::Message;
 use statemachine::tables::{ListId, Place, RunKey, VisibleKey};
 use statemachine::{state, Fault, Kv};
 

@@ -4,6 +4,7 @@
 //! then closed ones by close time, newest first. A page token is the last key read, which gives the position in every shard. A
 //! request may read every record; only its deadline limits it.
 
+use everstep_base::clock;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::filter::v1::StartTimeFilter;
 use proto::temporal::api::workflowservice::v1::list_closed_workflow_executions_request::Filters as ClosedFilters;
@@ -17,12 +18,11 @@ use statemachine::time::nanos_of_timestamp;
 use statemachine::{state, Kv, Reject};
 
 pub use super::count::count;
-pub(crate) use super::count::count_of;
+pub use super::count::count_of;
 use super::page::{start_of_page, Merge};
 pub use super::page::{Page, PageRequest};
 use super::query::{Comparison, Field, Filter, Query, System};
 use super::search_attributes::Value;
-use crate::cluster;
 
 /// Maximum and default number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 1000;
@@ -35,7 +35,7 @@ pub fn list(
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
     let (_, now) = start_of_page(list.id(&namespace.id), page.after)?;
-    let now = now.unwrap_or_else(cluster::now);
+    let now = now.unwrap_or_else(clock::now);
     let query = Query::for_list_at(query, &namespace.search_attributes, list, now).map_err(Reject::from)?;
     page_of(shards, (namespace, list), &query, page)
 }
@@ -106,7 +106,7 @@ fn within(system: System, filter: Option<&StartTimeFilter>) -> Result<Vec<Filter
 }
 
 /// Returns one page of the executions that match a checked query.
-pub(crate) fn page_of(
+pub fn page_of(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
     query: &Query,

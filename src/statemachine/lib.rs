@@ -79,9 +79,8 @@ pub use effect::{Effect, QueueKey, ScheduleEvent, TaskType};
 pub use fault::Fault;
 pub use format::{Format, Rule};
 pub use kv::{Kv, MemoryKv};
+pub use proto::everstep::op::v1 as op;
+pub use proto::everstep::state::v1 as state;
 pub use reject::Reject;
 pub use slot::{slot_of, SLOTS};
 pub use txn::Txn;
-
-pub use proto::everstep::op::v1 as op;
-pub use proto::everstep::state::v1 as state;

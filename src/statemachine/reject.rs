@@ -1,9 +1,10 @@
 //! Refusals that are the same on every replica. Each has the gRPC code and the errordetails message that Temporal's
 //! SDKs expect (Temporal: api-go serviceerror/*.go).
 
-use prost::{Message, Name};
+use prost::Name;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
 use proto::temporal::api::errordetails::v1 as details;
+use proto::Message;
 
 use crate::op;
 
@@ -35,7 +36,7 @@ impl Reject {
     pub fn with_detail<M: Message + Name>(code: i32, message: impl Into<String>, detail: &M) -> Self {
         let any = prost_types::Any {
             type_url: format!("type.googleapis.com/{}", M::full_name()),
-            value: detail.encode_to_vec(),
+            value: Message::encode_to_vec(detail),
         };
         Self(Box::new(op::Reject { code, message: message.into(), detail: Some(any) }))
     }

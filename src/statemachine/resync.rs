@@ -111,7 +111,7 @@ pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> 
 }
 
 /// Returns the run's first row in `table` whose initiated event id is at least `event_id`.
-fn first_from<M: prost::Message + Default>(
+fn first_from<M: proto::Message + Default>(
     ctx: &Context<'_, '_>,
     run: &Run,
     table: Table,

@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use prost::Message;
 use proto::everstep::peer::v1::{HashFunction, SnapshotFile, SnapshotManifest};
+use proto::Message;
 
 use super::generation::RemovableDirectory;
 use super::options::sync_dir;

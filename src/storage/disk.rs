@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use tokio::sync::watch;
 
 use super::DiskState;
-use crate::periodic;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

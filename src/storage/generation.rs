@@ -148,7 +148,7 @@ impl Drop for RemovableDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::StorageConfig;
+    use crate::StorageConfig;
 
     #[test]
     fn payloads_are_moved_only_to_free_the_space_of_deleted_ones() {

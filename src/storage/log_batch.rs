@@ -60,7 +60,7 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     let syncs = kinds.entries > 0 || kinds.purges || !cfg!(feature = "bug-vote-nosync");
     let started = Instant::now();
     db.flush_wal(syncs).map_err(|error| StoreError::io("syncing the log", error))?;
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     if syncs {
         super::test_disk::synced(db.path());
     }

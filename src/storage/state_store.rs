@@ -187,7 +187,7 @@ impl StateStore {
         if let Err(error) = self.generation().adapt_blob_collection() {
             tracing::warn!(%error, "cannot switch the collection of blob files; the next flush will try again");
         }
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         super::test_disk::synced(&self.directory);
         failpoint::hit("state.after_flush").map_err(io)?;
         metrics::histogram!(metric::STATE_FLUSH_SECONDS).record(started.elapsed().as_secs_f64());
@@ -261,7 +261,7 @@ impl StateStore {
         failpoint::hit("state.after_checkpoint").map_err(io)?;
         let path = self.directory.join(format!("snap-{}", unfinished.number));
         fs_err::rename(&unfinished.directory, &path).and_then(|()| sync_dir(&self.directory)).map_err(io)?;
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         super::test_disk::synced(&self.directory);
         let checkpoint = Arc::new(Checkpoint::new(RemovableDirectory::new(path), manifest));
         self.cached_payloads.release_old(self.checkpoint().as_deref(), &checkpoint);
@@ -310,7 +310,7 @@ impl StateStore {
         drop(old);
         self.hashes.reset_to(checkpoint).map_err(io)?;
         fs_err::rename(&temporary, &kept).and_then(|()| sync_dir(&self.directory)).map_err(io)?;
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         super::test_disk::synced(&self.directory);
         let kept = Checkpoint::new(RemovableDirectory::new(kept), checkpoint.manifest().clone());
         self.replace_newest(Arc::new(kept));

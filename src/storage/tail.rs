@@ -87,9 +87,10 @@ impl Tail {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::storage::LogId;
     use bytes::Bytes;
+
+    use super::*;
+    use crate::LogId;
 
     fn tail(indexes: std::ops::Range<u64>) -> Tail {
         let mut tail = Tail::default();

@@ -8,7 +8,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::{Message, Name};
+use everstep_auth::{Access, Authenticator, Caller, Grant, Refusal};
+use everstep_base::audit::{method_of, AuditLog};
+use everstep_base::listener::Client;
+use everstep_reads::history::FromEvent;
+use prost::Name;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::admin_server::Admin;
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -17,14 +21,11 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorService;
 use proto::temporal::api::workflowservice::v1 as workflow;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowService;
+use proto::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::inspect::{Caches, Inspect};
-use crate::audit::{method_of, AuditLog};
-use crate::auth::{Access, Authenticator, Caller, Grant, Refusal};
-use crate::listener::Client;
-use crate::reads::history::FromEvent;
 
 const WORKFLOWS: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATORS: &str = "temporal.api.operatorservice.v1.OperatorService";

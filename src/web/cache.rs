@@ -68,7 +68,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
     ) -> Shared<BoxFuture<'static, ()>> {
         let (entries, (least, most), begun) = (self.entries.clone(), self.valid, Instant::now());
         let task = tokio::spawn(async move {
-            let result = crate::panics::catch(load).await.and_then(|result| result.map(Arc::new));
+            let result = everstep_base::panics::catch(load).await.and_then(|result| result.map(Arc::new));
             let valid = if result.is_ok() { (begun.elapsed() * VALID_FACTOR).clamp(least, most) } else { least };
             lock(&entries)
                 .insert(key, Entry { last: Some(result), valid_until: Instant::now() + valid, loading: None });

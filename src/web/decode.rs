@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use everstep_base::proto_json;
 use maud::{html, Escaper, Markup, PreEscaped};
 use proto::temporal::api::common::v1::Payload;
 use serde_json::{Map, Value};
@@ -12,7 +13,6 @@ use statemachine::text::truncate;
 
 use super::format::bytes;
 use super::frame::is_hidden;
-use crate::proto_json;
 
 /// Marks a payload in a JSON tree: the payload's protobuf JSON is wrapped in an object with this single key.
 const PAYLOAD: &str = "\u{0}payload";
@@ -20,7 +20,7 @@ const PAYLOAD: &str = "\u{0}payload";
 const LINE_BYTES_MAX: usize = 200;
 
 /// Converts a message for [`lines`] and [`one_line`]. A type missing in the descriptor pool becomes `null`.
-pub fn to_json<M: prost::Message + prost::Name>(message: &M) -> Value {
+pub fn to_json<M: proto::Message + prost::Name>(message: &M) -> Value {
     readable(proto_json::to_json(message))
 }
 

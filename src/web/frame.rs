@@ -11,6 +11,7 @@ use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use everstep_base::config::{Theme, Web};
 use maud::{html, Markup, DOCTYPE};
 
 use super::api::Api;
@@ -19,7 +20,6 @@ use super::link::Link;
 use super::notice::{self, Done};
 use super::page::{Page, Tab};
 use super::{assets, cookie, live, public_path};
-use crate::config::{Theme, Web};
 
 const THEME: &str = "everstep-theme";
 /// Hidden form field for the request id, by which the server deduplicates a resubmitted change. JavaScript fills it in

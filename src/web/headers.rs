@@ -16,11 +16,11 @@ use axum::http::header::{HeaderName, HeaderValue, CONTENT_SECURITY_POLICY, COOKI
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use everstep_base::config::hosts::{host_name, is_private_host};
+use everstep_base::config::Web;
 
 use super::frame;
 use super::pages::error;
-use crate::config::hosts::{host_name, is_private_host};
-use crate::config::Web;
 
 const FIXED: [(&str, &str); 5] = [
     ("x-content-type-options", "nosniff"),

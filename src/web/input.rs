@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use everstep_base::config::duration;
+use everstep_base::proto_json;
 use percent_encoding::percent_decode_str;
 use prost_types::{Duration, Timestamp};
 use proto::temporal::api::common::v1::{Payload, Payloads};
@@ -16,8 +18,6 @@ use tonic::{Code, Status};
 
 use super::decode::json_text;
 use super::frame::visible;
-use crate::config::duration;
-use crate::proto_json;
 
 /// Fields of a submitted form.
 pub struct Fields(Vec<(String, String)>);

@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use everstep_cluster::problems;
+use everstep_reads::attention::Attention;
+use everstep_reads::pending::Pending;
+use everstep_reads::trend::Trend;
 use proto::everstep::admin::v1::ClusterStatusRequest;
 use proto::temporal::api::schedule::v1::{Schedule, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1 as service;
@@ -10,10 +14,6 @@ use tonic::{Request, Status};
 
 use super::api::Api;
 use super::cache::{Cache, Cached};
-use crate::cluster::problems;
-use crate::reads::attention::Attention;
-use crate::reads::pending::Pending;
-use crate::reads::trend::Trend;
 
 /// How long a page waits for a cached result: briefly for optional content, and long for its main content.
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(150);

@@ -16,6 +16,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use axum::Form;
+use everstep_auth::{is_session, LoginProvider, Refusal};
+use everstep_base::listener::Client;
 use serde::Deserialize;
 use tonic::Status;
 
@@ -25,8 +27,6 @@ use super::headers::is_from_script;
 use super::link::Link;
 use super::page::Page;
 use super::{client_of, cookie, pages, public_path};
-use crate::auth::{is_session, LoginProvider, Refusal};
-use crate::listener::Client;
 
 pub(super) const COOKIE_NAME: &str = "everstep-session";
 /// Cookie that holds the identity provider's access token, which the browser passes to a codec server.

@@ -7,8 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::uri::{PathAndQuery, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
-
-use crate::config::Web;
+use everstep_base::config::Web;
 
 tokio::task_local! {
     static PREFIX: String;

@@ -6,6 +6,11 @@ use std::collections::BTreeMap;
 
 use axum::body::{to_bytes, Body};
 use axum::http::StatusCode;
+use everstep_auth::testing::{Keys, KEY};
+use everstep_auth::Authenticator;
+use everstep_reads::attention::{Attention, Reason, StuckRun};
+use everstep_reads::pending::{FailureMessage, Pending};
+use everstep_reads::trend::Trend;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{NodeStatus, ShardReplica, ShardStatus};
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
@@ -29,16 +34,11 @@ use proto::temporal::api::worker::v1::WorkerListInfo;
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowService;
 use proto::temporal::api::workflowservice::v1::*;
+use statemachine::quarantine::{Quarantine, Subject};
 use tonic::{Request as Call, Response as Answer};
 use tower::ServiceExt;
 
 use super::*;
-use crate::auth::testing::{Keys, KEY};
-use crate::auth::Authenticator;
-use crate::reads::attention::{Attention, Reason, StuckRun};
-use crate::reads::pending::{FailureMessage, Pending};
-use crate::reads::trend::Trend;
-use statemachine::quarantine::{Quarantine, Subject};
 
 const HOSTILE: &str = "<script>alert('x')</script>\"\u{202e}";
 
@@ -258,7 +258,7 @@ impl Inspect for Hostile {
     }
 
     async fn trend(&self, _: Call<CountWorkflowExecutionsRequest>) -> Result<Trend, Status> {
-        Ok(Trend::until(crate::cluster::now()))
+        Ok(Trend::until(everstep_base::clock::now()))
     }
 
     async fn batch_request(

@@ -14,10 +14,6 @@ use crate::support::{until, Client};
 
 const PEER_TLS: &str = "[peer_tls]\ncertificate = 'certs/node-1.pem'\nkey = 'certs/node-1.key'\nca = 'certs/ca.pem'\n";
 
-pub(crate) fn free_address() -> SocketAddr {
-    crate::ports::free_addresses().next().expect("there are free ports")
-}
-
 fn everstep(folder: &Path, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_everstep"));
     command.args(line.split_whitespace()).current_dir(folder).env_clear().stdin(Stdio::null());
@@ -55,7 +51,7 @@ struct Server<'f> {
 
 impl<'f> Server<'f> {
     fn start(folder: &'f Path, id: u64, settings: &str) -> Self {
-        let [api, peer, web, metrics] = [(); 4].map(|()| free_address());
+        let [api, peer, web, metrics] = [(); 4].map(|()| testkit::free_address());
         let listen = format!("[listen]\napi = '{api}'\npeer = '{peer}'\nweb = '{web}'\nmetrics = '{metrics}'");
         let config = format!("node_id = {id}\ndata_dir = 'data-{id}'\n{settings}\n{listen}");
         fs_err::write(folder.join(format!("{id}.toml")), config).expect("written");

@@ -2,13 +2,13 @@
 
 use everstep::config::{dynamic, Config};
 use everstep::node::Node;
-use prost::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EncodingType, HistoryEventFilterType};
 use proto::temporal::api::history::v1::History;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
 };
+use proto::Message;
 
 use crate::support::{node, start, terminate, Client};
 

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use everstep::cluster::Target;
-use prost::Message;
 use proto::google::rpc;
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -16,6 +15,7 @@ use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, PollWorkflowExecutionUpdateRequest, PollWorkflowTaskQueueRequest,
     RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
 };
+use proto::Message;
 use statemachine::op::{op::Kind, Op, SetNamespaceLimits};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};

@@ -3,6 +3,7 @@
 mod abuse;
 mod batches;
 mod commands;
+mod compat;
 mod compression;
 mod deep_failures;
 mod deployments;
@@ -15,8 +16,6 @@ mod namespaces;
 mod newer_fields;
 mod nexus;
 mod permissions;
-#[path = "../cluster/ports.rs"]
-mod ports;
 mod queries;
 mod queues;
 mod reflection;

@@ -1,6 +1,5 @@
 //! Tests the fields that Temporal 1.31 lacks, so that no golden scenario has them: each is honoured, or refused by name.
 
-use prost::Message;
 use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{CommandType, EventType, TaskQueueType, WorkflowTaskFailedCause};
@@ -10,6 +9,7 @@ use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
 use proto::temporal::api::session::v1::{activity_session_options::Placement, ActivitySessionOptions};
 use proto::temporal::api::taskqueue::v1::ConcurrencyLimit;
 use proto::temporal::api::workflowservice::v1::{self as service, update_task_queue_config_request as update};
+use proto::Message;
 use tonic::Code;
 
 use crate::support::{node, queue, start, start_request, Client};

@@ -172,7 +172,7 @@ async fn a_standalone_operation_is_listed_canceled_terminated_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_allowed_namespaces_call_an_endpoint_and_its_target_cannot_be_deleted() {
-    let peer = crate::ports::free_addresses().next().expect("a free port");
+    let peer = testkit::free_address();
     let mut server = Server::new(|config| (config.nexus.allow_any_caller, config.listen.peer) = (false, peer)).await;
     server.call("ep", "early").await.expect("it starts");
     let refused = server.outcome("early").await.expect_err("not allowed");

@@ -115,7 +115,7 @@ async fn credentials_that_cannot_be_checked_get_unavailable() {
     let silent = listener.local_addr().expect("bound");
     let mut config =
         Config { node_id: 2, data_dir: directory.path().into(), join: vec![silent.to_string()], ..Config::default() };
-    config.listen.api = crate::commands::free_address();
+    config.listen.api = testkit::free_address();
     config.listen.peer = "127.0.0.1:0".parse().expect("an address");
     (config.auth.required, config.auth.token_keys) = (true, vec![format!("http://{silent}/keys")]);
     let endpoint = Endpoint::from_shared(format!("http://{}", config.listen.api)).expect("an address");

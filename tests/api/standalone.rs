@@ -133,7 +133,7 @@ async fn schedule_activity(client: &mut Client, activity_id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_with_a_negative_delay_or_with_callbacks_is_refused() {
+async fn a_start_with_a_negative_delay_or_a_callback_without_a_url_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);

@@ -10,7 +10,6 @@ use proto::temporal::api::common::v1::{Priority, WorkflowExecution, WorkflowType
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::{StartWorkflowExecutionRequest, TerminateWorkflowExecutionRequest};
-use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) type Client = WorkflowServiceClient<Channel>;
@@ -36,11 +35,7 @@ pub(crate) async fn node(directory: &Path, change: impl FnOnce(&mut Config)) -> 
 
 /// Polls a condition until it is true. Panics after `TIMEOUT`.
 pub(crate) async fn until<F: Future<Output = bool>>(mut holds: impl FnMut() -> F) {
-    let end = Instant::now() + TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < end, "it does not come about");
-        tokio::time::sleep(LOOK).await;
-    }
+    testkit::until("the condition holds", TIMEOUT, async || holds().await).await;
 }
 
 pub(crate) fn start_request(namespace: &str, workflow_id: &str) -> StartWorkflowExecutionRequest {

@@ -64,14 +64,7 @@ type Client = WorkflowServiceClient<Channel>;
 
 /// Retries an RPC until it succeeds, because the test kills nodes meanwhile.
 async fn until_done<T, F: std::future::Future<Output = Result<T, tonic::Status>>>(mut call: impl FnMut() -> F) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        match call().await {
-            Ok(done) => return done,
-            Err(status) => assert!(Instant::now() < end, "it does not work: {status}"),
-        }
-        sleep(LOOK).await;
-    }
+    testkit::until_ok("the call works", TIMEOUT, async || call().await).await
 }
 
 fn execution(workflow: &str) -> Option<WorkflowExecution> {

@@ -1,7 +1,7 @@
 //! Runs `everstep dev --nodes 3` for a test, with its data in a temporary directory, and kills its nodes on request.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, TcpListener};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use everstep::chaos::{Site, Violation};
 use everstep::client::ApiConnector;
-use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 use serde::Deserialize;
 use tempfile::TempDir;
+use testkit::free_address;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,11 +44,11 @@ impl Cluster {
     pub async fn start() -> Self {
         let directory = TempDir::new().expect("a temporary directory");
         let log = fs_err::File::create(directory.path().join("log")).expect("a log file").into_parts().0;
-        let port = free_port();
+        let port = free_address().port();
         let supervisor = Command::new(env!("CARGO_BIN_EXE_everstep"))
             .args(["dev", "--nodes", "3", "--headless", "--port", &port.to_string()])
             .args(["--dynamic-config-value", CALLBACKS_ANYWHERE])
-            .args(["--http-port", &free_port().to_string(), "--db"])
+            .args(["--http-port", &free_address().port().to_string(), "--db"])
             .arg(directory.path().join("db"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle of the log"))
@@ -187,16 +187,4 @@ pub fn lines(violations: &[Violation]) -> String {
 pub fn kill(pid: u32) {
     let killed = Command::new("sh").args(["-c", &format!("kill -9 {pid}")]).status();
     assert!(killed.is_ok_and(|status| status.success()), "process {pid} was not there to be killed");
-}
-
-/// Returns an unused port below the ephemeral range, so that no outgoing connection takes it before the server binds
-/// it. No port is returned twice.
-pub fn free_port() -> u16 {
-    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut returned = RETURNED.lock();
-    let ports = std::iter::repeat_with(|| rand::random_range(12_000..26_000_u16));
-    ports
-        .take(100)
-        .find(|port| returned.insert(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .expect("a free port")
 }

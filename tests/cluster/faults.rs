@@ -61,15 +61,8 @@ async fn until(
     cluster: &Cluster,
     wanted: impl Fn(&proto::everstep::admin::v1::ClusterStatusResponse) -> bool,
 ) {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        let status = cluster.status().await;
-        if status.as_ref().is_some_and(&wanted) {
-            return;
-        }
-        assert!(Instant::now() < end, "{what}: {status:#?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    testkit::until_seen(what, TIMEOUT, async || cluster.status().await, |status| status.as_ref().is_some_and(&wanted))
+        .await;
 }
 
 /// Nearly fills a node's disk. The node must give up its leaderships, and catch up once space is freed.

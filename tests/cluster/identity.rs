@@ -11,10 +11,10 @@ use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::tables;
+use testkit::free_address;
 
 use super::in_process::{configs, soon, start};
 use super::members::{joining, until, until_all_know_each_other};
-use super::ports::free_addresses;
 
 const KEPT: &str = "kept";
 
@@ -63,7 +63,7 @@ async fn two_clusters_with_the_same_name_do_not_mix() {
 fn elsewhere(config: &Config, data_dir: &Path) -> Config {
     assert!(Command::new("cp").arg("-r").args([&config.data_dir, data_dir]).status().expect("cp runs").success());
     let mut config = Config { data_dir: data_dir.to_owned(), ..config.clone() };
-    config.listen.peer = free_addresses().next().expect("there are free ports");
+    config.listen.peer = free_address();
     config.advertise = Some(config.listen.peer.to_string());
     config
 }

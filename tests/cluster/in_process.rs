@@ -14,20 +14,22 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartWorkflowExecutionRequest};
 use statemachine::op::{answer, op::Kind, NamespaceMetadata, Op, RegisterNamespace, StartWorkflow};
 use statemachine::{state, tables};
+use testkit::free_address;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::ports::free_addresses;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn configs(directory: &Path) -> Vec<Config> {
     configs_of(3, directory)
 }
 
 pub fn configs_of(nodes: usize, directory: &Path) -> Vec<Config> {
-    let peers: Vec<Peer> =
-        free_addresses().take(nodes).zip(1..).map(|(address, id)| Peer { id, address: address.to_string() }).collect();
+    let peers: Vec<Peer> = std::iter::repeat_with(free_address)
+        .take(nodes)
+        .zip(1..)
+        .map(|(address, id)| Peer { id, address: address.to_string() })
+        .collect();
     let config = |peer: &Peer| {
         let mut config = Config {
             node_id: peer.id,

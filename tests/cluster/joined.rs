@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use everstep::config::Config;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
+use testkit::free_address;
 
-use super::ports::free_addresses;
 use super::process::Process;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -34,7 +34,7 @@ async fn until_three_nodes_vote(peer: SocketAddr, nodes: &[Process]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grown_by_joins_restarts_after_all_nodes_are_killed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let peers: Vec<SocketAddr> = free_addresses().take(3).collect();
+    let peers: Vec<SocketAddr> = std::iter::repeat_with(free_address).take(3).collect();
     let start = |(node_id, peer): (u64, &SocketAddr)| {
         let mut config = Config { node_id, data_dir: directory.path().join(node_id.to_string()), ..Config::default() };
         config.listen.peer = *peer;

@@ -7,18 +7,17 @@
 
 use everstep::config::{Config, NamespaceSeed, Peer};
 use everstep::node::Node;
-use prost::Message;
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use proto::everstep::peer::v1::propose_response::Outcome;
 use proto::everstep::peer::v1::{NumberedProposal, OutcomeFrame, ProposalFrame, ProposeRequest};
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
+use proto::Message;
 use statemachine::op::{op::Kind, Op, RegisterNamespace};
+use testkit::free_address;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
-
-use crate::ports::free_addresses;
 
 const SYSTEM_SHARD: u32 = 0;
 
@@ -46,7 +45,7 @@ struct Bench {
 impl Bench {
     async fn start() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let address = free_addresses().next().expect("there are free ports");
+        let address = free_address();
         let mut config = Config {
             data_dir: directory.path().join("1"),
             peers: vec![Peer { id: 1, address: address.to_string() }],

@@ -24,7 +24,6 @@ mod joined;
 mod late;
 mod locations;
 mod members;
-mod ports;
 mod process;
 mod quarantine;
 mod replace;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use everstep::cluster::Target;
 use everstep::config::{Config, NamespaceSeed};
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
@@ -14,20 +15,18 @@ use proto::everstep::admin::v1::{
     TransferLeaderRequest,
 };
 use statemachine::tables;
-use tokio::time::Instant;
+use testkit::free_address;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use super::in_process::{configs, soon, starts};
-use super::ports::free_addresses;
-use everstep::cluster::Target;
 
 pub(super) async fn admin(address: SocketAddr) -> AdminClient<Channel> {
     AdminClient::connect(format!("http://{address}")).await.expect("the node answers")
 }
 
 pub(super) fn joining(id: u64, directory: &Path, through: SocketAddr) -> Config {
-    let peer = free_addresses().next().expect("there are free ports");
+    let peer = free_address();
     let mut config = Config {
         node_id: id,
         data_dir: directory.join(id.to_string()),
@@ -46,15 +45,7 @@ pub(super) async fn until(
     what: &str,
     wanted: impl Fn(&ClusterStatusResponse) -> bool,
 ) -> ClusterStatusResponse {
-    let end = soon() + Duration::from_secs(20);
-    loop {
-        let status = node.router().status().await;
-        if wanted(&status) {
-            return status;
-        }
-        assert!(Instant::now() < end, "{what}: {status:#?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    testkit::until_seen(what, Duration::from_secs(40), async || node.router().status().await, wanted).await
 }
 
 /// Waits until every node has stored the identity of every other node's data directory.

@@ -38,13 +38,13 @@ impl Process {
     }
 
     fn start(mut config: Config, directory: &Path, environment: &[(&str, &str)]) -> Self {
-        config.listen.peer = SocketAddr::from(([127, 0, 0, 1], dev::free_port()));
+        config.listen.peer = testkit::free_address();
         Self::with_peer_port(config, directory, environment)
     }
 
     /// Starts a node on the peer address in `config`, with a free API port.
     pub fn with_peer_port(mut config: Config, directory: &Path, environment: &[(&str, &str)]) -> Self {
-        config.listen.api = SocketAddr::from(([127, 0, 0, 1], dev::free_port()));
+        config.listen.api = testkit::free_address();
         let path = directory.join(format!("node-{}.toml", config.node_id));
         fs_err::write(&path, config.to_toml().expect("it can be written")).expect("written");
         let child = spawn(&path, environment);

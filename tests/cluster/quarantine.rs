@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::process::Command as Program;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use everstep::chaos::{verify, Journal, Load, Site, Worker};
 use proto::temporal::api::command::v1::{command::Attributes, *};
@@ -34,14 +34,7 @@ struct Cluster {
 
 /// Retries `attempt` until it returns `Some`. Panics after `TIMEOUT`.
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl Fn() -> F) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = attempt().await {
-            return found;
-        }
-        assert!(Instant::now() < end, "this did not happen: {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    testkit::until_ok(what, TIMEOUT, async || attempt().await.ok_or(())).await
 }
 
 impl Cluster {

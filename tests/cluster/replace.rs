@@ -2,7 +2,7 @@
 //! killed in the middle of the join. The new node then finishes joining and replaces a dead node.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use everstep::chaos::{verify, Journal, Load, Worker};
 
@@ -14,15 +14,9 @@ const NEW: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn until_admitted(cluster: &Cluster) {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        let status = cluster.status().await;
-        if status.is_some_and(|status| status.nodes.iter().any(|node| node.node_id == NEW)) {
-            return;
-        }
-        assert!(Instant::now() < end, "node {NEW} is not admitted");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_admitted =
+        async || cluster.status().await.is_some_and(|now| now.nodes.iter().any(|node| node.node_id == NEW));
+    testkit::until("the new node is admitted", TIMEOUT, is_admitted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

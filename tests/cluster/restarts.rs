@@ -9,18 +9,12 @@ use proto::temporal::api::operatorservice::v1::operator_service_client::Operator
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
-use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::dev::Cluster;
 
 pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), waiting).await.expect(what);
+    testkit::until(what, Duration::from_secs(60), holds).await;
 }
 
 pub async fn serves(address: &str) -> bool {

@@ -5,15 +5,14 @@ use std::process::{Command, Stdio};
 
 use everstep::config::Config;
 use rustix::process::{kill_process, Pid, Signal};
-
-use super::dev::free_port;
+use testkit::free_address;
 
 #[test]
 fn a_node_outlives_its_terminal() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut config = Config { data_dir: directory.path().join("data"), ..Config::default() };
-    config.listen.api.set_port(free_port());
-    config.listen.peer.set_port(free_port());
+    config.listen.api.set_port(free_address().port());
+    config.listen.peer.set_port(free_address().port());
     let file = directory.path().join("everstep.toml");
     fs_err::write(&file, config.to_toml().expect("it can be written")).expect("written");
     let mut node = Command::new(env!("CARGO_BIN_EXE_everstep"))

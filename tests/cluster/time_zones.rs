@@ -1,7 +1,6 @@
 //! Tests that the time zone database of the binary, and that of an operator, reach every shard.
 
 use std::path::Path;
-use std::time::Duration;
 
 use everstep::cluster::Target;
 use everstep::node::Node;
@@ -27,15 +26,11 @@ async fn time_zones(address: &str, arguments: &[&str]) -> Result<Vec<String>, St
 }
 
 async fn until_all_have(address: &str, version: &str) {
-    let deadline = soon();
-    loop {
-        let versions = time_zones(address, &[]).await;
-        if versions.as_ref().is_ok_and(|versions| *versions == [version; 3]) {
-            return;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "{versions:?} instead of {version}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let all_have = |versions: &Result<Vec<String>, _>| versions.as_ref().is_ok_and(|all| *all == [version; 3]);
+    drop(
+        testkit::until_seen(version, crate::in_process::TIMEOUT, async || time_zones(address, &[]).await, all_have)
+            .await,
+    );
 }
 
 /// Writes a zoneinfo folder with the zone `Town` and the link `Old/Town`, which has no file.

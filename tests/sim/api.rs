@@ -1,14 +1,14 @@
 //! Stands in for the API layer: refuses the requests that would never reach the state machine, and fills in the same
 //! defaults.
 //!
-//! The checks are the server's own, `src/api/validate`, compiled a second time. Steps generate only ids, names and
+//! The checks are the server's own, `src/validate`. Steps generate only ids, names and
 //! masks that the handlers accept, and leave all other validation to this file. Workflow task commands pass unchecked,
 //! as in the server.
 
-#[allow(dead_code, unused_imports, reason = "the server uses more of it than the simulation does")]
-#[path = "../../src/api/validate/mod.rs"]
-mod validate;
+use std::time::Duration;
 
+use everstep_base::config::{AllowedAddress, Callbacks, Limits};
+use everstep_validate as validate;
 use proto::everstep::{schedule::v1 as schedule, standalone::v1 as standalone};
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
@@ -21,8 +21,6 @@ use statemachine::{Format, Reject};
 use validate::Checked;
 pub use validate::{schedule::started_workflow, ID_BYTES_MAX};
 
-use crate::config::{AllowedAddress, Callbacks, Limits};
-
 /// The API of one node.
 pub struct Api {
     limits: Limits,
@@ -32,9 +30,14 @@ pub struct Api {
 
 impl Api {
     pub fn new(core: &statemachine::limits::Limits, format: Format) -> Self {
-        let limits = Limits { blob_bytes: core.blob_bytes, memo_bytes: core.memo_bytes, ..Limits::default() };
+        let limits = Limits {
+            blob_bytes: core.blob_bytes,
+            memo_bytes: core.memo_bytes,
+            retention_min: Duration::from_secs(1),
+            ..Limits::default()
+        };
         let allowed_addresses = vec![AllowedAddress { pattern: "*".into(), allow_insecure: true }];
-        Self { limits, callbacks: Callbacks { allowed_addresses }, format }
+        Self { limits, callbacks: Callbacks { allowed_addresses, ..Callbacks::default() }, format }
     }
 
     /// Checks the request of an op as its handler does.

@@ -11,7 +11,6 @@
 //! which lets `shrink` reduce a failing one. Nothing here uses a clock, a thread or a hash map.
 
 pub mod api;
-mod config;
 pub mod coverage;
 pub mod digest;
 mod entries;

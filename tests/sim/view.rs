@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message;
 use proto::everstep::batch::v1::{Job, Target};
 use proto::everstep::nexus::v1::{Execution as OperationExecution, Operation};
 use proto::everstep::quarantine::v1::{Quarantine, Totals};
@@ -10,6 +9,7 @@ use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::{Execution, Latest};
 use proto::temporal::api::enums::v1::ActivityExecutionStatus;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::Message;
 use statemachine::slot::SHARD_WIDE;
 use statemachine::state::{
     Activity, BufferedEvent, Callback, Child, Cleanup, Current, External, Outbox, ReadyTask, ResetDraft, Run, Timer,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use prost::Message;
+use proto::Message;
 use statemachine::deployment::version::queue_name;
 use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Poller, Proposal, Reservation, TimeAndSeed};
 use statemachine::testing::{harness::START, leader_state::LeaderState};

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use everstep_base::config::hosts::{host_name, is_private_host, matches};
+use everstep_base::config::Config;
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use tonic::Status;
 
 use super::response::Style;
-use crate::config::hosts::{host_name, is_private_host, matches};
-use crate::config::Config;
 
 /// Headers that keep a page from embedding a response as a script or an image, and caches from storing it.
 const FIXED: [(&str, &str); 3] = [

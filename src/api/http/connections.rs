@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
+use everstep_base::listener::{Client, Listener};
 use futures::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -17,9 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
-use crate::api::connections::random_age;
-use crate::api::memory::Windows;
-use crate::listener::{Client, Listener};
+use crate::connections::random_age;
+use crate::memory::Windows;
 
 /// A connection is closed when no handler has run for this long. That also limits the time in which a client must send
 /// a request's headers and read a response. (Temporal: frontend.keepAliveMaxConnectionIdle.)
@@ -106,7 +106,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::api::Memory;
+    use crate::Memory;
 
     /// Sends the bytes and reads nothing. Returns how long the connection stays open, and what the server has sent.
     async fn after(sent: &str) -> (Duration, String) {

@@ -13,7 +13,6 @@
 pub mod bindings;
 pub mod browsers;
 mod connections;
-pub mod json;
 mod nexus;
 mod parameters;
 mod response;
@@ -27,6 +26,9 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
+pub use everstep_base::http_json as json;
+use everstep_base::listener::Listener;
+use everstep_base::panics;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::Uri;
@@ -41,8 +43,6 @@ use super::authorization::Authorization;
 use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::Frontend;
-use crate::listener::Listener;
-use crate::panics;
 
 /// The OpenAPI documents describe the API as gRPC reflection does, and need the same role.
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";

@@ -10,12 +10,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::Router;
 use bytes::Bytes;
+use everstep_base::nexus::failure::handler_error;
+use everstep_base::nexus::{self, headers, links, server};
+use everstep_effects::nexus::{complete, handlers};
 use http::request::Parts;
-use prost::Message;
 use proto::everstep::nexus::v1::{outcome, Complete, Reply};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::{endpoint_target, request::Variant};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
+use proto::Message;
 use serde::Deserialize;
 use statemachine::nexus::endpoint;
 use statemachine::{tables, Rule};
@@ -23,15 +26,12 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::Gateway;
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{name_of, require_registered, CALL_TIMEOUT};
-use crate::api::memory::Reservation;
-use crate::api::quotas::LongPoll;
-use crate::api::{nexus_endpoints, validate};
-use crate::effects::nexus::{complete, handlers};
-use crate::nexus::failure::handler_error;
-use crate::nexus::{self, headers, links, server};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{name_of, require_registered, CALL_TIMEOUT};
+use crate::memory::Reservation;
+use crate::quotas::LongPoll;
+use crate::{nexus_endpoints, validate};
 
 /// The names under which these requests are authorized. Both need the role `write`.
 const DISPATCH: &str = "/temporal.api.workflowservice.v1.WorkflowService/DispatchNexusTask";

@@ -2,12 +2,13 @@
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use everstep_base::http_json::http_status;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, StatusCode, Uri};
-use prost::Message;
+use http::{HeaderMap, HeaderValue, Uri};
 use prost_reflect::MessageDescriptor;
 use proto::google::rpc;
-use tonic::{Code, Status};
+use proto::Message;
+use tonic::Status;
 
 use super::{json, DESCRIPTORS};
 
@@ -63,22 +64,4 @@ impl Style {
 
 pub(super) fn json(body: Bytes) -> Response {
     ([(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// The mapping in google/rpc/code.proto.
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
-        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-    }
 }

@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
+use everstep_base::listener::Client;
+use everstep_storage::blocking;
 use futures::stream;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -19,12 +21,10 @@ use tower::ServiceExt;
 use super::bindings::{self, Binding};
 use super::response::{self, Style};
 use super::{json, Gateway};
-use crate::api::call::Call;
-use crate::api::compression::PREFIX_BYTES;
-use crate::api::frontend::Frontend;
-use crate::api::memory::{Reservation, Reserved};
-use crate::listener::Client;
-use crate::storage::blocking;
+use crate::call::Call;
+use crate::compression::PREFIX_BYTES;
+use crate::frontend::Frontend;
+use crate::memory::{Reservation, Reserved};
 
 /// The headers that reach the gRPC services, also with the prefix `Grpc-Metadata-`.
 const FORWARDED: [&str; 6] =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
-use prost::Message;
+use proto::Message;
 use tonic::body::Body;
 
 use super::{Memory, Reservation, LARGE_BYTES};
@@ -13,7 +13,7 @@ use super::{Memory, Reservation, LARGE_BYTES};
 impl Memory {
     /// Charges a large response to the response pool. This never waits for capacity, so a client that stops reading
     /// delays only other large reads, and never the delivery of a task to a worker.
-    pub(in crate::api) fn count<M: Message>(&self, mut response: tonic::Response<M>) -> tonic::Response<M> {
+    pub(crate) fn count<M: Message>(&self, mut response: tonic::Response<M>) -> tonic::Response<M> {
         let bytes = response.get_ref().encoded_len();
         if bytes >= LARGE_BYTES {
             response.extensions_mut().insert(Arc::new(self.answers.charge(bytes)));
@@ -22,7 +22,7 @@ impl Memory {
     }
 
     /// Charges a large response body of the HTTP API to the response pool, until its bytes are dropped.
-    pub(in crate::api) fn count_bytes(&self, data: Bytes) -> Bytes {
+    pub(crate) fn count_bytes(&self, data: Bytes) -> Bytes {
         match data.len() {
             bytes if bytes < LARGE_BYTES => data,
             bytes => Bytes::from_owner(Counted { data, _reservation: Arc::new(self.answers.charge(bytes)) }),
@@ -32,7 +32,7 @@ impl Memory {
 
 /// Ties a response's memory reservation to its body bytes, which HTTP/2 buffers until the client's flow-control window
 /// lets them through.
-pub(in crate::api) fn hold_until_sent(mut response: http::Response<Body>) -> http::Response<Body> {
+pub(crate) fn hold_until_sent(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(reservation) = response.extensions_mut().remove::<Arc<Reservation>>() else { return response };
     let hold = move |frame: Frame<Bytes>| {
         frame.map_data(|data| Bytes::from_owner(Counted { data, _reservation: reservation.clone() }))
@@ -56,7 +56,7 @@ mod tests {
     use http_body_util::Full;
 
     use super::*;
-    use crate::api::call::Call;
+    use crate::call::Call;
 
     #[tokio::test(start_paused = true)]
     async fn an_unread_response_makes_large_reads_wait() {

@@ -14,11 +14,11 @@ use super::{Memory, Reservation, LARGE_BYTES};
 /// Request extension that marks a gRPC request whose sender keeps the reservation for its message. Reserving again
 /// could wait for ever for the memory that the first reservation holds.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct Reserved;
+pub(crate) struct Reserved;
 
 impl Memory {
     /// Returns the body of a request for the RPC `method`, and the reservation to keep as long as the body.
-    pub(in crate::api) async fn receive_http(
+    pub(crate) async fn receive_http(
         &self,
         method: &str,
         mut body: Body,
@@ -47,7 +47,7 @@ impl Memory {
     }
 
     /// Charges a large request that is already in memory to its pool, without waiting.
-    pub(in crate::api) fn count_request(&self, method: &str, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn count_request(&self, method: &str, bytes: usize) -> Option<Reservation> {
         (bytes >= LARGE_BYTES).then(|| self.pool_of(method).charge(bytes))
     }
 }

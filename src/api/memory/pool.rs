@@ -14,7 +14,7 @@ pub(super) struct Pool {
 }
 
 /// Bytes that count as used until this is dropped.
-pub(in crate::api) struct Reservation {
+pub(crate) struct Reservation {
     pool: Arc<Pool>,
     bytes: usize,
 }

@@ -5,18 +5,18 @@
 //! dropped, the request waits for a reservation of that size, and the handler runs a second time. Only Get, Describe
 //! and List RPCs are repeated, and at most once.
 
-use prost::Message;
+use proto::Message;
 
 use super::{reserve, Memory, Reservation, LARGE_BYTES};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::CALL_TIMEOUT;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::CALL_TIMEOUT;
 
 /// Request extension that marks a repeated request, whose response memory is already reserved.
 #[derive(Clone, Copy)]
 pub(super) struct HasRoom;
 
-pub(in crate::api) struct Repeat<T> {
+pub(crate) struct Repeat<T> {
     /// A copy of the request for the second run. `None` if the RPC is not repeatable or has already been repeated.
     call: Option<Box<Call<T>>>,
     bytes: usize,
@@ -25,14 +25,14 @@ pub(in crate::api) struct Repeat<T> {
 
 impl<T: Clone> Repeat<T> {
     /// Keeps a copy of the request if the RPC only reads. `rpc` is the method name in snake case.
-    pub(in crate::api) fn of(rpc: &str, call: &Call<T>) -> Self {
+    pub(crate) fn of(rpc: &str, call: &Call<T>) -> Self {
         let only_reads = ["get_", "describe_", "list_"].iter().any(|verb| rpc.starts_with(verb));
         Self { call: only_reads.then(|| Box::new(call.clone())), bytes: 0, reservation: None }
     }
 
     /// Returns the handler's result, or drops it and returns `None` if it is a large, repeatable response that does not
     /// fit into the response pool.
-    pub(in crate::api) fn keep<M: Message>(
+    pub(crate) fn keep<M: Message>(
         &mut self,
         memory: &Memory,
         result: Result<M, ApiError>,
@@ -42,7 +42,7 @@ impl<T: Clone> Repeat<T> {
     }
 
     /// Waits for a reservation the size of the dropped response, and returns the request so that it can run again.
-    pub(in crate::api) async fn when_there_is_room(&mut self, memory: &Memory) -> Result<Call<T>, ApiError> {
+    pub(crate) async fn when_there_is_room(&mut self, memory: &Memory) -> Result<Call<T>, ApiError> {
         let mut call = self.call.take().ok_or(ApiError::Internal("a call was repeated twice"))?;
         self.reservation = Some(reserve(&memory.answers, self.bytes, call.until(CALL_TIMEOUT)).await?);
         call.extensions.insert(HasRoom);

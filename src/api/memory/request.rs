@@ -13,8 +13,8 @@ use tonic::body::Body;
 use tonic::Status;
 
 use super::{refused, reserve, Memory, Pool, Reservation, LARGE_BYTES};
-use crate::api::compression::PREFIX_BYTES;
-use crate::api::errors::ApiError;
+use crate::compression::PREFIX_BYTES;
+use crate::errors::ApiError;
 
 /// Time limit for a large request to get its memory reservation and arrive in full.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ impl Memory {
     /// Buffers a request's message, reserving memory first if it is large. Returns the body to hand to tonic, and the
     /// reservation to keep until the response is ready. A message that is truncated or longer than `bytes_max` is
     /// passed on for tonic to refuse.
-    pub(in crate::api) async fn receive(
+    pub(crate) async fn receive(
         &self,
         method: &str,
         body: Body,

@@ -11,11 +11,11 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::Reserved;
-use crate::api::frontend::Frontend;
-use crate::api::interceptor::method_of;
+use crate::frontend::Frontend;
+use crate::interceptor::method_of;
 
 /// Passes a request to its gRPC service. A large WorkflowService request first waits for a memory reservation.
-pub(in crate::api) fn route(
+pub(crate) fn route(
     routes: Routes,
     frontend: Arc<Frontend>,
     request: Request<Body>,

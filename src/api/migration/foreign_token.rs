@@ -3,14 +3,13 @@
 //! They cannot be authenticated, so they are accepted only in imported namespaces. A forged one gains nothing, because the
 //! same role may complete any activity by its id.
 
-use prost::Message;
+use everstep_base::token::{self, TokenKind};
+use proto::Message;
 use statemachine::op::TaskRef;
 use statemachine::TaskType;
 
-use crate::token::{self, TokenKind};
-
 /// The fields of Temporal's task token that name an attempt.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct TemporalToken {
     #[prost(string, tag = "1")]
     namespace_id: String,
@@ -26,14 +25,16 @@ struct TemporalToken {
     #[prost(message, optional, tag = "14")]
     component: Option<Component>,
 }
+proto::impl_message!(TemporalToken);
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct Component {
     #[prost(string, tag = "2")]
     activity_id: String,
     #[prost(string, tag = "3")]
     run_id: String,
 }
+proto::impl_message!(Component);
 
 impl From<TemporalToken> for TaskRef {
     fn from(token: TemporalToken) -> Self {
@@ -56,7 +57,7 @@ pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
             None => TemporalToken::decode(token).ok()?.into(),
         };
     let is_whole = (if standalone { scheduled_event_id == 0 } else { scheduled_event_id > 0 })
-        && crate::api::validate::required("WorkflowId", &workflow_id).is_ok()
+        && crate::validate::required("WorkflowId", &workflow_id).is_ok()
         && [&namespace_id, &run_id].iter().all(|id| statemachine::tables::id_bytes(id).is_some());
     let task_type = TaskType::Activity as i32;
     is_whole.then(|| TaskRef {
@@ -73,8 +74,9 @@ pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
 
 #[cfg(test)]
 mod tests {
+    use everstep_base::token::Tokens;
+
     use super::*;
-    use crate::token::Tokens;
 
     const ID: &str = "11111111-2222-4333-8444-555555555555";
 

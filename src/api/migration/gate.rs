@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
+use everstep_base::client::MIGRATION_CLIENT;
 use statemachine::state::migration::Stage;
 use statemachine::Reject;
 use tokio::time::{sleep, Instant};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{name_of, namespace_error, Frontend, Namespace};
-use crate::client::MIGRATION_CLIENT;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{name_of, namespace_error, Frontend, Namespace};
 
 /// Longest wait for the end of an import, and how long before the client's deadline it ends.
 const WAIT_MAX: Duration = Duration::from_secs(20);

@@ -6,7 +6,8 @@ pub(super) mod gate;
 
 use std::sync::Arc;
 
-use proto::everstep::migration::v1::{op::Kind, standalone::Kind as Rows, Op, Standalone};
+use everstep_cluster::Target;
+use proto::everstep::migration::v1::{op::Kind, Op};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
@@ -14,10 +15,9 @@ use proto::everstep::migration_service::v1::{
     GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
 };
 use proto::temporal::api::common::v1::Callback;
-use proto::temporal::api::enums::v1::CallbackState;
 use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
 use statemachine::state::{self, migration::Stage};
-use statemachine::{callback, migration, tables, Reject, Rule};
+use statemachine::{migration, tables, Reject, Rule};
 use tonic::{Request, Response, Status};
 
 use super::call::Call;
@@ -26,7 +26,6 @@ use super::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use super::serve::answer;
 use super::validate;
 use super::workflow_service::{deployment, schedule};
-use crate::cluster::Target;
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
@@ -179,7 +178,7 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
         Some(Stage::Waking | Stage::Sealed) | None => return Err(migration::not_importing(&name).into()),
     }
     let item = call.message.item.ok_or_else(|| Reject::invalid_argument("the request has nothing to import"))?;
-    check_callbacks(frontend, &waiting_callbacks(&item))?;
+    check_callbacks(frontend, &migration::waiting_callbacks(&item))?;
     let (id, kind) = match item {
         Item::Run(put) => (put.workflow_id.clone(), Kind::PutRun(put)),
         Item::RemovedRun(remove) => (remove.workflow_id.clone(), Kind::RemoveRun(remove)),
@@ -198,22 +197,6 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
     metadata.search_attributes.clear();
     let op = Op { namespace: Some(metadata), epoch, kind: Some(kind) };
     frontend.propose(&namespace.id, &id, OpKind::Migration(op), deadline).await.map(drop)
-}
-
-/// Returns the callbacks that this cluster would have to deliver if it imported the item.
-pub fn waiting_callbacks(item: &Item) -> Vec<Callback> {
-    match item {
-        Item::Run(put) => {
-            let all = put.state.iter().flat_map(|state| &state.callbacks);
-            let waiting = all.filter(|info| !callback::is_done(info.state()));
-            waiting.filter_map(|info| info.callback.clone()).collect()
-        }
-        Item::Standalone(Standalone { kind: Some(Rows::Activity(rows)) }) => {
-            let waiting = rows.callbacks.iter().filter(|row| row.state() == CallbackState::Standby);
-            waiting.filter_map(|row| row.callback.clone()).collect()
-        }
-        _ => Vec::new(),
-    }
 }
 
 /// Refuses callbacks to an address which this cluster may not call.

@@ -7,10 +7,10 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, PauseActivity, ResetActivity, UnpauseActivity, UpdateActivityOptions};
 use statemachine::{tables, Reject};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn pause(
     frontend: &Frontend,

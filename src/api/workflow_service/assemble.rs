@@ -1,7 +1,12 @@
 //! Builds the responses that deliver tasks to workers, with the task token, the history and the attached queries.
 
 use bytes::Bytes;
-use prost::{Message as _, Name};
+use everstep_base::token::{QueryRef, TokenKind};
+use everstep_cluster::Queries;
+use everstep_raft::ReadView;
+use everstep_reads::{self as reads, history::Token};
+use everstep_storage::blocking;
+use prost::Name;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::TaskQueueKind;
@@ -10,18 +15,14 @@ use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse};
+use proto::Message as _;
 use statemachine::tables::RunKey;
 use statemachine::time::{timestamp_if_set, SECOND};
 use statemachine::update::outcome::sent_with;
 use statemachine::{op, state};
 
-use crate::api::errors::ApiError;
-use crate::api::frontend::Frontend;
-use crate::cluster::Queries;
-use crate::raft::ReadView;
-use crate::reads::{self, history::Token};
-use crate::storage::blocking;
-use crate::token::{QueryRef, TokenKind};
+use crate::errors::ApiError;
+use crate::frontend::Frontend;
 
 /// The events of a run younger than this are assumed to be still in memory, so reading them does not block on the disk.
 const WRITTEN_LATELY: i64 = 60 * SECOND;

@@ -1,5 +1,9 @@
 //! Batch operations: one operation on many workflows or standalone activities, processed by `src/batches`.
 
+use everstep_base::config::Limits;
+use everstep_batches as batches;
+use everstep_reads::query::Query;
+use everstep_reads::visibility::{self, PageRequest};
 use proto::everstep::batch::v1::{op, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
@@ -20,14 +24,10 @@ use tokio::time::Instant;
 use super::standalone::reason;
 use super::visibility::{open_token, seal_token, search_shards};
 use super::{activity_control, reset, workflow_options};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::validate::{self, Checked};
-use crate::batches;
-use crate::config::Limits;
-use crate::reads::query::Query;
-use crate::reads::visibility::{self, PageRequest};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, Namespace, CALL_TIMEOUT};
+use crate::validate::{self, Checked};
 
 /// The feature's name, for the error that a cluster with an older data format returns.
 const FEATURE: &str = "batch operations";

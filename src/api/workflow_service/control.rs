@@ -1,5 +1,6 @@
 //! Cancels, terminates and deletes workflows, and resets their sticky task queue.
 
+use everstep_reads as reads;
 use proto::temporal::api::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, DeleteWorkflowExecutionResponse, RequestCancelWorkflowExecutionRequest,
     RequestCancelWorkflowExecutionResponse, ResetStickyTaskQueueRequest, ResetStickyTaskQueueResponse,
@@ -7,15 +8,14 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::op::Kind;
 use statemachine::op::{DeleteWorkflow, RequestCancelWorkflow, ResetSticky, TerminateWorkflow};
-use statemachine::reject::code;
-
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::reads;
 use statemachine::quarantine::Subject;
+use statemachine::reject::code;
 use statemachine::tables;
+
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn request_cancel(
     frontend: &Frontend,

@@ -1,12 +1,12 @@
 //! Describes one workflow.
 
+use everstep_reads as reads;
 use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::reads;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn describe(
     frontend: &Frontend,
@@ -15,7 +15,7 @@ pub async fn describe(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let execution = validate::execution(call.message.execution.as_ref())?;
     let rows = frontend.read(&namespace.id, &execution.workflow_id, call.until(CALL_TIMEOUT)).await?;
-    let now = crate::cluster::now();
+    let now = everstep_base::clock::now();
     let mut described =
         reads::describe::describe(&rows, &namespace.id, &execution.workflow_id, &execution.run_id, now)?;
     if frontend.config.features.signal_request_ids {

@@ -1,6 +1,12 @@
 //! Reads a run's history page by page, and waits for new events.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use everstep_base::token::{bad_page_token, TokenKind};
+use everstep_cluster::Target;
+use everstep_reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
+use everstep_storage::blocking;
 use proto::temporal::api::common::v1::DataBlob;
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::history::v1::History;
@@ -9,19 +15,14 @@ use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use statemachine::Reject;
-use std::time::Duration;
 use tokio::time::{timeout_at, Instant};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::migration::gate;
-use crate::api::quotas::LongPoll;
-use crate::api::validate;
-use crate::cluster::Target;
-use crate::reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
-use crate::storage::blocking;
-use crate::token::{bad_page_token, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::migration::gate;
+use crate::quotas::LongPoll;
+use crate::validate;
 
 /// A history long poll returns an empty page this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);

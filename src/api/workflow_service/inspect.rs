@@ -3,6 +3,12 @@
 
 use std::time::Duration;
 
+use everstep_base::clock::now;
+use everstep_reads::attention::{self, Attention, Reason};
+use everstep_reads::pending::{self, Pending};
+use everstep_reads::schedules;
+use everstep_reads::trend::Trend;
+use everstep_storage::blocking;
 use futures::{stream, StreamExt};
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
@@ -11,16 +17,10 @@ use tokio::time::Instant;
 
 use super::batch;
 use super::visibility::search_shards;
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::{validate, BacklogHistory};
-use crate::cluster::now;
-use crate::reads::attention::{self, Attention, Reason};
-use crate::reads::pending::{self, Pending};
-use crate::reads::schedules;
-use crate::reads::trend::Trend;
-use crate::storage::blocking;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::{validate, BacklogHistory};
 
 /// Time limit for scanning a namespace's runs. Runs not reached by then are left out, and the result is marked as
 /// incomplete.

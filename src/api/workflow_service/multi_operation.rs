@@ -19,12 +19,12 @@ use statemachine::Reject;
 use tokio::time::Instant;
 
 use super::update::{self, UpdateWait};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::quotas::LongPoll;
-use crate::api::stored_usage::require_room;
-use crate::api::{search_attributes, validate};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
+use crate::quotas::LongPoll;
+use crate::stored_usage::require_room;
+use crate::{search_attributes, validate};
 
 /// Number of attempts. If the existing run closes before it accepts the update, a second attempt may start a new run.
 const TRIES: usize = 2;
@@ -235,7 +235,7 @@ fn call_error(start: OperationStatus, update: OperationStatus) -> Reject {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
+    use proto::Message;
 
     use super::*;
 

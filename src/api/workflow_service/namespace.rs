@@ -1,5 +1,8 @@
 //! Registers, describes, changes and lists namespaces.
 
+use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_cluster::Target;
+use everstep_reads as reads;
 use proto::temporal::api::enums::v1::{NamespaceState, ReplicationState};
 use proto::temporal::api::namespace::v1::namespace_info;
 use proto::temporal::api::workflowservice::v1::{
@@ -11,13 +14,10 @@ use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, DeprecateNamespace, RegisterNamespace, UpdateNamespace};
 use statemachine::{state, Reject, Rule};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{name_of, namespace_error, Done, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::cluster::Target;
-use crate::reads;
-use crate::token::{bad_page_token, ListPage, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{name_of, namespace_error, Done, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 const LIST_PAGE_DEFAULT: i32 = 100;
 const LIST_PAGE_MAX: i32 = 1000;

@@ -1,10 +1,15 @@
 //! Standalone Nexus operations: operations that a client starts without a workflow.
 
-use prost::Message;
+use everstep_base::config::Limits;
+use everstep_base::token::TokenKind;
+use everstep_effects::nexus::handlers::find_endpoint;
+use everstep_reads::nexus as reads;
+use everstep_reads::visibility::{count as count_list, list as read_list, PageRequest};
 use proto::everstep::nexus::v1::{op::Kind, Command, Op, Start};
 use proto::everstep::standalone::v1::{answer as answered, Answer, Request, Started};
 use proto::temporal::api::enums::v1::NexusOperationWaitStage as Stage;
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 use statemachine::nexus::standalone::Execution;
 use statemachine::nexus::{command, operation};
 use statemachine::op::{answer, op};
@@ -16,15 +21,10 @@ use tokio::time::Instant;
 
 use super::standalone::{check_request_id, length, wait, Step};
 use super::visibility::{open_token, seal_token, search_shards};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::{search_attributes, validate};
-use crate::config::Limits;
-use crate::effects::nexus::handlers::find_endpoint;
-use crate::reads::nexus as reads;
-use crate::reads::visibility::{count as count_list, list as read_list, PageRequest};
-use crate::token::TokenKind;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::{search_attributes, validate};
 
 const REASON_BYTES_MAX: usize = 1000;
 
@@ -36,6 +36,7 @@ struct Seen {
     #[prost(int64, tag = "2")]
     writes: i64,
 }
+proto::impl_message!(Seen);
 
 async fn namespace_of<T: Message + prost::Name>(
     frontend: &Frontend,
@@ -154,7 +155,7 @@ pub async fn describe(
             _ => {}
         }
         let long_poll_token = tokens.seal(TokenKind::OperationState, &namespace.id, &now);
-        let described = reads::describe(rows, execution, request, crate::cluster::now())?;
+        let described = reads::describe(rows, execution, request, everstep_base::clock::now())?;
         Ok(Step::Done(service::DescribeNexusOperationExecutionResponse { long_poll_token, ..described }))
     });
     Ok(described.await?.unwrap_or_default())

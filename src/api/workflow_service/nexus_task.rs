@@ -3,6 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everstep_base::nexus::{self, failure, headers};
+use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
+use everstep_effects::nexus::handlers::find_endpoint;
+use everstep_matching::{PollRequest, Started, UnstartedTask};
 use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
 use proto::temporal::api::command::v1::{command, Command};
 use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, NexusHandlerFailureInfo};
@@ -17,15 +21,11 @@ use statemachine::{tables, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
 use super::poll::{self, Answer, Times};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::Frontend;
-use crate::api::quotas::LongPoll;
-use crate::api::validate;
-use crate::effects::nexus::handlers::find_endpoint;
-use crate::matching::{PollRequest, Started, UnstartedTask};
-use crate::nexus::{self, failure, headers};
-use crate::token::{bad_task_token, QueryRef, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::Frontend;
+use crate::quotas::LongPoll;
+use crate::validate;
 
 pub async fn poll(
     frontend: &Frontend,
@@ -162,7 +162,7 @@ pub async fn failed(
     Ok(service::RespondNexusTaskFailedResponse {})
 }
 
-async fn open_token<T: prost::Message + prost::Name>(
+async fn open_token<T: proto::Message + prost::Name>(
     frontend: &Frontend,
     call: &Call<T>,
     namespace: &str,

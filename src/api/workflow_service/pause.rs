@@ -8,10 +8,10 @@ use statemachine::op::op::Kind;
 use statemachine::op::{PauseWorkflow, UnpauseWorkflow};
 use statemachine::{tables, Reject};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate::{self, ID_BYTES_MAX};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate::{self, ID_BYTES_MAX};
 
 pub async fn pause(
     frontend: &Frontend,

@@ -11,6 +11,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use everstep_auth::Grant;
+use everstep_base::telemetry::tasks::{polled, Poll};
+use everstep_base::telemetry::traces;
+use everstep_cluster::{Queries, Target};
+use everstep_matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use proto::temporal::api::workflowservice::v1::{
@@ -25,17 +30,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{assemble, deployment};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{accepted, is_bad_binary, name_of, Done, Frontend, Namespace};
-use crate::api::migration::gate;
-use crate::api::quotas::LongPoll;
-use crate::api::validate;
-use crate::auth::Grant;
-use crate::cluster::{Queries, Target};
-use crate::matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
-use crate::telemetry::tasks::{polled, Poll};
-use crate::telemetry::traces;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{accepted, is_bad_binary, name_of, Done, Frontend, Namespace};
+use crate::migration::gate;
+use crate::quotas::LongPoll;
+use crate::validate;
 
 /// Shortest accepted client timeout of a poll (Temporal: common.MinLongPollTimeout).
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -249,7 +249,7 @@ pub(super) async fn wait<T: Answer>(
 /// the poll's time is over first.
 async fn is_unsealed(frontend: &Frontend, deadline: Instant) -> bool {
     let router = &frontend.router;
-    if router.directory.standstill() != Some(crate::cluster::Standstill::Sealed) {
+    if router.directory.standstill() != Some(everstep_cluster::Standstill::Sealed) {
         return true;
     }
     let waiting = async {

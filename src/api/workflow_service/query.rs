@@ -6,6 +6,10 @@
 
 use std::time::Duration;
 
+use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
+use everstep_cluster::{Buffered, SYSTEM_SHARD};
+use everstep_matching::{QueryAnswer, QueryError, QueryRequest};
+use everstep_reads as reads;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus;
 use proto::temporal::api::enums::v1::{
@@ -22,15 +26,11 @@ use statemachine::reject::code;
 use statemachine::{state, tables, QueueKey, Reject, TaskType};
 use tokio::time::{timeout_at, Instant};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{name_of, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::quotas::LongPoll;
-use crate::api::validate;
-use crate::cluster::{Buffered, SYSTEM_SHARD};
-use crate::matching::{QueryAnswer, QueryError, QueryRequest};
-use crate::reads;
-use crate::token::{bad_task_token, QueryRef, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{name_of, Frontend, Namespace, CALL_TIMEOUT};
+use crate::quotas::LongPoll;
+use crate::validate;
 
 /// Once a workflow task has reached this attempt, queries fail with "Workflow Task in failed state".
 const FAILING_ATTEMPTS: i32 = 3;
@@ -58,7 +58,7 @@ pub async fn query(
             let query_rejected = Some(QueryRejected { status: status as i32 });
             return Ok(QueryWorkflowResponse { query_rejected, ..Default::default() });
         }
-        if first_task_comes(&run, crate::cluster::now(), deadline.saturating_duration_since(Instant::now())) {
+        if first_task_comes(&run, everstep_base::clock::now(), deadline.saturating_duration_since(Instant::now())) {
             run_id.clone_from(&run.run_id);
             match &mut watch {
                 // Start watching the run and then read it again, so that a change just before the watch began is not

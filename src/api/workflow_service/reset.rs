@@ -1,5 +1,6 @@
 //! Resets workflows.
 
+use everstep_base::config::Limits;
 use proto::temporal::api::workflow::v1::{post_reset_operation::Variant, PostResetOperation};
 use proto::temporal::api::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
 use statemachine::op::op::Kind;
@@ -7,11 +8,10 @@ use statemachine::op::{answer, ResetWorkflow};
 use statemachine::Reject;
 
 use super::workflow_options;
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::config::Limits;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn reset(
     frontend: &Frontend,

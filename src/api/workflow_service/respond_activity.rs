@@ -1,21 +1,21 @@
 //! Activity heartbeats and results, addressed by task token or by activity id. The state machine checks their payload
 //! sizes.
 
-use prost::Message;
+use everstep_base::token::TokenKind;
 use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, CancelActivity, CompleteActivity, FailActivity, HeartbeatActivity, TaskRef};
 use statemachine::{tables, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::token::TokenKind;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::validate;
 
 // ---- by token ----
 

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use everstep_base::config::Limits;
+use everstep_base::token::TokenKind;
+use everstep_cluster::{NamespaceError, QueryResults};
 use proto::temporal::api::command::v1::{command, Command};
 use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause};
 use proto::temporal::api::failure::v1::Failure;
@@ -19,13 +22,10 @@ use statemachine::{budget, state, QueueKey, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
 use super::{assemble, deployment, nexus_task};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::cluster::{NamespaceError, QueryResults};
-use crate::config::Limits;
-use crate::token::TokenKind;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 /// gRPC paths of the RPCs that are equivalent to cross-namespace commands. A command needs the same role as its RPC.
 const START_WORKFLOW: &str = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution";

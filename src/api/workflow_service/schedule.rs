@@ -2,12 +2,14 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use prost::Message;
+use everstep_reads::schedules;
+use everstep_reads::visibility::PageRequest;
 use proto::everstep::migration::v1::PutSchedule;
 use proto::everstep::schedule::v1::{answer, op, Answer, Create, Delete, Op, Patch, Update};
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
 use statemachine::op::NamespaceMetadata;
@@ -17,12 +19,10 @@ use tokio::time::Instant;
 
 use super::schedule_actions::up_to_date_rows;
 use super::visibility::{open_token, seal_token, search_shards};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::{search_attributes, validate};
-use crate::reads::schedules;
-use crate::reads::visibility::PageRequest;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::{search_attributes, validate};
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for schedules.
 async fn namespace<T: Message + prost::Name>(

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
+use everstep_raft::ReadView;
 use proto::everstep::schedule::v1::Action;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use statemachine::schedule::{is_open, is_starting, Schedule};
 use statemachine::tables;
 use tokio::time::{sleep, Instant};
 
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, Namespace};
-use crate::raft::ReadView;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, Namespace};
 
 /// Maximum wait for a schedule to catch up. The wait is bounded because the workflow's shard may have no leader.
 const WAIT_MAX: Duration = Duration::from_secs(1);

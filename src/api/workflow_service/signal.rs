@@ -1,15 +1,15 @@
 //! Signals workflows.
 
+use everstep_base::nexus::links;
+use everstep_reads as reads;
 use proto::temporal::api::workflowservice::v1::{SignalWorkflowExecutionRequest, SignalWorkflowExecutionResponse};
 use statemachine::op::op::Kind;
 use statemachine::op::SignalWorkflow;
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::nexus::links;
-use crate::reads;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn signal(
     frontend: &Frontend,

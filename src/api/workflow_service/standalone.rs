@@ -4,7 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
+use everstep_base::config::Limits;
+use everstep_base::token::TokenKind;
+use everstep_cluster::Target;
+use everstep_raft::ReadView;
+use everstep_reads as reads;
+use everstep_reads::visibility::{count as count_list, list as read_list, PageRequest};
 use proto::everstep::standalone::v1::{
     answer as answered, op, Answer, Delete, Op, Pause, RequestCancel, Reset, Start, Started, Terminate, Unpause,
     UpdateOptions,
@@ -12,6 +17,7 @@ use proto::everstep::standalone::v1::{
 use proto::temporal::api::activity::v1::ActivityExecutionInfo;
 use proto::temporal::api::common::v1::{link, Link, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 use sha2::{Digest, Sha256};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, NamespaceMetadata};
@@ -23,18 +29,12 @@ use tokio::time::{timeout_at, Instant};
 
 use super::visibility::{open_token, seal_token, search_shards};
 use super::{activity_control, assemble};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::quotas::LongPoll;
-use crate::api::search_attributes;
-use crate::api::validate::{self, ID_BYTES_MAX};
-use crate::cluster::Target;
-use crate::config::Limits;
-use crate::raft::ReadView;
-use crate::reads;
-use crate::reads::visibility::{count as count_list, list as read_list, PageRequest};
-use crate::token::TokenKind;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::quotas::LongPoll;
+use crate::search_attributes;
+use crate::validate::{self, ID_BYTES_MAX};
 
 /// A long poll returns an empty response this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);
@@ -48,6 +48,7 @@ struct Seen {
     #[prost(string, tag = "2")]
     run_id: String,
 }
+proto::impl_message!(Seen);
 
 impl Seen {
     /// Hashes a description without the parts that are sent only on request. Those never change on their own.

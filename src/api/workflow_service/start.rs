@@ -1,5 +1,6 @@
 //! Starts workflows.
 
+use everstep_cluster::Queries;
 use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, SignalWithStartWorkflowExecutionResponse, StartWorkflowExecutionRequest,
     StartWorkflowExecutionResponse,
@@ -9,12 +10,11 @@ use statemachine::op::{answer, SignalWithStart, StartWorkflow};
 use tokio::time::Instant;
 
 use super::assemble;
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, require_registered, Done, Frontend, CALL_TIMEOUT};
-use crate::api::stored_usage::require_room;
-use crate::api::{search_attributes, validate};
-use crate::cluster::Queries;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, CALL_TIMEOUT};
+use crate::stored_usage::require_room;
+use crate::{search_attributes, validate};
 
 pub async fn start(
     frontend: &Frontend,
@@ -78,8 +78,9 @@ pub async fn signal_with_start(
         return Err(ApiError::Internal("unexpected answer to SignalWithStart"));
     };
     Ok(SignalWithStartWorkflowExecutionResponse {
-        signal_link: linked
-            .map(|(namespace, id)| crate::nexus::links::to_signal(&namespace, &workflow_id, &answer.run_id, id)),
+        signal_link: linked.map(|(namespace, id)| {
+            everstep_base::nexus::links::to_signal(&namespace, &workflow_id, &answer.run_id, id)
+        }),
         run_id: answer.run_id,
         first_execution_run_id: answer.first_run_id,
         started: answer.started,

@@ -1,15 +1,15 @@
 //! Describes the server. Clients choose features by these capabilities, so only working ones may be listed.
 
+use everstep_reads as reads;
 use proto::temporal::api::workflowservice::v1::{
     get_system_info_response::Capabilities, GetClusterInfoRequest, GetClusterInfoResponse, GetSearchAttributesRequest,
     GetSearchAttributesResponse, GetSystemInfoRequest, GetSystemInfoResponse,
 };
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::Frontend;
-use crate::api::versions::{SERVER_VERSION, SUPPORTED_CLIENTS};
-use crate::reads;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::Frontend;
+use crate::versions::{SERVER_VERSION, SUPPORTED_CLIENTS};
 
 pub async fn system_info(
     frontend: &Frontend,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use everstep_cluster::Target;
+use everstep_matching::{QueueInfo, QueueLevel, RATE_UNLIMITED};
 use proto::temporal::api::enums::v1::{BuildIdTaskReachability, DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
 use proto::temporal::api::taskqueue::v1::{
     PollerInfo, TaskQueueConfig, TaskQueuePartitionMetadata, TaskQueueStats, TaskQueueStatus, TaskQueueTypeInfo,
@@ -17,12 +19,10 @@ use statemachine::time::{duration, nanos_of_timestamp, timestamp};
 use statemachine::{tables, QueueKey, TaskType};
 
 use super::deployment;
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::cluster::Target;
-use crate::matching::{QueueInfo, QueueLevel, RATE_UNLIMITED};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 /// Priority level shown for an empty queue.
 const PRIORITY_DEFAULT: i32 = 3;
@@ -138,7 +138,7 @@ async fn enhanced(
 }
 
 #[expect(deprecated, reason = "clients still read the older fields")]
-fn poller(info: &crate::matching::PollerInfo) -> PollerInfo {
+fn poller(info: &everstep_matching::PollerInfo) -> PollerInfo {
     let rate_per_second = if info.rate > 0.0 { info.rate } else { RATE_UNLIMITED };
     PollerInfo {
         last_access_time: Some(timestamp(info.last_access)),
@@ -150,7 +150,7 @@ fn poller(info: &crate::matching::PollerInfo) -> PollerInfo {
 }
 
 pub(super) fn stats(level: &QueueLevel) -> TaskQueueStats {
-    let age = if level.oldest > 0 { (crate::cluster::now() - level.oldest).max(0) } else { 0 };
+    let age = if level.oldest > 0 { (everstep_base::clock::now() - level.oldest).max(0) } else { 0 };
     TaskQueueStats {
         approximate_backlog_count: level.tasks,
         approximate_backlog_age: Some(duration(age)),

@@ -7,10 +7,10 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, UpdateQueueConfig};
 use statemachine::{Reject, Rule};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::validate;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 /// Maximum length of the reason for changing a limit (Temporal: limit.maxIDLength).
 const REASON_CHARACTERS_MAX: usize = 1000;

@@ -1,6 +1,11 @@
 //! Workflow updates. An op admits an update; the handler then reads this node's rows whenever the run changes, until the update
 //! has reached the requested stage.
 
+use everstep_base::config::Limits;
+use everstep_base::nexus::links;
+use everstep_cluster::Target;
+use everstep_raft::ReadView;
+use everstep_reads as reads;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
@@ -17,16 +22,11 @@ use statemachine::update::outcome::{self, Progress};
 use statemachine::{state, Reject};
 use tokio::time::{timeout_at, Instant};
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Done, Frontend, CALL_TIMEOUT};
-use crate::api::quotas::LongPoll;
-use crate::api::validate;
-use crate::cluster::Target;
-use crate::config::Limits;
-use crate::nexus::links;
-use crate::raft::ReadView;
-use crate::reads;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Done, Frontend, CALL_TIMEOUT};
+use crate::quotas::LongPoll;
+use crate::validate;
 
 pub async fn update(
     frontend: &Frontend,

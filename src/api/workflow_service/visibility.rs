@@ -1,17 +1,17 @@
 //! Lists and counts workflows.
 
 use bytes::Bytes;
+use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_reads::visibility::{self, Page, PageRequest};
+use everstep_reads::Decided;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::tables::List;
 use statemachine::{state, Kv, Reject};
 use tokio::time::Instant;
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, Namespace, CALL_TIMEOUT};
-use crate::reads::visibility::{self, Page, PageRequest};
-use crate::reads::Decided;
-use crate::token::{bad_page_token, ListPage, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
 
 pub async fn list(
     frontend: &Frontend,

@@ -1,6 +1,8 @@
 //! Worker heartbeats and shutdown, and lists of workers.
 
 use bytes::Bytes;
+use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_reads::query::WorkerQuery;
 use proto::temporal::api::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
 use proto::temporal::api::workflowservice::v1::{
     CountWorkersRequest, CountWorkersResponse, DescribeWorkerRequest, DescribeWorkerResponse, ListWorkersRequest,
@@ -9,12 +11,10 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::Reject;
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::Frontend;
-use crate::api::validate;
-use crate::reads::query::WorkerQuery;
-use crate::token::{bad_page_token, ListPage, TokenKind};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::Frontend;
+use crate::validate;
 
 const LIST_PAGE_MAX: usize = 1000;
 /// A worker whose task queue has this prefix is a system worker (Temporal: workers/registry_impl.go, isSystemWorker).

@@ -10,10 +10,10 @@ use statemachine::op::{answer, UpdateWorkflowOptions};
 use statemachine::workflow::options::check_mask;
 use statemachine::Reject;
 
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
-use crate::api::validate;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::validate;
 
 pub async fn update(
     frontend: &Frontend,

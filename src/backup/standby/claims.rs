@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
+use everstep_base::boxed;
+use everstep_cluster::Router;
 use statemachine::op::SealShard;
 use tokio::time::{timeout, Instant};
 
-use crate::backup::objects::PROGRESS;
-use crate::backup::Storage;
-use crate::cluster::Router;
+use crate::objects::PROGRESS;
+use crate::Storage;
 
 const UNSEALED: &str = "unsealed";
 const RECOVERED: &str = "recovered";
@@ -23,7 +24,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::backup) enum Claim {
+pub(crate) enum Claim {
     Unsealed,
     /// One node of the primary goes on as a cluster with a new UUID.
     Recovered,
@@ -59,9 +60,9 @@ pub struct Succeeded {
 }
 
 /// The claims of one primary.
-pub(in crate::backup) struct Claims<'c> {
-    pub(in crate::backup) storage: &'c Storage,
-    pub(in crate::backup) primary: &'c str,
+pub(crate) struct Claims<'c> {
+    pub(crate) storage: &'c Storage,
+    pub(crate) primary: &'c str,
 }
 
 impl Claims<'_> {
@@ -70,7 +71,7 @@ impl Claims<'_> {
     }
 
     /// Fails unless the storage lets only one writer create an object.
-    pub(in crate::backup) async fn check_storage(&self) -> anyhow::Result<()> {
+    pub(crate) async fn check_storage(&self) -> anyhow::Result<()> {
         const NEEDED: &str = "a standby needs storage that it can write with the condition `If-None-Match`";
         let path = format!("{}/probe", self.folder());
         let create = || self.storage.create(&path, Claim::Unsealed.encode());
@@ -95,13 +96,13 @@ impl Claims<'_> {
     }
 
     /// Returns the error about a cluster that has taken the primary's place, unless its claim is `own`.
-    pub(in crate::backup) async fn rival(&self, own: Option<&Claim>) -> anyhow::Result<Option<Succeeded>> {
+    pub(crate) async fn rival(&self, own: Option<&Claim>) -> anyhow::Result<Option<Succeeded>> {
         let rival = self.taken().await?.into_iter().find(|(_, claim)| Some(claim) != own);
         Ok(rival.map(|(path, claim)| self.error(&path, &claim)))
     }
 
     /// Returns the UUID of a standby that was promoted.
-    pub(in crate::backup) async fn successor(&self) -> anyhow::Result<Option<String>> {
+    pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
         Ok(self.taken().await?.into_iter().find_map(uuid))
     }
@@ -182,6 +183,7 @@ impl Claims<'_> {
 }
 
 /// Seals this cluster if its backup storage names a promoted standby, and records that standby.
+#[boxed]
 pub async fn seal_if_succeeded(storage: &Storage, router: &Arc<Router>) -> anyhow::Result<()> {
     if router.successor().is_some() {
         return Ok(());
@@ -199,6 +201,7 @@ pub async fn seal_if_succeeded(storage: &Storage, router: &Arc<Router>) -> anyho
 
 /// Keeps the standbys of a cluster that is about to be recovered from being promoted. Fails with [`Succeeded`] if one
 /// was.
+#[boxed]
 pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) -> anyhow::Result<()> {
     let claims = Claims { storage: &Storage::open_existing(location)?, primary: uuid };
     let taken = timeout(CLAIM_TIMEOUT, claims.take_next(seal_number, &Claim::Recovered)).await;
@@ -208,7 +211,7 @@ pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::test_storage::Flaw;
+    use crate::test_storage::Flaw;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_first_claim_on_a_seal_stands() {

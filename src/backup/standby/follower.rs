@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
+use everstep_base::boxed;
+use everstep_base::periodic;
+use everstep_cluster::{Router, Target, SYSTEM_SHARD};
 use futures::future::{join_all, try_join_all};
 use statemachine::op::{answer, op, Op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
@@ -16,10 +19,8 @@ use tokio::time::{sleep, Instant};
 use super::claims::Claims;
 use super::log_reader::LogReader;
 use super::switch;
-use crate::backup::objects::{Progress, PROGRESS};
-use crate::backup::Storage;
-use crate::cluster::{Router, Target, SYSTEM_SHARD};
-use crate::periodic;
+use crate::objects::{Progress, PROGRESS};
+use crate::Storage;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which `progress.json` is read while it brings nothing new.
@@ -36,6 +37,7 @@ struct NotApplied(u32, u64);
 
 /// Follows the primary, and completes an interrupted promotion, whenever this node leads the system shard. Returns once
 /// the cluster has nothing more to do as a standby.
+#[boxed]
 pub async fn follow(router: Arc<Router>) {
     let (mut failures, mut logged) = (0, String::new());
     while router.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {

@@ -4,16 +4,16 @@ use std::collections::VecDeque;
 
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
-use prost::Message;
+use everstep_storage::blocking;
 use proto::everstep::peer::v1::{Entry, EntryKind};
+use proto::Message;
 use statemachine::standby::{Replay, Standby};
 use statemachine::tables::ShardRow;
 use statemachine::{op, shard_row_for, Format};
 
-use crate::backup::checks::read_segment;
-use crate::backup::objects::{LogName, Progress, ShardObjects};
-use crate::backup::Storage;
-use crate::storage::blocking;
+use crate::checks::read_segment;
+use crate::objects::{LogName, Progress, ShardObjects};
+use crate::Storage;
 
 /// No further segment is read while this many bytes of entries wait.
 const AHEAD_BYTES: usize = 8 << 20;
@@ -131,7 +131,7 @@ impl LogReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::log_segment::SegmentWriter;
+    use crate::log_segment::SegmentWriter;
 
     /// Stores a segment whose entries have their index as their time.
     async fn store(storage: &Storage, first: u64, last: u64, format: u32) {

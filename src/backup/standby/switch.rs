@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
+use everstep_cluster::{RouteError, Router, Standstill, Succession, Target, SYSTEM_SHARD};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::PromoteStandbyResponse;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
@@ -18,8 +19,7 @@ use tonic::Status;
 
 use super::claims::{Claim, Claims, Succeeded};
 use super::follower::{commit, read_progress};
-use crate::backup::{format_time, Storage};
-use crate::cluster::{RouteError, Router, Standstill, Succession, Target, SYSTEM_SHARD};
+use crate::{format_time, Storage};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a planned promotion waits for the primary's seal.

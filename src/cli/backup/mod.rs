@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
+use everstep_backup::{self as backup, format_time, Copies, RestoreOptions, Storage};
+use everstep_base::config::{duration, Config};
+use everstep_base::output::Output;
 use serde_json::json;
 use setting::amount;
 use statemachine::rfc3339;
 
 use super::cluster::Nodes;
 use super::confirm::Confirm;
-use crate::backup::{self, format_time, Copies, RestoreOptions, Storage};
-use crate::config::{duration, Config};
-use crate::output::Output;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const RATE_MIN: u64 = 1 << 10;
@@ -303,7 +303,7 @@ impl Delete {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let cluster = backup::select(storage, Some(&self.cluster.to_string())).await?;
         let (name, megabytes, ranges) = (&cluster.cluster_id, cluster.bytes() / 1_000_000, cluster.ranges());
-        let is_recent = cluster.latest().is_some_and(|latest| crate::cluster::now() - latest < RECENT);
+        let is_recent = cluster.latest().is_some_and(|latest| everstep_base::clock::now() - latest < RECENT);
         let warning =
             if is_recent { "It was written in the last hour: its cluster may still be running.\n" } else { "" };
         self.confirm.ask(&format!(

@@ -1,8 +1,7 @@
 //! Describes backups, as text and as JSON.
 
+use everstep_backup::{format_time, Problem, Rehearsal, StoredCluster, TimeRange, Verified};
 use serde_json::{json, Value};
-
-use crate::backup::{format_time, Problem, Rehearsal, StoredCluster, TimeRange, Verified};
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
 

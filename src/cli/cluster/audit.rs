@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use chrono::{SecondsFormat, Utc};
+use everstep_base::config::duration;
 use proto::everstep::admin::v1::ReadAuditRequest;
 
 use super::Nodes;
-use crate::config::duration;
 
 #[derive(clap::Args)]
 pub(super) struct Audit {
@@ -34,7 +34,7 @@ impl Audit {
         // Each audit entry begins with its timestamp, so sorting the text sorts by time.
         entries.sort();
         let newest = entries.len().saturating_sub(self.max as usize);
-        crate::cli::print(&entries[newest..].iter().map(|entry| format!("{entry}\n")).collect::<String>())?;
+        crate::print(&entries[newest..].iter().map(|entry| format!("{entry}\n")).collect::<String>())?;
         if !missing.is_empty() {
             bail!("not all nodes have answered: {}", missing.join("; "));
         }

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use everstep_base::config::duration;
+use everstep_base::output::Output;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use tonic::{Response, Status};
 
 use super::{refusal, Nodes};
-use crate::cli::confirm::Confirm;
-use crate::config::duration;
-use crate::output::Output;
+use crate::confirm::Confirm;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(300);
 

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use clap::Subcommand;
+use everstep_backup::Source;
+use everstep_base::client::TlsFlags;
+use everstep_base::config::PeerTls;
+use everstep_base::output::Output;
+use everstep_base::tls::{self, Connector};
+use everstep_cluster::problems;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-
-use crate::backup::Source;
-use crate::client::TlsFlags;
-use crate::cluster::problems;
-use crate::config::PeerTls;
-use crate::output::Output;
-use crate::tls::{self, Connector};
 
 mod audit;
 mod change;

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::{ensure, Context};
+use everstep_backup::{self as backup, Succeeded};
+use everstep_base::config::Config;
+use everstep_cluster::Recovery;
 
-use crate::backup::{self, Succeeded};
-use crate::cli::confirm::Confirm;
-use crate::cluster::Recovery;
-use crate::config::Config;
+use crate::confirm::Confirm;
 
 #[derive(clap::Args)]
 pub(super) struct Recover {

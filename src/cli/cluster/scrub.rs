@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use everstep_base::output::Output;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ShardDigestsRequest, ShardStatus};
@@ -17,7 +18,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{is_of_connection, Nodes};
-use crate::output::Output;
 
 /// Distance from the commit index to the log index at which replicas are compared. Doubled for the next attempt
 /// whenever a replica has already passed that index.

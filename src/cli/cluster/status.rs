@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use everstep_backup::format_time;
+use everstep_base::version;
+use everstep_cluster::{now, problems, succession, survival, NodeState};
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
 use serde_json::{json, Value};
 use statemachine::time::SECOND;
 
-use crate::backup::format_time;
-use crate::cli::table::table;
-use crate::cli::{quarantine, standby};
-use crate::cluster::{now, problems, succession, survival, NodeState};
-use crate::version;
+use crate::table::table;
+use crate::{quarantine, standby};
 
 pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
     json!({

@@ -3,14 +3,14 @@
 use std::cell::Cell;
 
 use anyhow::ensure;
+use everstep_base::output::Output;
+use everstep_cluster::has_planned_voters;
+use everstep_cluster::survival::{self, describe, summary, survived};
 use proto::everstep::admin::v1::{ClusterStatusResponse, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
 
 use super::change::{report, wait, Waiting};
 use super::Nodes;
-use crate::cluster::has_planned_voters;
-use crate::cluster::survival::{self, describe, summary, survived};
-use crate::output::Output;
 
 #[derive(clap::Args)]
 pub(super) struct Survive {

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use everstep_base::output::Output;
 use proto::everstep::admin::v1::{TimeZonesRequest, TimeZonesResponse, UpdateTimeZonesRequest};
 use serde_json::json;
 
 use super::{refusal, zoneinfo, Nodes};
-use crate::cli::table::table;
-use crate::output::Output;
+use crate::table::table;
 
 #[derive(clap::Args)]
 pub(super) struct TimeZones {

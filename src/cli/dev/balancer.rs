@@ -92,12 +92,12 @@ async fn exchange(mut client: TcpStream, mut backend: TcpStream) {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use everstep_base::config::Config;
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use crate::cli::dev::layout::Layout;
-    use crate::cli::dev::{FrontPorts, Plan};
-    use crate::config::Config;
+    use crate::dev::layout::Layout;
+    use crate::dev::{FrontPorts, Plan};
 
     fn fleet() -> Arc<Fleet> {
         let ip = Ipv4Addr::LOCALHOST.into();

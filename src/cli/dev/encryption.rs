@@ -3,10 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use everstep_base::client::TlsFlags;
+use everstep_base::config::{Config, PeerTls, Tls};
+use everstep_base::tls::{Connector, CreatedFiles, Folder};
+
 use super::layout::reachable;
-use crate::client::TlsFlags;
-use crate::config::{Config, PeerTls, Tls};
-use crate::tls::{Connector, CreatedFiles, Folder};
 
 pub(super) struct Encryption {
     files: CreatedFiles,

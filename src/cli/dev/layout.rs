@@ -5,12 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context};
+use everstep_base::config::{Config, Listen, Peer};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::encryption::Encryption;
 use super::{FrontPorts, Plan};
-use crate::config::{Config, Listen, Peer};
 
 const STATE_FILE: &str = "dev.json";
 const LOCK_FILE: &str = "dev.lock";

@@ -14,12 +14,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{ensure, Context};
+use everstep_backup::{self as backup, RestoreOptions, Storage};
+use everstep_base::config::{address, at_home, duration, Config};
+use everstep_base::telemetry;
+use everstep_node as node;
+use everstep_storage::identity;
 
 use super::{options, stop};
-use crate::backup::{self, RestoreOptions, Storage};
-use crate::config::{address, at_home, duration, Config};
-use crate::storage::identity;
-use crate::{node, telemetry};
 
 mod balancer;
 mod encryption;

@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use everstep_base::tls::Connector;
+use everstep_base::version;
+use everstep_cluster::VOTERS_MIN;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ShardStatus};
 use proto::grpc::health::v1::health_check_response::ServingStatus;
@@ -11,9 +14,6 @@ use proto::grpc::health::v1::HealthCheckRequest;
 use tonic::transport::{Channel, Endpoint};
 
 use super::layout::{reachable, Layout, State};
-use crate::cluster::VOTERS_MIN;
-use crate::tls::Connector;
-use crate::version;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ pub(super) fn announce(layout: &Layout, state: &State, started: Instant) {
     println!(
         "Everstep {} (commit {}, data formats {}): {} node{plural}, data in {}{fate}",
         version::VERSION,
-        version::COMMIT,
+        version::commit(),
         version::own_formats(),
         state.nodes.len(),
         layout.root.display()

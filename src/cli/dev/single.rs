@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use anyhow::Context;
+use everstep_node as node;
 use tokio_util::sync::CancellationToken;
 
 use super::layout::Layout;
 use super::ready;
-use crate::node;
 
 pub(super) async fn run(layout: Layout, stop: CancellationToken) -> anyhow::Result<()> {
     let started = Instant::now();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context};
+use everstep_base::config::LogFormat;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, Command};
 use tokio::task::JoinSet;
@@ -16,7 +17,6 @@ use super::balancer;
 use super::fleet::{Fleet, PortKind};
 use super::layout::Layout;
 use super::{ready, Plan};
-use crate::config::LogFormat;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -141,7 +141,7 @@ impl NodeSupervisor {
         let layout = self.fleet.layout();
         let own = layout.configs.iter().find(|config| config.node_id == self.id);
         if let Some((first, own)) = layout.configs.first().zip(own).filter(|_| self.follows_first) {
-            if !crate::storage::identity::has_replicas(&own.data_dir)? {
+            if !everstep_storage::identity::has_replicas(&own.data_dir)? {
                 ready::listening(first.listen.peer).await;
             }
         }

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
+use everstep_base::boxed;
+use everstep_raft::Origin;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, GreetResponse, RemoveNodeRequest};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Neighbours;
-use crate::raft::Origin;
 
 /// Step between the node ids that one address gets over time: 2, 102, 202. Ids never collide as long as the configured
 /// ids are at most this step.
@@ -24,6 +25,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a node id with which this node can join, or the reason why it must wait. `first_id` is the configured
 /// `node_id`.
+#[boxed]
 pub async fn find_place(neighbours: &Neighbours, first_id: u64) -> Result<u64, String> {
     let mut why =
         "no node of `join` has a cluster: start those that have data, or create one with `everstep init`".into();
@@ -76,6 +78,7 @@ async fn unused_id(neighbours: &Neighbours, address: &str, first_id: u64) -> Res
 }
 
 /// Returns true if the data directory's own cluster reports that its node was removed or has another data directory.
+#[boxed]
 pub async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnation: &[u8], origin: &Origin) -> bool {
     neighbours.greet_all(node_id).await.iter().any(|(_, answer)| disowns(answer, incarnation, origin))
 }

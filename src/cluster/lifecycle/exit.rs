@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::boxed;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 
 use super::{Neighbours, Phase};
-use crate::cluster::problems::shard_name;
-use crate::cluster::Router;
+use crate::problems::shard_name;
+use crate::Router;
 
 /// Smallest cluster that has a quorum without one of its nodes.
 const NODES_MIN: usize = 3;
@@ -38,6 +39,7 @@ enum Verdict {
 ///
 /// Each round announces `Stopping` before it reads the other nodes' phases, so two nodes cannot both count on each
 /// other and stop together. Between rounds the phase is `WaitingToStop`, in which other nodes may count on this node.
+#[boxed]
 pub async fn wait_until_dispensable(
     router: &Arc<Router>,
     neighbours: &Neighbours,
@@ -122,9 +124,9 @@ fn is_current(status: &ClusterStatusResponse, shard: &ShardStatus, node: u64) ->
 #[cfg(test)]
 mod tests {
     use proto::everstep::admin::v1::{FollowerStatus, NodeStatus, ReplicaStatus};
+    use Phase::{Empty, Running, Stopping, WaitingToStop};
 
     use super::*;
-    use Phase::{Empty, Running, Stopping, WaitingToStop};
 
     /// Returns the status that node 1 sees, which leads shard 1. The first three nodes vote.
     fn status(nodes: u64) -> ClusterStatusResponse {

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use everstep_base::boxed;
+use everstep_base::config::duration;
 use futures::future::join_all;
 use proto::everstep::lifecycle::v1::lifecycle_client::LifecycleClient;
 use proto::everstep::lifecycle::v1::{InitRequest, Phase, Restore};
@@ -11,11 +13,11 @@ use tokio::time::{sleep, Instant};
 use tonic::{Code, Status};
 
 use super::Neighbours;
-use crate::config::duration;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Fails unless all other nodes report that they are empty. A node that does not respond may hold a cluster's data.
+#[boxed]
 pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
     let check = |address| async move {
         match neighbours.phase(address).await? {

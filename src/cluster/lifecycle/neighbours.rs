@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::config::Config;
+use everstep_base::tls::Connector;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
@@ -11,9 +13,6 @@ use proto::everstep::lifecycle::v1::{GetPhaseRequest, Phase};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-
-use crate::config::Config;
-use crate::tls::Connector;
 
 /// Timeout for connecting, and for RPCs that the other node serves from memory.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,13 +7,12 @@
 
 use std::collections::BTreeSet;
 
+use everstep_raft::Origin;
 use proto::everstep::admin::v1::GreetResponse;
-
-use crate::raft::Origin;
 
 /// Result of greeting the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cluster) enum Admission {
+pub(crate) enum Admission {
     /// No node that responded knows of a cluster.
     NoCluster,
     /// Undecided: another node is still opening its stored data, and may know of a cluster or of this node's past.
@@ -170,12 +169,12 @@ fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> 
 }
 
 /// Formats node ids for a message.
-pub(in crate::cluster) fn list(nodes: &BTreeSet<u64>) -> String {
+pub(crate) fn list(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the error message for a node whose data directory differs from the directory that the cluster has on record.
-pub(in crate::cluster) fn other_directory(node_id: u64) -> String {
+pub(crate) fn other_directory(node_id: u64) -> String {
     format!(
         "node {node_id} is a member with another data directory, and this one knows none of its votes: start a node \
          with a new node_id and `join`, then `everstep cluster replace {node_id} NEW`"

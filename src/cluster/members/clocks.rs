@@ -8,12 +8,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::clock;
+use everstep_base::periodic;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, Instant};
 
 use super::greet::{answer_timeout, ask};
-use crate::cluster::{clock, Router};
-use crate::periodic;
+use crate::Router;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for checking whether the clock has jumped.
@@ -36,7 +37,7 @@ pub(super) async fn watch_clock(router: Arc<Router>) {
 
 /// Compares the clocks. Returns once a majority agrees on a time, or when a greeting times out. `more` has peer addresses to
 /// ask in addition to those of known nodes.
-pub(in crate::cluster) async fn compare_clocks(router: &Router, more: &[String]) {
+pub(crate) async fn compare_clocks(router: &Router, more: &[String]) {
     let this_node = router.directory.this_node();
     let known = router.directory.peers.nodes().into_iter().filter(|node| node.node_id != this_node);
     let addresses: BTreeSet<String> = known.map(|node| node.peer_address).chain(more.iter().cloned()).collect();

@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
+use everstep_raft::{ChangeError, DiskState, FollowerStatus, Group, GroupStatus};
 use futures::future::join_all;
 use statemachine::op::{op, Op, SettleShard};
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::planner::Rows;
 use super::request_checks::has_quorum;
-use crate::cluster::balance::caught_up_followers;
-use crate::cluster::{Router, Target};
-use crate::periodic;
-use crate::raft::{ChangeError, DiskState, FollowerStatus, Group, GroupStatus};
+use crate::balance::caught_up_followers;
+use crate::{Router, Target};
 
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -124,7 +124,7 @@ fn lead_elsewhere(desired: &DesiredGroup, current: &CurrentGroup) -> Option<Step
 }
 
 /// Drives the membership changes of all shards that this node leads. Runs until dropped.
-pub(in crate::cluster) async fn drive(router: Arc<Router>) {
+pub(crate) async fn drive(router: Arc<Router>) {
     let mut changed = router.directory.row_versions.watch_cluster();
     loop {
         changed.mark_unchanged();

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use futures::future::join_all;
 
 use super::greet::{greet_address, Answer};
-use crate::cluster::Router;
-use crate::periodic;
+use crate::Router;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -5,19 +5,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::{answer, op::Kind, Op, SwitchFormat};
 use statemachine::Format;
 
-use crate::cluster::{Router, SYSTEM_SHARD};
-use crate::periodic;
+use crate::{Router, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which every node must have run the new version before the switch. `everstep cluster upgrade` does not wait.
 const SWITCH_DELAY: Duration = Duration::from_secs(60 * 60);
 
 /// Proposes a format switch when one is due and this node leads the system shard. Runs until dropped.
-pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
+pub(crate) async fn switch_format(router: Arc<Router>) {
     loop {
         periodic::wait(CHECK_INTERVAL).await;
         if !router.directory.leads(SYSTEM_SHARD) || router.directory.format() == Format::NEWEST {
@@ -30,7 +30,7 @@ pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
         // wait.
         let created_in_it = cluster.first_format >= format.number();
         if format <= router.directory.format()
-            || !(created_in_it || has_run_long_enough(&status, crate::cluster::now()))
+            || !(created_in_it || has_run_long_enough(&status, everstep_base::clock::now()))
         {
             continue;
         }
@@ -46,7 +46,7 @@ pub(in crate::cluster) async fn switch_format(router: Arc<Router>) {
 }
 
 /// Returns the newest format that every node supports. Fails with the reason if a node cannot be asked.
-pub(in crate::cluster) fn newest_of_all(status: &ClusterStatusResponse) -> Result<Format, String> {
+pub(crate) fn newest_of_all(status: &ClusterStatusResponse) -> Result<Format, String> {
     if let Some(down) = status.nodes.iter().find(|node| !node.up) {
         return Err(format!("node {} is down, so it is unknown which data formats it supports", down.node_id));
     }

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
+use everstep_raft::Origin;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
@@ -16,10 +18,8 @@ use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
 use super::admission::{self, decide, Admission, ThisNode};
-use crate::cluster::tasks::Tasks;
-use crate::cluster::{Router, SYSTEM_SHARD};
-use crate::periodic;
-use crate::raft::Origin;
+use crate::tasks::Tasks;
+use crate::{Router, SYSTEM_SHARD};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.
@@ -31,13 +31,13 @@ const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Greets all addresses concurrently, and decides from the responses whether this node may take part. Unreachable nodes
 /// are ignored, and silent nodes are ignored after `GREETINGS_MAX` attempts.
-pub(in crate::cluster) async fn greet(router: &Router, cluster_id: &str, addresses: &[String]) -> Admission {
+pub(crate) async fn greet(router: &Router, cluster_id: &str, addresses: &[String]) -> Admission {
     greet_and(router, cluster_id, addresses, decide).await
 }
 
 /// Greets the addresses, and returns why this running node must stop if another cluster with the same name has
 /// outnumbered or replaced its own.
-pub(in crate::cluster) async fn outnumbered(router: &Router, addresses: &[String]) -> Option<String> {
+pub(crate) async fn outnumbered(router: &Router, addresses: &[String]) -> Option<String> {
     let cluster_id = router.directory.cluster()?.cluster_id.clone();
     greet_and(router, &cluster_id, addresses, admission::outnumbered).await
 }
@@ -113,7 +113,7 @@ pub(super) async fn greet_address(address: &str, router: &Router) -> Answer {
 }
 
 /// Stops this node once it was removed from the cluster. Runs until dropped.
-pub(in crate::cluster) async fn stop_if_removed(router: Arc<Router>, tasks: Tasks) {
+pub(crate) async fn stop_if_removed(router: Arc<Router>, tasks: Tasks) {
     let node = router.directory.this_node();
     loop {
         periodic::wait(CHECK_INTERVAL).await;

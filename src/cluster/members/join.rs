@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use everstep_raft::Origin;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::JoinNodeRequest;
 use statemachine::Format;
@@ -10,8 +11,7 @@ use tokio::time::sleep;
 use tonic::transport::Endpoint;
 use tonic::Code;
 
-use crate::cluster::Router;
-use crate::raft::Origin;
+use crate::Router;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,11 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Tries the addresses in turn until a member admits this node, and returns the cluster's origin. If a member refuses
 /// the node, returns the reason as an error.
-pub(in crate::cluster) async fn join(
-    router: &Router,
-    cluster_id: &str,
-    addresses: &[String],
-) -> Result<Origin, String> {
+pub(crate) async fn join(router: &Router, cluster_id: &str, addresses: &[String]) -> Result<Origin, String> {
     let node = &router.metadata.node;
     let request = JoinNodeRequest {
         cluster_id: cluster_id.into(),

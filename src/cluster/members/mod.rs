@@ -23,6 +23,8 @@ mod plan;
 mod planner;
 mod request_checks;
 
+use std::sync::Arc;
+
 pub(super) use admission::{list, other_directory, Admission};
 pub(super) use clocks::compare_clocks;
 pub(super) use format::newest_of_all;
@@ -31,9 +33,6 @@ pub(super) use greet::{greet, outnumbered};
 pub(super) use join::join;
 pub(super) use planner::Rows;
 pub(super) use request_checks::{draining, goal_without, removal, survival, transfer, Refusal};
-
-use std::sync::Arc;
-
 use statemachine::state::{Member, MemberState};
 
 use super::tasks::Tasks;

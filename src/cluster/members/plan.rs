@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine::state::{Loss, Survival};
 
-use crate::cluster::survival::Locations;
-use crate::cluster::SYSTEM_SHARD;
+use crate::survival::Locations;
+use crate::SYSTEM_SHARD;
 
 const VOTERS: usize = 3;
 /// Number of voters for the goals that need more, and of the system shard in a large cluster, because all other shards

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::periodic;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
 use statemachine::state::{Member, MemberState, Placement, Survival};
@@ -13,9 +14,8 @@ use statemachine::{tables, Fault, Kv};
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
-use crate::cluster::survival::Locations;
-use crate::cluster::{Router, Target, SYSTEM_SHARD};
-use crate::periodic;
+use crate::survival::Locations;
+use crate::{Router, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,17 +26,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Rows of the system shard about members and placements.
 #[derive(Debug, Clone, Default)]
-pub(in crate::cluster) struct Rows {
-    pub(in crate::cluster) nodes: BTreeSet<u64>,
-    pub(in crate::cluster) members: BTreeMap<u64, Member>,
-    pub(in crate::cluster) placements: BTreeMap<u32, Placement>,
-    pub(in crate::cluster) data_shards: u32,
-    pub(in crate::cluster) locations: Locations,
-    pub(in crate::cluster) survival: Survival,
+pub(crate) struct Rows {
+    pub(crate) nodes: BTreeSet<u64>,
+    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) placements: BTreeMap<u32, Placement>,
+    pub(crate) data_shards: u32,
+    pub(crate) locations: Locations,
+    pub(crate) survival: Survival,
 }
 
 impl Rows {
-    pub(in crate::cluster) fn read(rows: &dyn Kv) -> Result<Self, Fault> {
+    pub(crate) fn read(rows: &dyn Kv) -> Result<Self, Fault> {
         let (nodes, cluster) = (tables::nodes(rows)?, tables::cluster(rows)?.unwrap_or_default());
         Ok(Self {
             nodes: nodes.iter().map(|node| node.node_id).collect(),
@@ -48,18 +48,18 @@ impl Rows {
         })
     }
 
-    pub(in crate::cluster) fn state(&self, node: u64) -> MemberState {
+    pub(crate) fn state(&self, node: u64) -> MemberState {
         self.members.get(&node).map_or(MemberState::Active, Member::state)
     }
 
     /// Returns the nodes that must not lead: those that are drained or leaving.
-    pub(in crate::cluster) fn avoided(&self) -> BTreeSet<u64> {
+    pub(crate) fn avoided(&self) -> BTreeSet<u64> {
         let avoided = |member: &&Member| member.draining || member.state() == MemberState::Leaving;
         self.members.values().filter(avoided).map(|member| member.node_id).collect()
     }
 
     /// Returns the position of the node's region among those that leaders prefer. All other regions come last.
-    pub(in crate::cluster) fn leader_rank(&self, node: u64) -> usize {
+    pub(crate) fn leader_rank(&self, node: u64) -> usize {
         let regions = &self.survival.leader_regions;
         regions.iter().position(|region| self.locations.region(node) == Some(region)).unwrap_or(regions.len())
     }
@@ -96,7 +96,7 @@ fn reachable(place: &Placement, up: &BTreeSet<u64>) -> BTreeSet<u64> {
 }
 
 /// Plans membership changes while this node leads the system shard. Runs until dropped.
-pub(in crate::cluster) async fn plan_members(router: Arc<Router>) {
+pub(crate) async fn plan_members(router: Arc<Router>) {
     let mut changed = router.directory.row_versions.watch_cluster();
     loop {
         changed.mark_unchanged();

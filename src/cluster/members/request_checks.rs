@@ -8,11 +8,11 @@ use statemachine::state::{MemberState, Survival};
 
 use super::plan::plan;
 use super::planner::Rows;
-use crate::cluster::problems::shard_name as name;
+use crate::problems::shard_name as name;
 
 /// Reason why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cluster) enum Refusal {
+pub(crate) enum Refusal {
     /// The request is impossible no matter which nodes are up.
     Always(String),
     /// The request is impossible only because nodes seem to be down or the cluster is new. A retry may succeed, since
@@ -21,7 +21,7 @@ pub(in crate::cluster) enum Refusal {
 }
 
 impl Refusal {
-    pub(in crate::cluster) fn why(self) -> String {
+    pub(crate) fn why(self) -> String {
         match self {
             Self::Always(why) | Self::WhileDown(why) => why,
         }
@@ -30,7 +30,7 @@ impl Refusal {
 
 /// Refuses a removal that would leave a shard without a quorum. Otherwise returns a note for the operator, which may be
 /// empty.
-pub(in crate::cluster) fn removal(
+pub(crate) fn removal(
     rows: &Rows,
     status: &ClusterStatusResponse,
     node: u64,
@@ -77,7 +77,7 @@ pub(in crate::cluster) fn removal(
 }
 
 /// Refuses to remove a node that the survival goal needs, for good or while other nodes are down.
-pub(in crate::cluster) fn goal_without(rows: &Rows, status: &ClusterStatusResponse, node: u64) -> Result<(), Refusal> {
+pub(crate) fn goal_without(rows: &Rows, status: &ClusterStatusResponse, node: u64) -> Result<(), Refusal> {
     let (mut staying, up) = (rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible, up(status));
     if !staying.remove(&node) {
         return Ok(());
@@ -97,7 +97,7 @@ pub(in crate::cluster) fn goal_without(rows: &Rows, status: &ClusterStatusRespon
 }
 
 /// Refuses a goal that the nodes cannot reach, and newly preferred regions that have no node.
-pub(in crate::cluster) fn survival(rows: &Rows, wanted: &Survival) -> Result<(), Refusal> {
+pub(crate) fn survival(rows: &Rows, wanted: &Survival) -> Result<(), Refusal> {
     let nodes = rows.plan_input(BTreeMap::new(), BTreeSet::new()).eligible;
     if let Some(why) = rows.locations.shortage(wanted.goal(), &nodes) {
         return Err(Refusal::Always(why));
@@ -118,7 +118,7 @@ pub(in crate::cluster) fn survival(rows: &Rows, wanted: &Survival) -> Result<(),
 }
 
 /// Refuses to drain a node if no other node could lead one of its shards.
-pub(in crate::cluster) fn draining(rows: &Rows, status: &ClusterStatusResponse, node: u64) -> Result<(), Refusal> {
+pub(crate) fn draining(rows: &Rows, status: &ClusterStatusResponse, node: u64) -> Result<(), Refusal> {
     check_known(rows, node)?;
     let up = up(status);
     let avoided = rows.avoided();
@@ -135,12 +135,7 @@ pub(in crate::cluster) fn draining(rows: &Rows, status: &ClusterStatusResponse, 
     Ok(())
 }
 
-pub(in crate::cluster) fn transfer(
-    rows: &Rows,
-    status: &ClusterStatusResponse,
-    shard: u32,
-    node: u64,
-) -> Result<(), Refusal> {
+pub(crate) fn transfer(rows: &Rows, status: &ClusterStatusResponse, shard: u32, node: u64) -> Result<(), Refusal> {
     check_known(rows, node)?;
     let always = |why: String| Err(Refusal::Always(why));
     let Some(place) = rows.placements.get(&shard) else {
@@ -188,9 +183,10 @@ fn list(nodes: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proto::everstep::admin::v1::NodeStatus;
     use statemachine::state::{Member, Placement};
+
+    use super::*;
 
     fn rows(nodes: u64) -> Rows {
         let nodes: BTreeSet<u64> = (1..=nodes).collect();

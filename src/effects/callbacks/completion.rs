@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use everstep_base::nexus::client::{self, HttpRequest};
+use everstep_base::nexus::{self, content, failure, headers, links};
 use proto::everstep::nexus::v1::{outcome::Kind, Outcome, Success};
 use proto::everstep::standalone::v1::Execution;
 use proto::temporal::api::activity::v1::activity_execution_outcome::Value as ActivityValue;
@@ -19,9 +21,6 @@ use proto::temporal::api::update::v1::outcome::Value as UpdateValue;
 use statemachine::tables::{self, CallbackKey, RunKey};
 use statemachine::time::nanos_of_timestamp;
 use statemachine::{state, update, Fault, Kv};
-
-use crate::nexus::client::{self, HttpRequest};
-use crate::nexus::{self, content, failure, headers, links};
 
 /// A callback that is due, and the outcome that it reports.
 #[derive(Default)]

@@ -6,6 +6,11 @@ pub mod completion;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use everstep_base::config::Config;
+use everstep_base::http_client::HttpClient;
+use everstep_base::nexus::failure::{call_error, handler_error, handler_error_type};
+use everstep_base::nexus::{client, headers};
+use everstep_cluster::{Router, SYSTEM_SHARD};
 use http_body_util::Full;
 use proto::everstep::nexus::v1::{outcome, Complete};
 use proto::temporal::api::failure::v1::Failure;
@@ -20,11 +25,6 @@ use tokio::time::Instant;
 use self::completion::Completion;
 use super::nexus::complete;
 use super::outbound::{self, Permit, Permits, Sender};
-use crate::cluster::{Router, SYSTEM_SHARD};
-use crate::config::Config;
-use crate::http_client::HttpClient;
-use crate::nexus::failure::{call_error, handler_error, handler_error_type};
-use crate::nexus::{client, headers};
 
 /// Maximum number of bytes read from a response body.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -90,7 +90,7 @@ impl CallbackSender {
         let time = match propose(op).await {
             // No other outcome will come, so the caller learns why it does not get this one.
             Err(error) if handler_error_type(&error) == Some("BAD_REQUEST") => {
-                let outcome = crate::nexus::outcome(outcome::Kind::Failed(error));
+                let outcome = everstep_base::nexus::outcome(outcome::Kind::Failed(error));
                 propose(Complete { outcome: Some(outcome), ..plain }).await?
             }
             proposed => proposed?,

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_storage::blocking;
 use proto::everstep::deployment::v1::{op::Kind, CopyRouting, Routing};
 use statemachine::{tables, Fault, Kv};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
-use crate::cluster::{Router, Target, SYSTEM_SHARD};
-use crate::storage::blocking;
 
 /// Interval between comparisons, in case an Effect was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

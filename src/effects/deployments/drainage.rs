@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::config::Deployments;
+use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
 use proto::everstep::deployment::v1::{op::Kind, Deployment, Purge, SetDrainage, Version as VersionRow};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use statemachine::deployment::{version, Version};
@@ -12,8 +14,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
-use crate::cluster::{now, Router, Target, SYSTEM_SHARD};
-use crate::config::Deployments;
 
 /// Runs while this node leads the system shard.
 pub async fn check_drainage(router: Arc<Router>, settings: Deployments, changed: Arc<Notify>) {

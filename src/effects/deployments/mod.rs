@@ -15,18 +15,16 @@ mod reroute;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use copies::copy_routing;
+pub(super) use drainage::check_drainage;
+pub use drainage::has_pinned_workflows;
+use everstep_cluster::{RouteError, Router, Target};
 use proto::everstep::deployment::v1 as deployment;
+pub(super) use reroute::reroute_tasks;
 use statemachine::op::{op, Op};
 use statemachine::Fault;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
-
-pub(super) use copies::copy_routing;
-pub(super) use drainage::check_drainage;
-pub use drainage::has_pinned_workflows;
-pub(super) use reroute::reroute_tasks;
-
-use crate::cluster::{RouteError, Router, Target};
 
 /// Timeout of one proposal or read barrier.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::Router;
+use everstep_storage::blocking;
 use futures::stream::{self, TryStreamExt};
 use proto::everstep::deployment::v1::{op::Kind, Reroute};
 use statemachine::deployment::{reroute, route};
@@ -11,8 +13,6 @@ use statemachine::{Fault, Kv};
 use tokio::sync::Notify;
 
 use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
-use crate::cluster::Router;
-use crate::storage::blocking;
 
 /// Number of ready rows read at a time.
 const PAGE_ROWS: usize = 256;

@@ -2,6 +2,9 @@
 
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use everstep_base::nexus::failure::handler_error;
+use everstep_base::token::{TokenKind, Tokens};
+use everstep_cluster::{Router, Target};
 use proto::everstep::nexus::v1::{op::Kind, CallbackToken, Complete, Op as NexusOp};
 use proto::temporal::api::failure::v1::Failure;
 use statemachine::nexus::operation::TOKEN_BYTES_MAX;
@@ -9,10 +12,6 @@ use statemachine::op::{answer, op, Op};
 use statemachine::reject::code;
 use statemachine::{budget, Rule};
 use tokio::time::Instant;
-
-use crate::cluster::{Router, Target};
-use crate::nexus::failure::handler_error;
-use crate::token::{TokenKind, Tokens};
 
 fn tokens(router: &Router) -> Result<Tokens, Failure> {
     let cluster = router.directory.cluster().ok_or_else(|| handler_error("UNAVAILABLE", "this node is starting"))?;

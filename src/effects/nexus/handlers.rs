@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use everstep_base::nexus::failure::handler_error;
+use everstep_cluster::{self as cluster, Router, Target, SYSTEM_SHARD};
+use everstep_matching::{Matching, QueryError};
 use proto::everstep::nexus::v1::{Endpoint, Reply};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::{request, Request};
@@ -9,10 +12,6 @@ use statemachine::deployment::route::{Routes, Stored};
 use statemachine::time::timestamp;
 use statemachine::{Fault, Kv, QueueKey, TaskType};
 use tokio::time::Instant;
-
-use crate::cluster::{self, Router, Target, SYSTEM_SHARD};
-use crate::matching::{Matching, QueryError};
-use crate::nexus::failure::handler_error;
 
 fn unavailable(error: impl ToString) -> Failure {
     handler_error("UNAVAILABLE", &error.to_string())
@@ -62,7 +61,7 @@ pub async fn dispatch(
     request.capabilities = Some(request::Capabilities { temporal_failure_responses: true });
     match matching.nexus_task(&queue.for_version(version.as_ref()), request, deadline).await {
         Ok(reply) => Ok(reply),
-        Err(QueryError::Deadline) => Ok(crate::nexus::error(timeout())),
+        Err(QueryError::Deadline) => Ok(everstep_base::nexus::error(timeout())),
         Err(QueryError::NoPoller) => Err(timeout()),
         Err(QueryError::Exhausted(error)) => Err(handler_error("RESOURCE_EXHAUSTED", &error.to_string())),
     }

@@ -16,11 +16,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::config::Config;
+use everstep_base::http_client::HttpClient;
+use everstep_base::nexus::failure::{call_error, handler_error, handler_error_type};
+use everstep_base::nexus::{self, client, headers, links};
+use everstep_cluster::{self as cluster, Router};
+use everstep_matching::Matching;
 use http_body_util::Full;
-use prost::Message;
 use proto::everstep::nexus::v1::{op::Kind, outcome, reply, CallbackToken, DropRequest, Op, Reply, Settle};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::{endpoint_target::Variant as Target, request::Variant};
+use proto::Message;
 use statemachine::nexus::endpoint;
 use statemachine::nexus::operation::{self, is_retryable, TOKEN_BYTES_MAX};
 use statemachine::tables::{self, NexusKey, Table};
@@ -29,12 +35,6 @@ use tokio::time::Instant;
 
 use self::request::Due;
 use super::outbound::{self, Permit, Permits, Sender};
-use crate::cluster::{self, Router};
-use crate::config::Config;
-use crate::http_client::HttpClient;
-use crate::matching::Matching;
-use crate::nexus::failure::{call_error, handler_error, handler_error_type};
-use crate::nexus::{self, client, headers, links};
 
 /// The Nexus client of a node, shared by all shards.
 pub struct NexusSender {

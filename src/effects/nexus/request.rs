@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use everstep_base::nexus::{content, headers, links};
 use proto::everstep::nexus::v1::{Operation, OperationRef};
 use proto::temporal::api::common::v1::link::workflow_event::{EventReference, Reference};
 use proto::temporal::api::common::v1::{link, Link, Payload};
@@ -14,8 +15,6 @@ use statemachine::nexus::progress::{self, Pending};
 use statemachine::nexus::standalone::NO_EVENT;
 use statemachine::tables::{self, NexusKey, RunKey};
 use statemachine::{Fault, Kv};
-
-use crate::nexus::{content, headers, links};
 
 /// A request that is due. A start request still lacks its callback.
 pub(super) struct Due {

@@ -6,15 +6,14 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::config::Callbacks;
+use everstep_base::http_client::HttpClient;
+use everstep_base::nexus::client::HttpRequest;
+use everstep_base::nexus::failure::call_error;
 use http::Response;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use proto::temporal::api::failure::v1::Failure;
 use tokio::time::timeout;
-
-use crate::config::Callbacks;
-use crate::http_client::HttpClient;
-use crate::nexus::client::HttpRequest;
-use crate::nexus::failure::call_error;
 
 /// Refuses an address that this node's settings do not allow. The error is retried, so that an operator can mend them.
 pub fn check_allowed(request: &HttpRequest, settings: &Callbacks) -> Result<(), Failure> {

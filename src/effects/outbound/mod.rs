@@ -14,18 +14,16 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_cluster::{Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
+use permits::PermitResult;
+pub use permits::{Permit, Permits};
 use statemachine::op::{answer, op, Op};
 use statemachine::tables::OutboundKey;
 use statemachine::{budget, Fault, Reject};
 use tokio::sync::Notify;
 use tokio::time::{sleep, Instant};
-
-use permits::PermitResult;
-pub use permits::{Permit, Permits};
-
-use crate::cluster::{Router, Target};
 
 /// Number of rows read at a time.
 const PAGE_ROWS: usize = 1024;

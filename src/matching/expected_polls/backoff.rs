@@ -1,7 +1,7 @@
 //! Pauses the reservation of expected polls after a *miss*, an expected poll that did not arrive. Each miss costs a
 //! workflow task one attempt.
 
-use crate::matching::types::span;
+use crate::types::span;
 
 /// Shortest and longest pause after a missed poll, ns. The pause doubles with each repeated miss.
 const PAUSE_MIN: i64 = span::SECOND;

@@ -1,6 +1,6 @@
 //! Predicts a worker's next polls from its recent poll rate.
 
-use crate::matching::types::span;
+use crate::types::span;
 
 /// Length of the windows in which polls are counted, ns. Each window's count is the forecast for the next window.
 const WINDOW: i64 = span::SECOND / 10;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 
 use super::support::{pages_of, poll, queue, sticky_queue, task, Bench};
-use crate::matching::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, QueueHome, Reason};
-use crate::matching::types::{span, Exhausted, Limits, Task};
+use crate::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, QueueHome, Reason};
+use crate::types::{span, Exhausted, Limits, Task};
 
 const ROOM: usize = 8;
 

@@ -3,8 +3,8 @@
 use proto::temporal::api::taskqueue::v1::{ConcurrencyLimit, ConcurrencyLimitConfig, TaskQueueConfig};
 
 use super::support::{queue, Bench};
-use crate::matching::messages::PollSource;
-use crate::matching::Limits;
+use crate::messages::PollSource;
+use crate::Limits;
 
 fn limit(bench: &mut Bench, limit: Option<i32>) {
     let concurrency_limit = limit.map(|concurrent_tasks| ConcurrencyLimit { concurrent_tasks });

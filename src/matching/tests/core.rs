@@ -5,9 +5,9 @@ use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig, TaskQueueC
 use statemachine::{op, QueueKey};
 
 use super::support::{poll, queue, sticky_queue, task, Bench};
-use crate::matching::messages::{Offered, PollSource, Polled, QueueHome, Reason};
-use crate::matching::types::{span, Exhausted, Limits, Started, Task};
-use crate::matching::QueueLevel;
+use crate::messages::{Offered, PollSource, Polled, QueueHome, Reason};
+use crate::types::{span, Exhausted, Limits, Started, Task};
+use crate::QueueLevel;
 
 #[test]
 fn a_task_offered_twice_is_queued_once() {

@@ -3,8 +3,8 @@
 use statemachine::op;
 
 use super::support::Bench;
-use crate::matching::messages::{Delivery, Offered, Output, PollSource, Polled, QueueHome};
-use crate::matching::types::{span, Limits, Reservation, Started};
+use crate::messages::{Delivery, Offered, Output, PollSource, Polled, QueueHome};
+use crate::types::{span, Limits, Reservation, Started};
 
 /// Returns a queue with a busy worker: `polls` of its polls were served without waiting in the last tenth of a second,
 /// and none is parked.

@@ -9,8 +9,8 @@ use tokio::time::{sleep, Instant};
 
 use super::support::sticky_queue;
 use super::three_nodes::{cluster, cluster_started_at, moment, request, FROZEN};
-use crate::matching::types::span;
-use crate::matching::{Limits, Matching, PollResult, QueryError, QueryRequest};
+use crate::types::span;
+use crate::{Limits, Matching, PollResult, QueryError, QueryRequest};
 
 fn query(sticky: Option<QueueKey>, seconds: u64) -> QueryRequest {
     QueryRequest {

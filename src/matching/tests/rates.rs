@@ -1,8 +1,8 @@
 //! Rate limits that workers ask for.
 
 use super::support::{queue, Bench};
-use crate::matching::messages::{Offered, PollSource, Polled};
-use crate::matching::types::Limits;
+use crate::messages::{Offered, PollSource, Polled};
+use crate::types::Limits;
 
 #[test]
 fn a_dispatch_rate_spreads_tasks_over_time() {

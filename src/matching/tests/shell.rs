@@ -9,8 +9,8 @@ use tokio::time::{sleep, Instant};
 
 use super::support::{queue, sticky_queue, task, FRESH};
 use super::three_nodes::{cluster, cluster_started_at, moment, request, take};
-use crate::matching::messages::Reason;
-use crate::matching::{Limits, PollRequest, PollResult, Started, Task};
+use crate::messages::Reason;
+use crate::{Limits, PollRequest, PollResult, Started, Task};
 
 #[tokio::test(start_paused = true)]
 async fn a_task_of_one_node_finds_a_poller_of_another() {

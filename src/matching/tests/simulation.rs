@@ -15,9 +15,9 @@ use tokio::time::{sleep, timeout};
 
 use super::support::{first_of_lanes, queue, sticky_queue, task};
 use super::three_nodes::{cluster, request, Cluster};
-use crate::matching::types::span::SECOND;
-use crate::matching::wire;
-use crate::matching::{LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
+use crate::types::span::SECOND;
+use crate::wire;
+use crate::{LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
 
 const SHARDS: usize = 3;
 const WORKERS: usize = 4;

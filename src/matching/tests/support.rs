@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::DescribeQueueResponse;
 use statemachine::{op, QueueKey, TaskType};
 
-use crate::matching::backlog::{merge_pages, Page};
-use crate::matching::core::Core;
-use crate::matching::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
-use crate::matching::types::{span, Limits, Reservation, Task};
+use crate::backlog::{merge_pages, Page};
+use crate::core::Core;
+use crate::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
+use crate::types::{span, Limits, Reservation, Task};
 
 /// A ready time that never lies in the past.
 pub(super) const FRESH: i64 = i64::MAX / 2;

@@ -16,8 +16,8 @@ use tokio::time::{sleep, Instant};
 use tonic::Request;
 
 use super::support::{first_of_lanes, pages_of, poller};
-use crate::matching::types::span;
-use crate::matching::{
+use crate::types::span;
+use crate::{
     Call, Lanes, Levels, Limits, Matching, Page, PeerService, PollRequest, PollResult, QueueLevel, Reply, Task,
     TaskSource, Topology,
 };

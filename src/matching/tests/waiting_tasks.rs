@@ -3,8 +3,8 @@
 use statemachine::op;
 
 use super::support::{sticky_queue, task, Bench};
-use crate::matching::messages::{Offered, PollSource, Polled, QueueHome, Reason};
-use crate::matching::types::{span, Reservation, Started, Task};
+use crate::messages::{Offered, PollSource, Polled, QueueHome, Reason};
+use crate::types::{span, Reservation, Started, Task};
 
 /// Returns a queue whose workers got ten tasks each within the last tenth of a second.
 fn busy(workers: &[&str]) -> Bench {

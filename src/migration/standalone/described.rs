@@ -17,8 +17,8 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use statemachine::state::{Activity, Callback, PauseInfo};
 use statemachine::time::nanos_or_zero;
 
-use crate::migration::server::{Failed, Server};
-use crate::migration::time_of;
+use crate::server::{Failed, Server};
+use crate::time_of;
 
 pub async fn rows(server: &Server, named: &StandaloneRef) -> Result<Option<Rows>, Failed> {
     let (namespace, id, run_id) = (server.namespace.clone(), named.id.clone(), named.run_id.clone());

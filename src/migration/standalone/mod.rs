@@ -4,12 +4,12 @@ mod described;
 
 use bytes::Bytes;
 use futures::{stream, Stream, StreamExt, TryStreamExt};
-use prost::Message;
 use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind, Standalone, StandaloneRef};
 use proto::everstep::migration_service::v1::GetStandaloneRequest;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, NexusOperationExecutionStatus};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::workflowservice::v1 as api;
+use proto::Message;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};

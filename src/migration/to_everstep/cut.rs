@@ -22,12 +22,12 @@ use super::run::{Copier, Outcome};
 use super::{
     begin, claim, copier, is_final, namespace, require_movable, rewind, standalone, standing, with_copies, Standing,
 };
-use crate::migration::progress::Progress;
-use crate::migration::report::{Problem, Report};
-use crate::migration::server::Server;
-use crate::migration::settings::{self, Names};
-use crate::migration::workers::{Queues, Watch};
-use crate::migration::{endpoints, now, owner, rfc3339, runs, Concessions, Migration};
+use crate::progress::Progress;
+use crate::report::{Problem, Report};
+use crate::server::Server;
+use crate::settings::{self, Names};
+use crate::workers::{Queues, Watch};
+use crate::{endpoints, now, owner, rfc3339, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);

@@ -10,11 +10,11 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
 
 use super::run::Copier;
-use crate::migration::report::{Problem, Report};
-use crate::migration::runs;
-use crate::migration::schedules::{self, Schedule};
-use crate::migration::server::{Failed, Server};
-use crate::migration::settings::{self, refusal, Names};
+use crate::report::{Problem, Report};
+use crate::runs;
+use crate::schedules::{self, Schedule};
+use crate::server::{Failed, Server};
+use crate::settings::{self, refusal, Names};
 
 /// Copies the schedules, and returns the workflows that they have started lately. For the cut, pauses them first.
 pub async fn copy_schedules(

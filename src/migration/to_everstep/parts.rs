@@ -15,8 +15,8 @@ use statemachine::op::NamespaceMetadata;
 use statemachine::reject::Stop;
 use statemachine::MemoryKv;
 
-use crate::migration::now;
-use crate::migration::runs::Described;
+use crate::now;
+use crate::runs::Described;
 
 /// Maximum size of the events or activities in one op, unless one alone is larger, and their maximum number.
 const PART_BYTES: usize = 256 << 10;

@@ -11,8 +11,8 @@ use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::run::Copier;
-use crate::migration::report::Report;
-use crate::migration::{runs, time_of};
+use crate::report::Report;
+use crate::{runs, time_of};
 
 /// Number of the newest copies that are looked up at a time.
 const BATCH: usize = 1000;

@@ -9,16 +9,16 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EventType, TaskQueueType};
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::server::api::adminservice::v1::DescribeMutableStateRequest;
+use statemachine::migration::waiting_callbacks;
 use statemachine::time::{MINUTE, SECOND};
 use tokio::time::Instant;
 
 use super::parts::{parts, State, Trial};
-use crate::api::migration::waiting_callbacks;
-use crate::migration::runs::{self, Described};
-use crate::migration::server::Failed;
-use crate::migration::settings::Names;
-use crate::migration::workers::Queues;
-use crate::migration::{events, now, time_of, Migration};
+use crate::runs::{self, Described};
+use crate::server::Failed;
+use crate::settings::Names;
+use crate::workers::Queues;
+use crate::{events, now, time_of, Migration};
 
 /// How long clients may retry a signal.
 const RETRY_TIME_MAX: i64 = 5 * MINUTE;

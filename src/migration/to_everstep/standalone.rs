@@ -12,13 +12,13 @@ use proto::temporal::api::enums::v1::{CallbackState, TaskQueueType};
 use statemachine::migration::standalone::identify;
 
 use super::run::Copier;
-use crate::migration::progress::Progress;
-use crate::migration::report::Report;
-use crate::migration::server::Failed;
-use crate::migration::settings::{refusal, Names};
-use crate::migration::standalone::{self, listed, CONCURRENCY, KINDS, OPEN};
-use crate::migration::workers::Queues;
-use crate::migration::{callbacks, rfc3339};
+use crate::progress::Progress;
+use crate::report::Report;
+use crate::server::Failed;
+use crate::settings::{refusal, Names};
+use crate::standalone::{self, listed, CONCURRENCY, KINDS, OPEN};
+use crate::workers::Queues;
+use crate::{callbacks, rfc3339};
 
 /// Temporal's lists round times.
 const LISTED_TIME_ERROR: u64 = 1_000_000;

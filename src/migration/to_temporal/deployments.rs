@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
 use proto::temporal::api::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion};
@@ -9,11 +10,10 @@ use proto::temporal::api::enums::v1::{TaskQueueType, WorkerVersioningMode};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1 as api;
 
-use crate::client::MIGRATION_CLIENT;
-use crate::migration::report::{Problem, Report};
-use crate::migration::server::{Failed, Server};
-use crate::migration::settings::{self, refusal};
-use crate::migration::{runs, Migration};
+use crate::report::{Problem, Report};
+use crate::server::{Failed, Server};
+use crate::settings::{self, refusal};
+use crate::{runs, Migration};
 
 /// Temporal refuses a poll with less than two seconds.
 const POLL_TIME: Duration = Duration::from_secs(3);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
+use everstep_base::client::MIGRATION_CLIENT;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
@@ -33,7 +34,6 @@ use super::schedules::Pause;
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
 use super::{endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
-use crate::client::MIGRATION_CLIENT;
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
 /// copied, the cut, from which on Temporal may have open runs, and the end of `finish`.

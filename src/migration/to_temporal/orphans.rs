@@ -9,8 +9,8 @@ use proto::temporal::api::enums::v1::ParentClosePolicy;
 use proto::temporal::api::workflow::v1::PendingChildExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 
-use crate::migration::server::{Failed, Server};
-use crate::migration::{runs, time_of, Migration};
+use crate::server::{Failed, Server};
+use crate::{runs, time_of, Migration};
 
 /// The reason and the identity with which Temporal itself ends such children.
 const REASON: &str = "by parent close policy";

@@ -1,17 +1,17 @@
 //! Hands one run to Temporal's AdminService, which rebuilds the run's state from its history.
 
-use prost::Message;
 use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CallbackState, EncodingType, EventType, WorkflowExecutionStatus};
 use proto::temporal::api::history::v1::{
     history_event::Attributes, History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started,
 };
 use proto::temporal::server::api::adminservice::v1::{versions::Item, ImportWorkflowExecutionRequest, Versions};
+use proto::Message;
 use statemachine::migration::update_of;
 
-use crate::migration::server::{Failed, Server};
-use crate::migration::to_everstep::parts::groups;
-use crate::migration::{events, runs, time_of, Migration};
+use crate::server::{Failed, Server};
+use crate::to_everstep::parts::groups;
+use crate::{events, runs, time_of, Migration};
 
 /// Maximum size of the batches in one request, unless one alone is larger.
 const REQUEST_BYTES: usize = 1 << 20;

@@ -11,11 +11,11 @@ use statemachine::time::nanos_or_zero;
 use tokio::time::{sleep, Instant};
 use tonic::Code;
 
-use crate::migration::report::{Problem, Report};
-use crate::migration::runs::{self, Described};
-use crate::migration::server::Server;
-use crate::migration::settings::{self, Names};
-use crate::migration::{endpoints, schedules, standalone, Migration};
+use crate::report::{Problem, Report};
+use crate::runs::{self, Described};
+use crate::server::Server;
+use crate::settings::{self, Names};
+use crate::{endpoints, schedules, standalone, Migration};
 
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);

@@ -6,6 +6,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{ensure, Context};
+use everstep_base::config::Config;
+use everstep_base::listener::Listener;
+use everstep_cluster::lifecycle::{self, InitCall, LifecycleService, Neighbours, Phase};
+use everstep_cluster::tasks::Tasks;
+use everstep_storage::identity;
 use proto::everstep::lifecycle::v1::{InitRequest, InitResponse, Restore};
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
@@ -14,13 +19,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::Start;
-use crate::cluster::lifecycle::{self, InitCall, LifecycleService, Neighbours, Phase};
-use crate::cluster::tasks::Tasks;
-use crate::config::Config;
-use crate::listener::Listener;
-use crate::node::certificates::Certificates;
-use crate::node::STOP_TIMEOUT;
-use crate::storage::identity;
+use crate::certificates::Certificates;
+use crate::STOP_TIMEOUT;
 
 const CONNECTIONS_MAX: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
 //! Runs a node under Kubernetes (`everstep server --managed`). A managed node takes its id from its data directory
-//! rather than from the configuration, and delays its shutdown while a quorum needs it. [`crate::cluster::lifecycle`]
+//! rather than from the configuration, and delays its shutdown while a quorum needs it. [`everstep_cluster::lifecycle`]
 //! has the rules.
 
 mod empty;
@@ -11,6 +11,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
+use everstep_base::boxed;
+use everstep_base::config::Config;
+use everstep_cluster::lifecycle::{self, Neighbours};
+use everstep_cluster::{says_removed, Bootstrap};
+use everstep_raft::Origin;
+use everstep_storage::identity;
 use proto::everstep::lifecycle::v1::Restore;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -18,11 +24,6 @@ use tokio_util::sync::CancellationToken;
 use self::probe::Readiness;
 use super::certificates::Certificates;
 use super::{name_removal, plan, Node};
-use crate::cluster::lifecycle::{self, Neighbours};
-use crate::cluster::{says_removed, Bootstrap};
-use crate::config::Config;
-use crate::raft::Origin;
-use crate::storage::identity;
 
 pub struct Options {
     /// The file from which the configuration was read.
@@ -48,6 +49,7 @@ enum Start {
 }
 
 /// Runs a node until `stop` is cancelled and the cluster can do without it, or until the node fails.
+#[boxed]
 pub async fn run(config: Config, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
     ensure!(config.join.contains(&config.advertised_peer_address()), "join: must list all nodes, this one included");
     let (readiness, seen) = watch::channel(Readiness::NoMember);

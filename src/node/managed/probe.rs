@@ -7,13 +7,12 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use everstep_base::listener::Listener;
+use everstep_base::telemetry::exporter;
+use everstep_cluster::{Router, Target, SYSTEM_SHARD};
 use futures::future::select_ok;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, Instant};
-
-use crate::cluster::{Router, Target, SYSTEM_SHARD};
-use crate::listener::Listener;
-use crate::telemetry::exporter;
 
 const CONNECTIONS_MAX: usize = 32;
 const VOTERS_INTERVAL: Duration = Duration::from_millis(200);

@@ -21,12 +21,12 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::super::codec;
+use super::super::types::TypeConfig;
 use super::connection::Connection;
 use super::recipients::{BeforeRead, Recipients};
 use super::unanswered::{Sent, Unanswered};
 use crate::periodic;
-use crate::raft::codec;
-use crate::raft::types::TypeConfig;
 
 /// Maximum requests queued between openraft and the connection. Small, so that waiting entries are combined into larger requests.
 const QUEUE_MAX: usize = 2;

@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append;
 use super::connection::Connection;
-use crate::raft::codec;
-use crate::raft::types::TypeConfig;
-use crate::raft::{Identity, PeerDirectory};
+use crate::codec;
 use crate::storage::LogId;
+use crate::types::TypeConfig;
+use crate::{Identity, PeerDirectory};
 
 const SHARD: u32 = 0;
 /// A timeout longer than any response takes on a busy machine.

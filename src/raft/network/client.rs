@@ -18,14 +18,14 @@ use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request};
 use tokio::time::Instant;
 
+use super::super::codec;
+use super::super::log::Log;
+use super::super::types::{RaftLogId, RaftVote, TypeConfig};
 use super::append::{self, request_to_peer, result_from_peer};
 use super::common_entry::{self, CommonEntry, QUESTIONS_PER_ROUND};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
 use super::{snapshot, Peer, Peers, Recipients};
-use crate::raft::codec;
-use crate::raft::log::Log;
-use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
 use crate::storage::{Checkpoint, LogStore};
 
 type C = TypeConfig;

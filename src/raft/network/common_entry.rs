@@ -8,8 +8,8 @@
 use futures::future::try_join_all;
 use openraft::raft::AppendEntriesRequest;
 
-use crate::raft::log::Log;
-use crate::raft::types::{RaftLogId, RaftVote, TypeConfig};
+use super::super::log::Log;
+use super::super::types::{RaftLogId, RaftVote, TypeConfig};
 
 /// How far before the end of the log the entries are that a new leader asks about, in two rounds. The second is rarely
 /// needed, which spares the control stream when many shards elect at once.
@@ -69,9 +69,9 @@ pub fn delays_search(request: &AppendEntriesRequest<TypeConfig>, end: u64) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::codec;
-    use crate::raft::types::RaftEntry;
+    use crate::codec;
     use crate::storage::{LogId, Vote};
+    use crate::types::RaftEntry;
 
     fn id(index: u64) -> RaftLogId {
         codec::log_id_from_store(LogId { term: 1, leader: 1, index })

@@ -4,15 +4,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::transport::{self, Settings};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::raft_client::RaftClient;
 use tonic::transport::Channel;
 use tonic::Request;
 
+use super::super::{Identity, PeerDirectory};
 use super::MESSAGE_BYTES_MAX;
-use crate::raft::{Identity, PeerDirectory};
 use crate::storage::DiskState;
-use crate::transport::{self, Settings};
 
 /// With these settings, RPCs to a dead or frozen peer fail after at most twice the keepalive interval.
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(5) };

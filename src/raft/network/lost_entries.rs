@@ -5,7 +5,7 @@
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 
-use crate::raft::types::{RaftLogId, TypeConfig};
+use super::super::types::{RaftLogId, TypeConfig};
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
@@ -30,7 +30,7 @@ pub fn check_acknowledged(acknowledged: &mut Option<RaftLogId>, answer: Answer) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::codec;
+    use crate::codec;
     use crate::storage::LogId;
 
     fn id(term: u64, index: u64) -> RaftLogId {

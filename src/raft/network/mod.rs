@@ -28,9 +28,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use client::Factory;
-pub use recipients::Recipients;
-
 use parking_lot::Mutex;
+pub use recipients::Recipients;
 
 use self::connection::Connection;
 use self::control::Control;

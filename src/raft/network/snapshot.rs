@@ -7,9 +7,9 @@ use proto::everstep::peer::v1::{snapshot_chunk, SnapshotChunk, SnapshotHeader};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::super::types::RaftVote;
+use super::super::{codec, metric};
 use super::connection::Connection;
-use crate::raft::types::RaftVote;
-use crate::raft::{codec, metric};
 use crate::storage::{blocking, Checkpoint, SnapshotReader, StoreError};
 
 const CHUNK_BYTES: usize = 1 << 20;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use openraft::raft::AppendEntriesRequest;
 
+use super::super::types::TypeConfig;
 use super::silence::Silence;
-use crate::raft::types::TypeConfig;
 
 /// The kind of a message on an append stream that awaits the follower's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

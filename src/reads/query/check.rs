@@ -13,7 +13,7 @@ use super::ast::{Expr, Is, Operator};
 use super::filter::{words, Comparison, Field, Filter, System};
 use super::literal::{duration_nanos, status};
 use super::{now, Invalid};
-use crate::reads::search_attributes::{custom_kind, predefined_kind, type_name, Value, RESERVED_PREFIX};
+use crate::search_attributes::{custom_kind, predefined_kind, type_name, Value, RESERVED_PREFIX};
 
 type Checked<T> = Result<T, Invalid>;
 
@@ -91,7 +91,7 @@ pub(super) struct Checker<'n> {
 }
 
 /// Search attribute that hides a run from all queries except those that name this attribute.
-pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
+pub const DIVISION: &str = "TemporalNamespaceDivision";
 
 impl<'n> Checker<'n> {
     pub(super) fn new(custom: &'n BTreeMap<String, i32>, list: List, now: i64) -> Self {

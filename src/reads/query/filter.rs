@@ -6,13 +6,14 @@
 
 use std::cmp::Ordering;
 
-use super::record::Record;
-use crate::reads::search_attributes::Value;
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
+
+use super::record::Record;
+use crate::search_attributes::Value;
 
 /// Attribute that a condition tests.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Field {
+pub enum Field {
     System(System),
     /// A predefined or custom attribute.
     Attribute {
@@ -23,7 +24,7 @@ pub(crate) enum Field {
 
 /// Attributes that are fields of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum System {
+pub enum System {
     CloseTime,
     ExecutionDuration,
     ExecutionStatus,
@@ -43,7 +44,7 @@ pub(crate) enum System {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Comparison {
+pub enum Comparison {
     Equal,
     NotEqual,
     Less,
@@ -66,7 +67,7 @@ impl Comparison {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Filter {
+pub enum Filter {
     And(Vec<Filter>),
     Or(Vec<Filter>),
     Not(Box<Filter>),
@@ -85,7 +86,7 @@ pub(crate) enum Filter {
 
 impl Filter {
     /// Returns true if the record matches.
-    pub(crate) fn matches(&self, record: &Record<'_>) -> bool {
+    pub fn matches(&self, record: &Record<'_>) -> bool {
         self.outcome(record) == Some(true)
     }
 
@@ -165,7 +166,7 @@ fn order(value: &Value<'_>, literal: &Value<'_>) -> Option<Ordering> {
 }
 
 /// Returns true if the text contains `part`, which is in lower case.
-pub(crate) fn has_part(text: &str, part: &str) -> bool {
+pub fn has_part(text: &str, part: &str) -> bool {
     if part.is_empty() || !text.is_ascii() {
         return text.to_lowercase().contains(part);
     }

@@ -30,7 +30,7 @@ fn clock_duration(text: &str) -> Result<i64, &'static str> {
     hours.checked_mul(HOUR).and_then(|nanos| nanos.checked_add(minutes * MINUTE + seconds * SECOND)).ok_or(INVALID)
 }
 
-pub(crate) const STATUSES: [Status; 9] = [
+pub const STATUSES: [Status; 9] = [
     Status::Unspecified,
     Status::Running,
     Status::Completed,

@@ -24,15 +24,14 @@ mod workers;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use check::DIVISION;
+use everstep_base::clock;
+pub use filter::{has_part, Comparison, Field, Filter, System};
 use proto::temporal::api::enums::v1::IndexedValueType;
+pub use record::Record;
+pub use span::{Span, Times};
 use statemachine::tables::List;
 use statemachine::Reject;
-
-use crate::cluster;
-pub(crate) use check::DIVISION;
-pub(crate) use filter::{has_part, Comparison, Field, Filter, System};
-pub(crate) use record::Record;
-pub(crate) use span::{Span, Times};
 pub use workers::WorkerQuery;
 
 /// Maximum length of a query.
@@ -84,7 +83,7 @@ pub struct Query {
 impl Query {
     /// Checks the query of a list. `custom` are the namespace's own attributes.
     pub fn for_list(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
-        Self::for_list_at(text, custom, list, cluster::now())
+        Self::for_list_at(text, custom, list, clock::now())
     }
 
     /// Like [`Query::for_list`], with the given time as the value of `NOW()`.
@@ -98,12 +97,12 @@ impl Query {
 
     /// Checks the query of a count, which may group by ExecutionStatus.
     pub fn for_count(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
-        Self::checked(text, custom, list, cluster::now())
+        Self::checked(text, custom, list, clock::now())
     }
 
     /// Builds a query from conditions that must all hold. Like any other query, it hides runs that have a namespace
     /// division.
-    pub(crate) fn of(mut conditions: Vec<Filter>) -> Self {
+    pub fn of(mut conditions: Vec<Filter>) -> Self {
         conditions.push(undivided());
         Self { filter: Filter::And(conditions), grouped: false, now: None }
     }
@@ -140,7 +139,7 @@ impl Query {
     }
 
     /// Returns the value of `NOW()`, if the query contains it.
-    pub(crate) fn now(&self) -> Option<i64> {
+    pub fn now(&self) -> Option<i64> {
         self.now
     }
 
@@ -148,16 +147,16 @@ impl Query {
         self.grouped
     }
 
-    pub(crate) fn filter(&self) -> &Filter {
+    pub fn filter(&self) -> &Filter {
         &self.filter
     }
 
-    pub(crate) fn matches(&self, record: &Record<'_>) -> bool {
+    pub fn matches(&self, record: &Record<'_>) -> bool {
         self.filter.matches(record)
     }
 
     /// Returns the part of the list that can hold matches.
-    pub(crate) fn span(&self) -> Span {
+    pub fn span(&self) -> Span {
         Span::of(&self.filter)
     }
 }
@@ -166,4 +165,9 @@ impl Query {
 /// query names the division.
 fn undivided() -> Filter {
     Filter::IsNull(Field::Attribute { name: DIVISION.to_owned(), kind: IndexedValueType::Keyword })
+}
+
+/// Narrows a query to the executions that a signal, a cancellation or a termination affects: running and paused ones.
+pub fn only_running(query: &str) -> String {
+    format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')")
 }

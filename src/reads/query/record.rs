@@ -7,11 +7,11 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::time::{nanos_of, nanos_of_timestamp};
 
 use super::filter::{Field, System};
-use crate::reads::search_attributes::{decode, Value};
+use crate::search_attributes::{decode, Value};
 
 /// Visibility record of a run.
 #[derive(Clone, Copy)]
-pub(crate) struct Record<'i>(pub(crate) &'i WorkflowExecutionInfo);
+pub struct Record<'i>(pub &'i WorkflowExecutionInfo);
 
 impl<'i> Record<'i> {
     /// Returns the value of a field; `None` if it is missing or does not have the attribute's type.

@@ -4,13 +4,13 @@
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 use super::filter::{Comparison, Field, Filter, System};
-use crate::reads::search_attributes::Value;
+use crate::search_attributes::Value;
 
 /// Range of times, including both ends. It is empty if `from` is later than `to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Times {
-    pub(crate) from: i64,
-    pub(crate) to: i64,
+pub struct Times {
+    pub from: i64,
+    pub to: i64,
 }
 
 impl Times {
@@ -36,11 +36,11 @@ impl Times {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
+pub struct Span {
     /// Start times of open runs.
-    pub(crate) open: Times,
+    pub open: Times,
     /// Close times of closed runs.
-    pub(crate) closed: Times,
+    pub closed: Times,
 }
 
 impl Span {

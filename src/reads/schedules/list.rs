@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use chrono::DateTime;
-use prost::Message;
 use proto::temporal::api::common::v1::{Memo, SearchAttributes};
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
 use proto::temporal::api::schedule::v1::{ScheduleListEntry, ScheduleListInfo, ScheduleSpec};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use proto::Message;
 use statemachine::reject::Decided;
 use statemachine::schedule::{payload, upcoming, Schedule, PAUSED};
 use statemachine::tables::{List, RunKey};
@@ -19,10 +19,10 @@ use statemachine::time::timestamp;
 use statemachine::{state, Fault, Kv, Reject};
 
 use super::{recent_actions, running, LISTED_MAX};
-use crate::reads::page::{out_of_time, Page, PageRequest, PAGE_BYTES_MAX};
-use crate::reads::query::{Field, Filter, Query, Record};
-use crate::reads::search_attributes::predefined_kind;
-use crate::reads::visibility::{self, PAGE_ENTRIES_MAX};
+use crate::page::{out_of_time, Page, PageRequest, PAGE_BYTES_MAX};
+use crate::query::{Field, Filter, Query, Record};
+use crate::search_attributes::predefined_kind;
+use crate::visibility::{self, PAGE_ENTRIES_MAX};
 
 /// Maximum number of calendars, of intervals and of exclusions in a schedule's list entry.
 const LISTED_SPECS_MAX: usize = 10;

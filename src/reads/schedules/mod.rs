@@ -2,21 +2,20 @@
 
 mod list;
 
-use prost::Message;
+pub use list::Search;
 use proto::everstep::schedule::v1::Action;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::schedule::v1::{ScheduleActionResult, ScheduleInfo, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListScheduleMatchingTimesResponse,
 };
+use proto::Message;
 use statemachine::reject::{code, Decided, Stop};
 use statemachine::schedule::spec::{self, Next, Times};
 use statemachine::schedule::{is_open, is_starting, upcoming, Schedule, RECENT_MAX};
 use statemachine::time::{nanos_of_timestamp, timestamp, timestamp_if_set};
 use statemachine::time_zones::Rules;
 use statemachine::{Fault, Format, Kv, Reject};
-
-pub use list::Search;
 
 /// Number of future times in a description.
 const FUTURE_MAX: usize = 10;

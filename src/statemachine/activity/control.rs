@@ -6,6 +6,10 @@ use proto::temporal::api::workflowservice::v1::{
     pause_activity_request, reset_activity_request, unpause_activity_request, ResetActivityRequest,
     UnpauseActivityRequest,
 };
+pub use update_options::decide as update_options;
+pub use update_options::{
+    answered_options, change, change_asked, merge as merge_options, restore as restore_options, snake_case,
+};
 
 use super::owner::Owner;
 use super::transitions::{self, is_started};
@@ -16,11 +20,6 @@ use crate::state::{Activity, PauseInfo};
 use crate::time::nanos_or_zero;
 use crate::workflow::{pause_info, Run};
 use crate::{checked, tables, Context, Reject, Rule};
-
-pub use update_options::decide as update_options;
-pub use update_options::{
-    answered_options, change, change_asked, merge as merge_options, restore as restore_options, snake_case,
-};
 
 /// The activities of a run that an operation applies to.
 #[derive(Debug, Clone, Copy)]

@@ -1,7 +1,7 @@
 //! Ends an activity attempt with the worker's response: completed, failed or canceled.
 
-use prost::Message;
 use proto::temporal::api::failure::v1::Failure;
+use proto::Message;
 
 use super::owner::{End, Owner};
 use super::transitions::{self, is_started};

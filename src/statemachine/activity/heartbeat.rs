@@ -1,7 +1,7 @@
 //! Activity heartbeats. A heartbeat writes no event and changes only the activity's row.
 
-use prost::Message;
 use proto::temporal::api::common::v1::Payloads;
+use proto::Message;
 
 use super::finish::fail_too_large;
 use super::owner::Owner;

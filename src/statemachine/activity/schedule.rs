@@ -1,10 +1,10 @@
 //! The command that schedules an activity.
 
-use prost::Message;
 use proto::temporal::api::command::v1::ScheduleActivityTaskCommandAttributes;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
+use proto::Message;
 
 use super::options::{self, Timeouts};
 use super::owner::Owner;

@@ -15,6 +15,7 @@ pub(crate) mod import;
 mod start;
 mod stop;
 
+use proto::everstep::batch::v1::Advance;
 use proto::everstep::batch::v1::{op::Kind, Job, Op};
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{
@@ -29,7 +30,6 @@ use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, RunningBatch,
 use crate::time::{timestamp, timestamp_if_set};
 use crate::{visibility, Context, Reject};
 use crate::{Fault, Kv};
-use proto::everstep::batch::v1::Advance;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {

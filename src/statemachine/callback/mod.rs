@@ -15,11 +15,11 @@ pub mod of_update;
 
 use std::collections::BTreeSet;
 
-use prost::Message;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::Message;
 
 use crate::op::{answer, Done, SettleCallback};
 use crate::reject::Decided;

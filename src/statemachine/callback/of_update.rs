@@ -2,13 +2,13 @@
 //! run closes. A rejected update has none, because its caller gets the rejection as the response. An update that a reset
 //! has reapplied has its callbacks from the start, because its caller has had a response.
 
-use prost::Message;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
 use proto::temporal::api::history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate;
 use proto::temporal::api::history::v1::WorkflowExecutionOptionsUpdatedEventAttributes;
 use proto::temporal::api::update::v1::Request;
+use proto::Message;
 
 use super::{schedule, standby, PER_RUN_MAX};
 use crate::reject::Decided;

@@ -1,11 +1,11 @@
 //! The command that starts a child (Temporal: command_attr_validator.go, validateStartChildExecutionAttributes).
 
-use prost::Message;
 use proto::temporal::api::command::v1::StartChildWorkflowExecutionCommandAttributes as Command;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ParentClosePolicy, WorkflowIdReusePolicy, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as Initiated;
+use proto::Message;
 
 use crate::activity::options::check_names_of_run;
 use crate::activity::options::{check_priority, refuse_internal_queue};

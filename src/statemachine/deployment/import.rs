@@ -1,11 +1,11 @@
 //! Replaces a deployment with the description that another server has given, while its namespace is being imported.
 
-use prost::Message;
 use prost_types::Timestamp;
 use proto::everstep::deployment::v1::{Import, Op, Register, UpdateMetadata, Version as VersionRow};
 use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::deployment::v1::{RoutingConfig, WorkerDeploymentInfo};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
+use proto::Message;
 
 use super::manage::{self, Loaded};
 use super::version::{self, Version};

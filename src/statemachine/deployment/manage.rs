@@ -1,11 +1,11 @@
 //! Creates and deletes deployments and their versions, on the system shard.
 
-use prost::Message;
 use proto::everstep::deployment::v1::{
     Answer, Create, CreateVersion, DeleteVersion, Deployment, Op, Queue, Register, Routing, SetManager, UpdateMetadata,
     Version as VersionRow,
 };
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVersionStatus as Status};
+use proto::Message;
 
 use super::{routing, version};
 use crate::reject::{code, Decided};

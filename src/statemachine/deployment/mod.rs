@@ -26,9 +26,8 @@ pub mod routing;
 pub mod transition;
 pub mod version;
 
-use proto::everstep::deployment::v1::{op::Kind, Op};
-
 pub use manage::{deployment_not_found, is_too_many_versions, version_not_found};
+use proto::everstep::deployment::v1::{op::Kind, Op};
 pub use version::Version;
 
 use crate::op::{answer, Done};

@@ -1,6 +1,5 @@
 //! The commands that signal or cancel another workflow. `control` is deprecated, but still copied to the events.
 
-use prost::Message;
 use proto::temporal::api::command::v1::{
     command, RequestCancelExternalWorkflowExecutionCommandAttributes as CancelCommand,
     SignalExternalWorkflowExecutionCommandAttributes as SignalCommand,
@@ -12,6 +11,7 @@ use proto::temporal::api::history::v1::{
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
     SignalExternalWorkflowExecutionInitiatedEventAttributes as SignalInitiated,
 };
+use proto::Message;
 
 use super::{sender, target_namespace};
 use crate::op::op::Kind;

@@ -2,7 +2,6 @@
 //! history is accepted only if it has what the state machine's own histories have: dense ids, references to pending
 //! entities, and names, times and sizes within bounds.
 
-use prost::Message;
 use prost_types::Duration;
 use proto::temporal::api::common::v1::{Priority, RetryPolicy, SearchAttributes};
 use proto::temporal::api::enums::v1::EventType;
@@ -12,6 +11,7 @@ use proto::temporal::api::history::v1::{
     WorkflowExecutionStartedEventAttributes,
 };
 use proto::temporal::api::taskqueue::v1::TaskQueue;
+use proto::Message;
 
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;

@@ -12,6 +12,7 @@
 //! Imported events come from outside, so each is checked before it is folded (`check`). A bad one is a Reject.
 
 pub(crate) mod activities;
+mod callbacks;
 pub(crate) mod check;
 mod namespace;
 mod run;
@@ -20,6 +21,7 @@ mod wake;
 
 use proto::everstep::migration::v1::{op::Kind, Op};
 
+pub use self::callbacks::waiting_callbacks;
 pub use self::check::fill_in;
 pub use self::run::{copied, signal_request_ids, update_of};
 use crate::op::{answer, Done, Proposal, TimeAndSeed};

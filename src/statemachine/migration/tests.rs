@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use prost::Message;
 use proto::everstep::migration::v1::{
     op::Kind, standalone::Kind as Rows, Op, PutRun, RunState, Standalone, StandaloneRef, Wake,
 };
 use proto::temporal::api::enums::v1::PendingActivityState;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use proto::Message;
 
 use super::standalone;
 use crate::limits::Limits;

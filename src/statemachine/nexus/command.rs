@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::temporal::api::command::v1::{
     RequestCancelNexusOperationCommandAttributes, ScheduleNexusOperationCommandAttributes,
 };
@@ -11,6 +10,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     NexusOperationCancelRequestedEventAttributes, NexusOperationScheduledEventAttributes,
 };
+use proto::Message;
 
 use super::{evolve, operation, progress};
 use crate::time::{duration, nanos_of, TIMEOUT_MAX};

@@ -15,8 +15,8 @@
 //! never fails at its target: if the source needs a result, the target sends a message back.
 
 use bytes::Bytes;
-use prost::Message;
 use proto::weight::Shape;
+use proto::Message;
 
 use crate::op::{answer, op::Kind, AckOutbox, Deliver, Done, Op, Proposal};
 use crate::reject::{code, Decided, Stop};

@@ -24,10 +24,9 @@ mod suspect;
 pub use gate::{guard, guard_deadline, guard_sweep, is_quarantined, Swept};
 pub(crate) use gate::{guard_message, remove_ids_with_namespace, remove_with_namespace};
 pub use proto::everstep::quarantine::v1::{subject::Kind as SubjectKind, FailedDeadline, Quarantine, Refusal, Subject};
+use subject::Role;
 pub use subject::{describe, named_by, target_of, About};
 pub use suspect::{Observer, Suspect};
-
-use subject::Role;
 
 use crate::op::{answer, op::Kind};
 use crate::reject::{code, Decided};

@@ -1,11 +1,11 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
-use prost::Message;
 use proto::everstep::{
     batch::v1 as batch, deployment::v1 as deployment, schedule::v1 as schedule, standalone::v1 as standalone,
 };
 use proto::everstep::{migration::v1 as migration, nexus::v1 as nexus};
 use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::Message;
 
 use super::{Subject, SubjectKind};
 use crate::nexus::standalone::NO_EVENT;

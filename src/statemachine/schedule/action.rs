@@ -1,6 +1,7 @@
 //! A schedule's actions: sends the messages that start and stop its workflows, and records the workflows' reports.
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use proto::everstep::schedule::v1::Ask;
 use proto::everstep::schedule::v1::{
     op::Kind, Action, ActionRef, Op, ReportClose, ReportStart, Start, Stop, WaitingStart,
 };
@@ -16,7 +17,6 @@ use super::{advance, Schedule};
 use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::{op, outbox, retry_policy, Context, ScheduleEvent};
-use proto::everstep::schedule::v1::Ask;
 
 /// Records a new action, and sends the message that starts its workflow.
 pub fn start(

@@ -29,6 +29,8 @@ pub mod spec;
 mod update;
 pub mod workflow;
 
+pub use due::upcoming;
+pub use entity::{is_open, is_starting, payload, Schedule, PAUSED};
 use proto::everstep::schedule::v1::{op::Kind, Op};
 
 use crate::op::answer;
@@ -36,9 +38,6 @@ use crate::op_metadata::Purpose;
 use crate::reject::{code, Decided};
 use crate::tables::{DeadlineKey, RunKey};
 use crate::{Context, Reject, Rule};
-
-pub use due::upcoming;
-pub use entity::{is_open, is_starting, payload, Schedule, PAUSED};
 
 /// Maximum number of a schedule's waiting actions. Further actions are dropped and counted.
 pub const WAITING_MAX: usize = 1000;

@@ -2,8 +2,10 @@
 //! start and end to the schedule.
 
 use proto::everstep::schedule::v1::{op::Kind, Ask, Op, ReportClose, ReportStart, Start, Stop};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::enums::v1::WorkflowIdConflictPolicy as Conflict;
 use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionCancelRequestedEventAttributes, WorkflowExecutionTerminatedEventAttributes,
 };
@@ -13,8 +15,6 @@ use crate::workflow::run::{self, Extras};
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{close, request_cancel, Run};
 use crate::{checked, op, outbox, tables, Context};
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
-use proto::temporal::api::history::v1::HistoryEvent;
 
 const CANCEL_REASON: &str = "cancelled by schedule overlap policy";
 const TERMINATE_REASON: &str = "terminated by schedule overlap policy";

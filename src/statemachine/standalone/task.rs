@@ -1,5 +1,7 @@
 //! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
+use super::{attempts, Execution};
+use crate::activity::owner::Owner;
 use crate::activity::{finish, heartbeat, start, transitions};
 use crate::op::{answer, op::Kind, Done, TaskRef};
 use crate::reject::Decided;
@@ -7,9 +9,6 @@ use crate::state::Activity;
 use crate::tables;
 use crate::time::{duration, timestamp};
 use crate::{checked, Context, Fault, Rule};
-
-use super::{attempts, Execution};
-use crate::activity::owner::Owner;
 
 /// Returns the task that an op names, if the op can apply to an activity.
 fn task_of(op: &Kind) -> Option<&TaskRef> {

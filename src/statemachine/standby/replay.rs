@@ -1,6 +1,6 @@
 //! Applies the primary's log entries exactly as the primary did: with its time, format, seeds and limits.
 
-use prost::Message;
+use proto::Message;
 
 use super::{refuse, Replay, Standby};
 use crate::apply::{apply_from, Source};

@@ -1,9 +1,9 @@
 //! A standby's shard ends with its primary's rows, and sealed shards change nothing.
 
-use prost::Message;
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartWorkflowExecutionRequest};
+use proto::Message;
 
 use super::*;
 use crate::op::{self, op::Kind as OpKind, Answer, Proposal};

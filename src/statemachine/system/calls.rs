@@ -1,6 +1,6 @@
 //! Makes requests to the system shard idempotent, by storing the latest answers under their op ids.
 
-use prost::Message;
+use proto::Message;
 
 use crate::op::{answer, Answer};
 use crate::reject::Decided;

@@ -10,8 +10,8 @@
 //!
 //! The slot is computed from the job id. A job has a UUID of its own, like a run.
 
-use prost::Message;
 use proto::everstep::batch::v1::{Job, Start, Target};
+use proto::Message;
 
 use super::rows::{delete_all, read, read_all};
 use super::{id_bytes, prefix_end, KeyReader, KeyWriter, RunKey, Table};

@@ -1,6 +1,6 @@
 //! Completion callbacks. The key is [slot][table] run 16, number u64, and the value a `state::Callback`.
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::{read, read_all};
 use super::{RunKey, Table};

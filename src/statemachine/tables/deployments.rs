@@ -9,9 +9,9 @@
 //! | QueueVersions   | all    | (none)                               | empty; exists while the namespace has a Routing |
 //! | Pinned          | data   | name, build id, slot u16, run 16     | empty           |
 
-use prost::Message;
 use proto::everstep::deployment::v1::{Deployment, QueueVersions, StoredRouting};
 use proto::temporal::api::deployment::v1::{VersionMetadata, WorkerDeploymentVersion as Version};
+use proto::Message;
 
 use super::rows::{decode, first_row, read, read_all};
 use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};

@@ -2,8 +2,8 @@
 //! encoded `temporal.api.history.v1.History`, so concatenated values are a valid longer history.
 
 use prost::encoding::{decode_key, skip_field, DecodeContext};
-use prost::Message;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::Message;
 
 use super::{KeyReader, RunKey, Table};
 use crate::{Fault, Kv, Txn};

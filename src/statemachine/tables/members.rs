@@ -5,7 +5,7 @@
 //! | Member    | node id u64 | state::Member    |
 //! | Placement | shard u32   | state::Placement |
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::{read, read_all};
 use super::{KeyWriter, Table};

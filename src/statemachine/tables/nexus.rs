@@ -8,8 +8,8 @@
 //! | NexusOperation  | data   | [slot][table] run 16, scheduled event id u64          | `Operation` |
 //! | NexusCompletion | data   | [slot][table] run 16, scheduled event id u64          | `Completion` |
 
-use prost::Message;
 use proto::everstep::nexus::v1::{Completion, Endpoint, Operation};
+use proto::Message;
 
 use super::rows::{first_row, read, read_all};
 use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};

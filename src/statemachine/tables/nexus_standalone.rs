@@ -6,10 +6,10 @@
 //! | OperationRequest   | run 16                        | `StartNexusOperationExecutionRequest` |
 //! | OperationId        | namespace id 16, operation id | `Latest`                              |
 
-use prost::Message;
 use proto::everstep::nexus::v1::Execution;
 use proto::everstep::standalone::v1::Latest;
 use proto::temporal::api::workflowservice::v1::StartNexusOperationExecutionRequest as Request;
+use proto::Message;
 
 use super::rows::read;
 use super::{id_bytes, KeyWriter, RunKey, Table};

@@ -98,7 +98,7 @@ impl<const TABLE: u8> OutboundKey<TABLE> {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
+    use proto::Message;
 
     use super::*;
     use crate::{state, MemoryKv};

@@ -8,7 +8,7 @@
 //! | Inbox  | from shard u32          | ids below this are all applied, u64    |
 //! | Inbox  | from shard u32, id u64  | empty: applied                         |
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::{decode, read};
 use super::{prefix_end, KeyReader, KeyWriter, Table};

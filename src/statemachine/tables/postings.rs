@@ -13,7 +13,7 @@
 //!
 //! The table `PostingsMade` stores how far the index covers rows that are older than the index.
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::read;
 use super::{prefix_end, KeyWriter, ListId, Place, Table};

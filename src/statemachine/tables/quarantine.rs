@@ -9,8 +9,8 @@
 //!
 //! A parked message has no original key; its arrival time (i64) and its number (u64) take that place.
 
-use prost::Message;
 use proto::everstep::quarantine::v1::{Quarantine, Refusal, Subject, Totals};
+use proto::Message;
 
 use super::rows::{decode, first_row, read};
 use super::{id_bytes, prefix_end, KeyWriter, Table};

@@ -9,7 +9,7 @@
 //! activity uses its own run id, its activity id as the workflow id, and scheduled event id 0. Tasks with a fairness
 //! key have their own table, so that a page can include tasks of every fairness key, however long one key's backlog is.
 
-use prost::Message;
+use proto::Message;
 
 use super::{id_bytes, id_text, prefix_end, KeyReader, KeyWriter, RunKey, Table};
 use crate::effect::{QueueKey, TaskType};

@@ -13,7 +13,7 @@
 //! | External   | run 16, initiated event id u64        | state::External|
 //! | Update     | run 16, update id                     | state::Update  |
 
-use prost::Message;
+use proto::Message;
 
 use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
 use crate::{state, Fault, Kv, Txn};

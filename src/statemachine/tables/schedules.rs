@@ -7,8 +7,8 @@
 //!
 //! The slot is computed from the schedule id, as if it were a workflow id.
 
-use prost::Message;
 use proto::everstep::schedule::v1::Schedule;
+use proto::Message;
 
 use super::rows::read;
 use super::{id_bytes, KeyWriter, RunKey, Table};

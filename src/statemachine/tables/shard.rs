@@ -5,8 +5,8 @@
 //! | ShardTime | (none) | [`ShardRow`]     |
 //! | Standby   | (none) | standby::Standby |
 
-use prost::Message;
 use proto::everstep::standby::v1::Standby;
+use proto::Message;
 
 use super::rows::read;
 use super::{KeyWriter, Table};

@@ -8,9 +8,9 @@
 //!
 //! The attempt state is in the `Activity` table, under the same run and scheduled event id 0.
 
-use prost::Message;
 use proto::everstep::standalone::v1::{Definition, Execution, Latest};
 use proto::weight::Shape;
+use proto::Message;
 
 use super::rows::read;
 use super::{id_bytes, KeyWriter, RunKey, Table};

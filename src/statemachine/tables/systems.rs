@@ -11,7 +11,7 @@
 //! | SystemCall    | 0, op id / 1, number u64 | state::SystemCall / op id |
 //! | NamespaceHere | namespace id 16 | state::NamespaceHere, on data shards |
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::{decode, read, read_all};
 use super::{id_bytes, id_text, prefix_end, KeyWriter, Table};

@@ -6,7 +6,7 @@
 //! | ResetDraft | [slot][table] run 16 of the base run  | state::ResetDraft                   |
 //! | Resync     | [0xFFFF][table]                       | the next key of the table `Visible` |
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::read;
 use super::{KeyWriter, RunKey, Table};

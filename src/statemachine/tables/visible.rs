@@ -4,7 +4,7 @@
 //! The key is [0xFFFF][table][list 16][closed u8][!time ns u64][slot u16][run 16]; the value is `state::Visible`. The
 //! list id derives from the namespace id, see [`List::id`].
 
-use prost::Message;
+use proto::Message;
 
 use super::rows::{decode, read};
 use super::{id_bytes, prefix_end, KeyReader, KeyWriter, RunKey, Table};

@@ -1,7 +1,7 @@
 //! Checks that folding a run's history through `evolve` gives its stored state again.
 
-use prost::Message;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::Message;
 
 use crate::state::update::Stage;
 use crate::state::workflow_task::Type;

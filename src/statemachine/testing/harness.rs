@@ -2,6 +2,8 @@
 
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 
+use super::failures;
+use super::leader_state::LeaderState;
 use crate::limits::Limits;
 use crate::op::{
     answer, op::Kind, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef,
@@ -10,9 +12,6 @@ use crate::op::{
 use crate::tables::DeadlineKey;
 use crate::time::DAY;
 use crate::{apply, tables, Effect, Fault, Format, MemoryKv, Outcome, TaskType, Txn};
-
-use super::failures;
-use super::leader_state::LeaderState;
 
 /// 2026-01-01T00:00:00Z.
 pub const START: i64 = 1_767_225_600 * crate::time::SECOND;
@@ -239,7 +238,7 @@ impl Harness {
         self.propose(Kind::Deliver(deliver.clone()));
         assert_eq!(self.kv, before, "the second delivery changes nothing");
         self.propose(Kind::AckOutbox(AckOutbox { ids: vec![row.id] }));
-        let op = prost::Message::decode(row.op).expect("an op");
+        let op = proto::Message::decode(row.op).expect("an op");
         Some((op, outcome))
     }
 
@@ -249,7 +248,7 @@ impl Harness {
 
     /// Returns the id of the n-th run of a workflow id, from 1, by start time.
     pub fn nth_run(&self, workflow_id: &str, number: usize) -> String {
-        use prost::Message;
+        use proto::Message;
         let is_run = |key: &[u8]| key.get(2) == Some(&(tables::Table::Run as u8)) && key[..2] != [0xff, 0xff];
         let rows = self.kv.rows.iter().filter(|(key, _)| is_run(key));
         let runs = rows.map(|(_, value)| crate::state::Run::decode(value.as_slice()).expect("a run row"));
@@ -287,7 +286,7 @@ fn has_no_reader(proposal: &Proposal) -> bool {
 
 /// Returns a copy of the store without the runs' recent ops and state transition counts.
 fn without_bookkeeping(kv: &MemoryKv) -> MemoryKv {
-    use prost::Message;
+    use proto::Message;
     let mut kv = kv.clone();
     for (key, value) in &mut kv.rows {
         if key.get(2) == Some(&(tables::Table::Run as u8)) {

@@ -11,13 +11,13 @@
 //! activity a              shows a run      activities    shows the list
 //! ```
 
-use prost::Message;
 use prost_types::FieldMask;
 use proto::everstep::standalone::v1::{self as standalone, answer, op::Kind as Op, Answer, Execution};
 use proto::temporal::api::activity::v1::{activity_execution_outcome::Value, ActivityOptions};
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1 as service;
+use proto::Message;
 
 use super::script::{seconds, Script, Words};
 use crate::op::{op::Kind, CompleteActivity, TaskRef};

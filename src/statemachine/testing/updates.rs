@@ -1,9 +1,10 @@
 //! Script commands for updates.
 
-use prost::{Message as _, Name};
+use prost::Name;
 use proto::temporal::api::protocol::v1::Message;
 use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Rejection, Request, Response};
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
+use proto::Message as _;
 
 use super::script::{Script, Words};
 use crate::op::{self, op::Kind};

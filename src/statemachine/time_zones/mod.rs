@@ -23,13 +23,12 @@ mod tests;
 mod zone;
 
 use proto::everstep::time_zones::v1::Op;
+pub use rules::Rules;
+pub(crate) use zone::{Span, Zone, REACH};
 
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::{Context, Reject};
-
-pub use rules::Rules;
-pub(crate) use zone::{Span, Zone, REACH};
 
 /// Version of the built-in database.
 pub const BUILT_IN_VERSION: &str = chrono_tz::IANA_TZDB_VERSION;

@@ -1,7 +1,7 @@
 //! Handles the update protocol messages (acceptance, rejection, response) that a worker sends with a completed workflow
 //! task. Messages that commands refer to are handled in command order, and the remaining messages afterwards.
 
-use prost::{Message as _, Name};
+use prost::Name;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -10,6 +10,8 @@ use proto::temporal::api::history::v1::{
 };
 use proto::temporal::api::protocol::v1::Message;
 use proto::temporal::api::update::v1::{Acceptance, Rejection, Request, Response};
+use proto::weight::Shape;
+use proto::Message as _;
 
 use super::{admit, in_flight, outcome, refuse};
 use crate::reject::Decided;
@@ -19,7 +21,6 @@ use crate::workflow::commands::{properties::check_blob, Refused};
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{tables, Context, Rule};
-use proto::weight::Shape;
 
 /// A workflow task's protocol messages that have not been handled yet.
 #[derive(Debug, Default)]

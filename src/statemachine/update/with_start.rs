@@ -4,6 +4,7 @@
 //! its answer carries the update's error.
 
 use proto::temporal::api::common::v1::link;
+use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::admit;
@@ -14,7 +15,6 @@ use crate::state::update::Stage;
 use crate::workflow::start::{self, Admitted, Policies};
 use crate::workflow::{retried_calls, run, terminate, Run};
 use crate::{checked, op, tables, Context, Reject};
-use proto::temporal::api::update::v1::Request;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateWithStart<'_>) -> Decided<answer::Kind> {
     let checked::UpdateWithStart { namespace, start: request, update: sent, .. } = op;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::weight::Shape;
+use proto::Message;
 
 use super::{events, signal, Run};
 use crate::reject::Decided;

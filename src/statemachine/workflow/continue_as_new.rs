@@ -1,12 +1,12 @@
 //! Continue-as-new: closes the run and starts its chain's next run in the same write.
 
-use prost::Message;
 use proto::temporal::api::command::v1::ContinueAsNewWorkflowExecutionCommandAttributes;
 use proto::temporal::api::enums::v1::{ContinueAsNewInitiator, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionContinuedAsNewEventAttributes, WorkflowExecutionStartedEventAttributes,
 };
+use proto::Message;
 
 use super::commands::{check_length, missing_attributes, properties, Refused, Scope};
 use super::run::Extras;

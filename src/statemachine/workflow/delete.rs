@@ -1,5 +1,6 @@
 //! Deletes runs. An open run is terminated first.
 
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 
 use super::run::Extras;
@@ -9,7 +10,6 @@ use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::{callback, checked, child, quarantine, tables, visibility};
 use crate::{Context, Effect, Rule};
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 const REASON: &str = "Delete workflow execution";
 /// Time for which a deleted run is kept, if the caller of a Nexus operation is waiting for its outcome.

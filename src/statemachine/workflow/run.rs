@@ -6,12 +6,12 @@
 //! Every op may be proposed twice, so the row also lists the op ids of the run's latest requests. An op checks that
 //! list with [`Run::seen_before`], and gives a retry the first answer instead of applying it again.
 
-use prost::Message;
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::sdk::v1::{EventGroupMarker, UserMetadata};
+use proto::Message;
 
 use super::{buffer, events, evolve, history_limits, retried_calls, task};
 use crate::reject::{code, Decided};

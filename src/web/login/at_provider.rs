@@ -12,13 +12,13 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use everstep_auth::{Attempt, Refusal};
 use serde::Deserialize;
 use statemachine::text::truncate;
 
 use super::{
     cookie, is_cookie_value, pages, public_path, Destination, Login, Wanted, COOKIE_NAME, TOKEN_COOKIE, UNAVAILABLE,
 };
-use crate::auth::{Attempt, Refusal};
 
 /// Name prefix of a login attempt's cookie. The attempt's `state` completes the name, so that logins in several tabs do
 /// not collide.
@@ -31,14 +31,14 @@ const REASON_BYTES_MAX: usize = 500;
 /// Query parameters of the identity provider's callback.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(in crate::web) struct Returned {
+pub(crate) struct Returned {
     code: String,
     state: String,
     error: String,
     error_description: String,
 }
 
-pub(in crate::web) async fn begin(State(login): State<Login>, Query(wanted): Query<Wanted>) -> Response {
+pub(crate) async fn begin(State(login): State<Login>, Query(wanted): Query<Wanted>) -> Response {
     let (Some(provider), Some(authenticator)) = (&login.provider, &login.services.authenticator) else {
         return Redirect::to(&public_path::of("/login")).into_response();
     };
@@ -52,7 +52,7 @@ pub(in crate::web) async fn begin(State(login): State<Login>, Query(wanted): Que
     }
 }
 
-pub(in crate::web) async fn finish(
+pub(crate) async fn finish(
     State(login): State<Login>,
     headers: HeaderMap,
     Query(returned): Query<Returned>,

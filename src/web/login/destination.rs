@@ -5,7 +5,7 @@ use axum::http::header::REFERER;
 use axum::http::{Method, Uri};
 use serde::Deserialize;
 
-use crate::web::public_path;
+use crate::public_path;
 
 /// Maximum size of a destination. It must fit into the SSO login attempt's cookie, next to the PKCE verifier.
 const PATH_BYTES_MAX: usize = 2500;
@@ -13,7 +13,7 @@ const PATH_BYTES_MAX: usize = 2500;
 /// Path and query of a web UI page. It is never another site's URL, so the login cannot be used as an open redirect.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
-pub(in crate::web) struct Destination(String);
+pub(crate) struct Destination(String);
 
 impl Default for Destination {
     fn default() -> Self {
@@ -46,12 +46,12 @@ impl Destination {
         wanted.map(Self::from).unwrap_or_default()
     }
 
-    pub(in crate::web) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         &self.0
     }
 
     /// Returns the URL of a login step, with this destination in its `next` parameter.
-    pub(in crate::web) fn via(&self, step: &str) -> String {
+    pub(crate) fn via(&self, step: &str) -> String {
         let step = public_path::of(step);
         match *self == Self::default() {
             true => step,

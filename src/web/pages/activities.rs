@@ -11,24 +11,24 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeActivityExecutionRequest, ListActivityExecutionsRequest, RequestCancelActivityExecutionRequest,
     TerminateActivityExecutionRequest,
 };
+use statemachine::quarantine::SubjectKind;
 
 use super::error::ErrorPage;
 use super::forms::{drastic, hidden, reason_field};
 use super::parts::{copyable, detail, heading, label, older, taken, task_queue_link, time, PageOf, PAGE_SIZE};
-use crate::web::format::pascal;
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::{payloads, quarantine};
-use crate::web::User;
-use statemachine::quarantine::SubjectKind;
+use crate::format::pascal;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::{payloads, quarantine};
+use crate::User;
 
 fn activity_link(namespace: &str, id: &str, run: &str) -> Link {
     Tab::Activities.link(namespace).then(id).then(run)
 }
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(page): Query<PageOf>,
@@ -77,7 +77,7 @@ fn status_label(status: Status) -> Markup {
     label(colour, pascal(status.as_str_name(), "ACTIVITY_EXECUTION_STATUS_"))
 }
 
-pub(in crate::web) async fn one(
+pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, id, run)): Path<(String, String, String)>,
 ) -> Result<Page, ErrorPage> {
@@ -125,7 +125,7 @@ pub(in crate::web) async fn one(
     Ok(Page::of(&namespace, Tab::Activities, &id, body).live())
 }
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path((namespace, id, run)): Path<(String, String, String)>,
     body: String,

@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, Query};
 use axum::Extension;
+use everstep_reads::attention::{Attention, Group, Reason, StuckRun};
 use maud::{html, Markup};
 use serde::Deserialize;
 use statemachine::TaskType;
@@ -10,19 +11,18 @@ use super::error::ErrorPage;
 use super::forms::{hidden, id_of};
 use super::parts::{label, task_queue_link, workflow_link, workflows_link};
 use super::payloads::failure_message;
-use crate::reads::attention::{Attention, Group, Reason, StuckRun};
-use crate::web::api::Api;
-use crate::web::format::counted;
-use crate::web::inspect::LONG_WAIT;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::api::Api;
+use crate::format::counted;
+use crate::inspect::LONG_WAIT;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// Number of workflows listed per group. A page that shows a single group lists all that are known.
 const LISTED: usize = 5;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(in crate::web) struct Wanted {
+pub(crate) struct Wanted {
     group: String,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn key(reason: &Reason) -> String {
     id_of(&[&format!("{reason:?}")])
 }
 
-pub(in crate::web) async fn page(
+pub(crate) async fn page(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(wanted): Query<Wanted>,

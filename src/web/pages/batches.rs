@@ -8,20 +8,20 @@ use proto::temporal::api::enums::v1::{BatchOperationState as JobState, BatchOper
 use proto::temporal::api::workflowservice::v1::{
     DescribeBatchOperationRequest, ListBatchOperationsRequest, StartBatchOperationRequest, StopBatchOperationRequest,
 };
+use statemachine::quarantine::SubjectKind;
 
 use super::error::ErrorPage;
 use super::forms::{action, id_of, reason_field};
 use super::parts::{
     copyable, detail, heading, label, older, taken, time, workflow_link, workflows_link, PageOf, PAGE_SIZE,
 };
-use crate::web::format::pascal;
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::quarantine;
-use crate::web::User;
-use statemachine::quarantine::SubjectKind;
+use crate::format::pascal;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::quarantine;
+use crate::User;
 
 /// Maximum number of target workflows listed on a batch operation's page.
 const NAMED_MAX: usize = 20;
@@ -30,7 +30,7 @@ fn batch_link(namespace: &str, job: &str) -> Link {
     Tab::Batches.link(namespace).then(job)
 }
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(page): Query<PageOf>,
@@ -73,7 +73,7 @@ fn state_label(state: JobState) -> Markup {
     label(colour, pascal(state.as_str_name(), "BATCH_OPERATION_STATE_"))
 }
 
-pub(in crate::web) async fn one(
+pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, job)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
@@ -120,7 +120,7 @@ fn targets(namespace: &str, request: &StartBatchOperationRequest) -> Markup {
     }
 }
 
-pub(in crate::web) async fn stop(
+pub(crate) async fn stop(
     Extension(api): User,
     Path((namespace, job)): Path<(String, String)>,
     body: String,

@@ -3,6 +3,8 @@
 
 use axum::response::Response;
 use axum::Extension;
+use everstep_base::version;
+use everstep_cluster::{problems, succession, survival, NodeState};
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::everstep::admin::v1::{DrainNodeRequest, NodeStatus, ShardReplica, ShardStatus, TransferLeaderRequest};
@@ -11,16 +13,14 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::forms::{button, drastic, hidden, request_id};
 use super::parts::{label, taken};
-use crate::cluster::{problems, succession, survival, NodeState};
-use crate::version;
-use crate::web::format::{bytes, counted};
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::Page;
-use crate::web::User;
+use crate::format::{bytes, counted};
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::Page;
+use crate::User;
 
-pub(in crate::web) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
     let status = api.cluster_status().await?;
     let may_change = api.may_operate();
     let problems = problems(&status);
@@ -120,7 +120,7 @@ fn replica_label(replica: &ShardReplica) -> Markup {
     label(colour, html! { "node " (replica.node_id) @if replica.up && replica.lag > 0 { " −" (replica.lag) } })
 }
 
-pub(in crate::web) async fn change(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
+pub(crate) async fn change(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
     let number = |name: &str| {
         fields

@@ -21,13 +21,13 @@ use super::forms::{dialog, drastic, hidden, id_of, opener, submit, text_field};
 use super::parts::{
     copyable, detail, heading, label, older, quoted, task_queue_link, time, workflows_link, PageOf, PAGE_SIZE,
 };
-use crate::web::api::Api;
-use crate::web::format::pascal;
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::api::Api;
+use crate::format::pascal;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// Maximum number of versions whose workflows and task queues a page looks up.
 const LOOKED_UP_MAX: usize = 10;
@@ -36,7 +36,7 @@ fn deployment_link(namespace: &str, name: &str) -> Link {
     Tab::Deployments.link(namespace).then(name)
 }
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(page): Query<PageOf>,
@@ -79,7 +79,7 @@ fn ramp(routing: &RoutingConfig) -> String {
     }
 }
 
-pub(in crate::web) async fn one(
+pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
@@ -207,7 +207,7 @@ impl Actions {
     }
 }
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path((namespace, deployment_name)): Path<(String, String)>,
     body: String,

@@ -16,11 +16,11 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::forms::{action, check_box, drastic, hidden, id_of, text_field};
 use super::parts::{heading, task_queue_link};
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::Page;
-use crate::web::User;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::Page;
+use crate::User;
 
 const PAGE_SIZE: usize = 100;
 
@@ -29,15 +29,12 @@ fn here() -> Link {
 }
 
 #[derive(Deserialize)]
-pub(in crate::web) struct Position {
+pub(crate) struct Position {
     #[serde(default)]
     after: String,
 }
 
-pub(in crate::web) async fn list(
-    Extension(api): User,
-    Query(Position { after }): Query<Position>,
-) -> Result<Page, ErrorPage> {
+pub(crate) async fn list(Extension(api): User, Query(Position { after }): Query<Position>) -> Result<Page, ErrorPage> {
     let mut endpoints = api.list_endpoints(ListEndpointsRequest { after }).await?.endpoints;
     endpoints.truncate(PAGE_SIZE);
     let last = endpoints.last().map(|last| name(last).to_owned());
@@ -94,7 +91,7 @@ fn row(endpoint: &Endpoint) -> Markup {
     } }
 }
 
-pub(in crate::web) async fn change(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
+pub(crate) async fn change(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
     let notice = match fields.get("action") {
         "create" => {

@@ -5,11 +5,11 @@ use axum::response::{IntoResponse, Response};
 use maud::{html, Markup, Render};
 use tonic::{Code, Status};
 
-use crate::web::link::Link;
-use crate::web::page::Page;
+use crate::link::Link;
+use crate::page::Page;
 
 /// Page for an API error.
-pub(in crate::web) struct ErrorPage(Page);
+pub(crate) struct ErrorPage(Page);
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
@@ -23,7 +23,7 @@ impl From<Status> for ErrorPage {
     }
 }
 
-pub(in crate::web) fn page(status: &Status) -> ErrorPage {
+pub(crate) fn page(status: &Status) -> ErrorPage {
     build(http_status(status.code()), explained(status))
 }
 
@@ -46,15 +46,15 @@ pub(super) fn refused(message: Markup) -> ErrorPage {
     build(StatusCode::BAD_REQUEST, message)
 }
 
-pub(in crate::web) fn not_found(message: &str) -> ErrorPage {
+pub(crate) fn not_found(message: &str) -> ErrorPage {
     build(StatusCode::NOT_FOUND, message)
 }
 
-pub(in crate::web) fn forbidden(message: &str) -> ErrorPage {
+pub(crate) fn forbidden(message: &str) -> ErrorPage {
     build(StatusCode::FORBIDDEN, message)
 }
 
-pub(in crate::web) fn wrong_method() -> ErrorPage {
+pub(crate) fn wrong_method() -> ErrorPage {
     build(StatusCode::METHOD_NOT_ALLOWED, "This address belongs to a form, or to a page without one.")
 }
 
@@ -68,19 +68,7 @@ fn build(status: StatusCode, message: impl Render) -> ErrorPage {
     ErrorPage(Page::new(title, body).with_status(status))
 }
 
-/// Converts a gRPC code to an HTTP status as grpc-gateway does.
+/// Converts a gRPC code to an HTTP status. A browser that gets an answer has canceled nothing, so the server has failed.
 fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+    everstep_base::http_json::http_status(if code == Code::Cancelled { Code::Internal } else { code })
 }

@@ -1,5 +1,6 @@
 //! `/open`: shows a history file exported by this web UI, Temporal's UI or Temporal's CLI.
 
+use everstep_base::proto_json;
 use maud::html;
 use proto::temporal::api::history::v1::HistoryEvent;
 use serde_json::Value;
@@ -7,15 +8,14 @@ use tonic::Status;
 
 use super::error::ErrorPage;
 use super::workflow::event_row;
-use crate::proto_json;
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::page::Page;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::page::Page;
 
 /// Maximum number of events shown from an exported history.
 const EVENTS_MAX: usize = 10_000;
 
-pub(in crate::web) async fn form() -> Page {
+pub(crate) async fn form() -> Page {
     let body = html! {
         h1 { "Open an exported history" }
         form #import.fields method="post" action=(Link::to(&["open"])) data-answer="exported" {
@@ -29,7 +29,7 @@ pub(in crate::web) async fn form() -> Page {
     Page::new("Open a file", body)
 }
 
-pub(in crate::web) async fn show(body: String) -> Result<Page, ErrorPage> {
+pub(crate) async fn show(body: String) -> Result<Page, ErrorPage> {
     let fields = Fields::parse(&body);
     let refused = |why: String| Status::invalid_argument(format!("This is not an exported history: {why}"));
     let file: Value = serde_json::from_str(fields.get("history")).map_err(|error| refused(error.to_string()))?;

@@ -4,15 +4,15 @@
 //! a different form. A prefilled field comes with a fingerprint of its initial text, so that the handler can leave
 //! unedited values alone (`Fields::update`).
 
+use everstep_base::proto_json;
 use maud::{html, Markup, PreEscaped, Render};
 use proto::temporal::api::common::v1::Payloads;
 
-use crate::proto_json;
-use crate::web::decode::json_text;
-use crate::web::frame::REQUEST_ID_FIELD;
-use crate::web::input::fingerprint;
-use crate::web::link::{encode, Link};
-use crate::web::page::{Page, Tab};
+use crate::decode::json_text;
+use crate::frame::REQUEST_ID_FIELD;
+use crate::input::fingerprint;
+use crate::link::{encode, Link};
+use crate::page::{Page, Tab};
 
 /// Returns a stable HTML element id, derived from a hash of `texts`.
 pub(super) fn id_of(texts: &[&str]) -> String {

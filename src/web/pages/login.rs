@@ -2,11 +2,11 @@
 
 use maud::html;
 
-use crate::web::link::Link;
-use crate::web::login::Destination;
-use crate::web::page::Page;
+use crate::link::Link;
+use crate::login::Destination;
+use crate::page::Page;
 
-pub(in crate::web) fn form(mistake: &str, has_provider: bool, next: &Destination) -> Page {
+pub(crate) fn form(mistake: &str, has_provider: bool, next: &Destination) -> Page {
     let body = html! {
         h1 { "Log in" }
         @if !mistake.is_empty() { p.note role="alert" { (mistake) } }
@@ -22,7 +22,7 @@ pub(in crate::web) fn form(mistake: &str, has_provider: bool, next: &Destination
 }
 
 /// Returns the page shown after an SSO login, which forwards the browser to the page that the user had asked for.
-pub(in crate::web) fn welcome(next: &Destination) -> Page {
+pub(crate) fn welcome(next: &Destination) -> Page {
     let body = html! {
         meta http-equiv="refresh" content={ "0;url=" (next.path()) };
         h1 { a href=(next.path()) { "Continue" } }
@@ -30,7 +30,7 @@ pub(in crate::web) fn welcome(next: &Destination) -> Page {
     Page::new("Log in", body)
 }
 
-pub(in crate::web) fn logged_in() -> Page {
+pub(crate) fn logged_in() -> Page {
     let body =
         html! { h1 { "You are logged in" } form method="post" action=(Link::to(&["logout"])) { button { "Log out" } } };
     Page::new("Log out", body)

@@ -12,16 +12,16 @@ use proto::temporal::api::workflowservice::v1::{
 use super::error::ErrorPage;
 use super::forms::{action, text_field};
 use super::parts::{heading, older, PageOf};
-use crate::web::format::{self, pascal};
-use crate::web::input::{self, Fields};
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::format::{self, pascal};
+use crate::input::{self, Fields};
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::User;
 
 const PAGE_SIZE: i32 = 100;
 
-pub(in crate::web) async fn page(Extension(api): User, Query(page): Query<PageOf>) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User, Query(page): Query<PageOf>) -> Result<Page, ErrorPage> {
     let request = ListNamespacesRequest { page_size: PAGE_SIZE, next_page_token: page.token(), namespace_filter: None };
     let answer = api.list_namespaces(request).await?;
     let body = html! {
@@ -56,7 +56,7 @@ fn row(namespace: &DescribeNamespaceResponse) -> Markup {
     }
 }
 
-pub(in crate::web) async fn create(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
+pub(crate) async fn create(Extension(api): User, body: String) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
     let namespace = fields.require("name", "Name")?.to_owned();
     let request = RegisterNamespaceRequest {

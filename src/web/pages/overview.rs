@@ -2,6 +2,7 @@
 
 use axum::extract::Path;
 use axum::Extension;
+use everstep_reads::trend::{Trend, PERIOD, PERIODS};
 use maud::{html, Markup};
 use statemachine::time::{timestamp, HOUR, MINUTE};
 
@@ -9,17 +10,16 @@ use super::attention;
 use super::error::ErrorPage;
 use super::parts::{time, workflows_link};
 use super::workflows::status_buttons;
-use crate::reads::trend::{Trend, PERIOD, PERIODS};
-use crate::web::format::{self, counted};
-use crate::web::inspect::SHORT_WAIT;
-use crate::web::link::Link;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::format::{self, counted};
+use crate::inspect::SHORT_WAIT;
+use crate::link::Link;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// Maximum number of "Needs attention" groups listed on the namespace's overview.
 const REASONS: usize = 5;
 
-pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<String>) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User, Path(namespace): Path<String>) -> Result<Page, ErrorPage> {
     let (found, trend, counts) =
         tokio::join!(api.attention(&namespace, SHORT_WAIT), api.trend(&namespace), api.counts(&namespace, ""));
     let (found, trend, counts) = (found.transpose()?, trend.transpose()?, counts.transpose()?);

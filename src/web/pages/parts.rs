@@ -7,16 +7,16 @@ use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use serde::Deserialize;
 
-use crate::web::format::{self, pascal};
-use crate::web::link::Link;
-use crate::web::page::Tab;
+use crate::format::{self, pascal};
+use crate::link::Link;
+use crate::page::Tab;
 
 /// Number of entries on a page of a list.
 pub(super) const PAGE_SIZE: i32 = 50;
 
 /// The `page` query parameter of a list: a hex-encoded page token.
 #[derive(Deserialize)]
-pub(in crate::web) struct PageOf {
+pub(crate) struct PageOf {
     #[serde(default)]
     page: String,
 }

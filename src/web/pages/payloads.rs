@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use everstep_reads::pending::{causes, failure_type, root_cause, FailureMessage};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 
 use super::parts::detail;
-use crate::reads::pending::{causes, failure_type, root_cause, FailureMessage};
-use crate::web::format::shortened;
-use crate::web::link::Link;
-use crate::web::{decode, markdown};
+use crate::format::shortened;
+use crate::link::Link;
+use crate::{decode, markdown};
 
 /// Payloads are truncated to this size where another page shows them in full.
 const PREVIEW_BYTES_MAX: usize = 4 << 10;
@@ -44,7 +44,7 @@ pub(super) fn named(heading: &str, fields: Option<&BTreeMap<String, Payload>>) -
 }
 
 /// Shows a message of Temporal's API with all of its fields.
-pub(super) fn message<M: prost::Message + prost::Name>(message: &M) -> Markup {
+pub(super) fn message<M: proto::Message + prost::Name>(message: &M) -> Markup {
     html! { pre tabindex="0" { (decode::lines(&decode::to_json(message), usize::MAX)) } }
 }
 

@@ -8,8 +8,8 @@ use statemachine::time::timestamp;
 use tonic::Status;
 
 use super::parts::{label, time};
-use crate::web::api::Api;
-use crate::web::link::Link;
+use crate::api::Api;
+use crate::link::Link;
 
 /// Returns a warning if the workflow, schedule, activity or batch operation is quarantined.
 pub(super) async fn note(api: &Api, kind: SubjectKind, namespace: &str, id: &str) -> Result<Markup, Status> {

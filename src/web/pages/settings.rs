@@ -16,11 +16,11 @@ use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, Update
 use super::error::ErrorPage;
 use super::forms::{action, choice, drastic, hidden, id_of, text_field};
 use super::parts::detail;
-use crate::web::format::pascal;
-use crate::web::input::{self, Fields};
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::format::pascal;
+use crate::input::{self, Fields};
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::User;
 
 const KINDS: [(&str, &str); 7] = [
     ("2", "Keyword"),
@@ -32,7 +32,7 @@ const KINDS: [(&str, &str); 7] = [
     ("7", "KeywordList"),
 ];
 
-pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<String>) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User, Path(namespace): Path<String>) -> Result<Page, ErrorPage> {
     let request = DescribeNamespaceRequest { namespace: namespace.clone(), ..Default::default() };
     let attributes = ListSearchAttributesRequest { namespace: namespace.clone() };
     let (described, attributes) = tokio::join!(api.describe_namespace(request), api.list_search_attributes(attributes));
@@ -78,7 +78,7 @@ pub(in crate::web) async fn page(Extension(api): User, Path(namespace): Path<Str
     Ok(Page::of(&namespace, Tab::Settings, &namespace, body))
 }
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,
@@ -103,7 +103,7 @@ pub(in crate::web) async fn change(
 }
 
 /// Adds or removes a search attribute.
-pub(in crate::web) async fn change_attributes(
+pub(crate) async fn change_attributes(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::Extension;
+use everstep_base::clock::now;
+use everstep_reads::attention::is_recent_poll;
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{RateLimitSource, TaskQueueType};
@@ -18,12 +20,10 @@ use statemachine::time::{nanos_of_timestamp, timestamp};
 use super::error::ErrorPage;
 use super::forms::id_of;
 use super::parts::{quoted, task_queue_link, time, workflows_link};
-use crate::cluster::now;
-use crate::reads::attention::is_recent_poll;
-use crate::web::api::Api;
-use crate::web::format;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::api::Api;
+use crate::format;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// Number of open workflows, newest first, that are scanned for task queue names.
 const WORKFLOWS: i32 = 1000;
@@ -32,11 +32,11 @@ const KINDS: [(TaskQueueType, &str); 2] =
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(in crate::web) struct Wanted {
+pub(crate) struct Wanted {
     name: String,
 }
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(wanted): Query<Wanted>,
@@ -78,7 +78,7 @@ pub(in crate::web) async fn list(
     Ok(Page::of(&namespace, Tab::TaskQueues, "Task queues", body).live().into_response())
 }
 
-pub(in crate::web) async fn one(
+pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, queue)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {

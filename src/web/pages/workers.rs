@@ -7,11 +7,11 @@ use proto::temporal::api::workflowservice::v1::ListWorkersRequest;
 
 use super::error::ErrorPage;
 use super::parts::{label, older, task_queue_link, time, PageOf, PAGE_SIZE};
-use crate::web::format::pascal;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::format::pascal;
+use crate::page::{Page, Tab};
+use crate::User;
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(page): Query<PageOf>,

@@ -1,11 +1,11 @@
 //! Tests of the web UI's login and of its protection against cross-site requests.
 
+use everstep_auth::testing::{authenticator, Behavior, Provider, Signer, CODE};
+use everstep_base::audit::AuditLog;
+use everstep_base::config::Audit;
 use serde_json::json;
 
 use super::*;
-use crate::audit::AuditLog;
-use crate::auth::testing::{authenticator, Behavior, Provider, Signer, CODE};
-use crate::config::Audit;
 
 const DEEP: &str = "/namespaces/a/workflows?query=a+%3D+1";
 const DEEP_AS_NEXT: &str = "next=%2Fnamespaces%2Fa%2Fworkflows%3Fquery%3Da%2B%253D%2B1";

@@ -25,11 +25,7 @@ async fn site(change: impl FnOnce(&mut Config)) -> Site {
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = soon();
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    testkit::until(what, crate::in_process::TIMEOUT, async || condition()).await;
 }
 
 fn status(site: &Site) -> BackupStatus {

@@ -1,8 +1,8 @@
 //! Collects ids from the stored rows, so that generated requests refer to things that exist.
 
-use prost::Message;
 use proto::everstep::standalone::v1::Execution;
 use proto::temporal::api::enums::v1::EventType;
+use proto::Message;
 use statemachine::op::TaskRef;
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey, Table};

@@ -2,6 +2,7 @@
 
 use proto::everstep::batch::v1 as batch;
 use proto::everstep::quarantine::v1::Release;
+use statemachine::op::deliver::Later;
 use statemachine::op::op::Kind;
 use statemachine::op::{
     answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Poller, Resync, ReturnTask,
@@ -18,7 +19,6 @@ use statemachine::Rule;
 use super::world::World;
 use super::{deployments, known};
 use crate::input::{text, Choices};
-use statemachine::op::deliver::Later;
 
 /// Upper bound of the simulated clock, which stays within a plausible cluster lifetime.
 const END: i64 = START + 30 * 365 * DAY;

@@ -18,9 +18,9 @@ mod validation;
 mod world;
 
 use statemachine::Format;
+use world::World;
 
 use crate::input::{parts, Choices};
-use world::World;
 
 const STEPS_MAX: usize = 100;
 

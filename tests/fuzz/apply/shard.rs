@@ -1,6 +1,6 @@
 //! One shard, and the properties that every entry must have.
 
-use prost::Message;
+use proto::Message;
 use statemachine::deployment::transition;
 use statemachine::op::{answer, op::Kind, Answer, Proposal};
 use statemachine::tables::Table;

@@ -14,9 +14,9 @@ use std::sync::LazyLock;
 use prost::encoding::{encode_key, encode_varint, WireType};
 use prost::{Message, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
+pub use values::ZONE_DATA;
 
 use crate::input::Choices;
-pub use values::ZONE_DATA;
 
 /// Maximum nesting depth. Messages nested deeper are left empty.
 const DEPTH_MAX: usize = 10;

@@ -2,8 +2,8 @@
 
 use everstep::cluster::sessions::Session;
 use everstep::raft::{codec, Origin};
-use prost::Message;
 use proto::everstep::peer::v1::Entry;
+use proto::Message;
 use tonic::metadata::MetadataMap;
 
 use crate::input::text;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
+use proto::Message;
 use sim::{Random, Violation};
 use statemachine::op::{answer, Answer};
 use turmoil::net::TcpStream;

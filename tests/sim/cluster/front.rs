@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
+use proto::Message;
 use statemachine::time::MILLISECOND;
 use statemachine::{op, Format};
 use turmoil::net::{TcpListener, TcpStream};

@@ -20,16 +20,13 @@ mod net;
 mod node;
 mod periodic;
 #[allow(dead_code, unused_imports, reason = "the server uses more of it than the simulation does")]
-#[path = "../../../src/raft/mod.rs"]
+#[path = "../../../src/raft/lib.rs"]
 mod raft;
 mod record;
 mod run;
 mod settings;
 #[allow(dead_code, unused_imports, reason = "it offers src/raft what src/storage does")]
 mod storage;
-#[allow(unused_imports, reason = "the server uses more of it than the simulation does")]
-#[path = "../../../src/transport.rs"]
-mod transport;
 mod workload;
 
 use std::process::{Command, ExitCode};

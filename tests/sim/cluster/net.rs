@@ -5,13 +5,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use everstep_base::transport::Io;
 use http::Uri;
-use prost::Message;
+use proto::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tonic::transport::server::Connected;
 use turmoil::net::TcpStream;
-
-use crate::transport::Io;
 
 pub const PEER_PORT: u16 = 7000;
 pub const CLIENT_PORT: u16 = 8000;
@@ -53,7 +52,7 @@ pub async fn connect(uri: Uri) -> io::Result<Box<dyn Io>> {
 }
 
 /// A client's request to a node.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
@@ -66,8 +65,9 @@ pub struct Request {
     #[prost(string, tag = "4")]
     pub workflow_id: String,
 }
+proto::impl_message!(Request);
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub struct Reply {
     #[prost(bool, tag = "1")]
     pub done: bool,
@@ -83,6 +83,7 @@ pub struct Reply {
     #[prost(string, tag = "5")]
     pub why: String,
 }
+proto::impl_message!(Reply);
 
 pub async fn send(stream: &mut TcpStream, message: &impl Message) -> io::Result<()> {
     let bytes = message.encode_to_vec();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::transport;
 use futures::FutureExt;
 use statemachine::Effect;
 use tonic::service::Routes;
@@ -17,7 +18,6 @@ use crate::net::{self, Accepted, PEER_PORT};
 use crate::raft::{EffectSink, Groups, Identity, PeerDirectory, RaftOptions};
 use crate::record::{self, Command};
 use crate::settings::{node_name, Settings};
-use crate::transport;
 
 /// Interval at which a node executes commands of the simulation and its clock drifts.
 const TURN: Duration = Duration::from_millis(20);

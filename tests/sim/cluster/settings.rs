@@ -45,6 +45,7 @@ impl Settings {
             flush_every: Duration::from_millis(random.one_of([500, 3000, 30_000])),
             flush_log_bytes: 1 << 20,
             disk_reserve_bytes: 0,
+            ..StorageConfig::default()
         };
         Self {
             nodes,

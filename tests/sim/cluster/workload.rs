@@ -7,11 +7,10 @@ use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
 };
 use statemachine::op::{self, op::Kind, NamespaceMetadata};
+pub use statemachine::testing::harness::START;
 use statemachine::time::DAY;
 use statemachine::workflow::run;
 use statemachine::{tables, Fault, Kv};
-
-pub use statemachine::testing::harness::START;
 
 const NAMESPACE_ID: &str = "aaaaaaaa-0000-4000-8000-000000000001";
 

@@ -1,6 +1,6 @@
 //! No entry keeps work that exceeds its budget. Such work is rolled back, and stops soon after the row that exceeded the budget.
 
-use prost::Message;
+use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
 use statemachine::op::{op::Kind, Proposal};

@@ -1,6 +1,6 @@
 //! Event ids are 1, 2, 3 …, the key of a batch is its first event, and the run's row has the right size and next event id.
 
-use prost::Message;
+use proto::Message;
 
 use super::Subject;
 use crate::{require, Checked};

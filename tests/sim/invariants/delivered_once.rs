@@ -1,5 +1,6 @@
 //! A message takes effect exactly once at its target, however often and late it arrives, and is never refused permanently.
 
+use statemachine::op::op::Kind;
 use statemachine::op::{answer, Answer};
 use statemachine::reject::code;
 
@@ -7,7 +8,6 @@ use super::doubled;
 use crate::ops::{self, OpName};
 use crate::world::Call;
 use crate::{require, Checked, Random, World};
-use statemachine::op::op::Kind;
 
 const NAME: &str = "delivered_once";
 

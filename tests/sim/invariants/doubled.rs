@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use prost::Message;
+use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
 use statemachine::op::{answer, op::Kind, Proposal};

@@ -1,6 +1,6 @@
 //! The outcome of a closed standalone activity and the state of an ended batch operation never change.
 
-use prost::Message;
+use proto::Message;
 use statemachine::batch::is_running;
 
 use crate::digest::Digest;

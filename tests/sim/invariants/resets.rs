@@ -2,11 +2,11 @@
 //! has the signals of the base run and of its continue-as-new successors. It always has the signals that the request
 //! adds.
 
-use prost::Message;
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{history_event::Attributes as A, HistoryEvent};
 use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
+use proto::Message;
 use statemachine::op::{answer, op::Kind, ResetWorkflow};
 use statemachine::state::Run;
 use statemachine::workflow::run;

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use prost::Message;
 use proto::everstep::deployment::v1::StoredRouting;
 use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::workflow::v1::versioning_override::Override;
+use proto::Message;
 use statemachine::deployment::{version, Version};
 use statemachine::op::{answer, op::Kind, Answer, Proposal, TaskRef};
 use statemachine::state::Run;

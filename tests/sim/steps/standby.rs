@@ -1,6 +1,6 @@
 //! An operator who seals the cluster, and a standby that replays all shards' logs and must end with the same rows.
 
-use prost::Message;
+use proto::Message;
 use statemachine::op::{op::Kind, Op, Proposal, SealShard, TimeAndSeed};
 use statemachine::standby::{self, Advance, Begin, Cut, End, Fenced, Kind as Step, Primary, Replay};
 use statemachine::tables::{self, Table};

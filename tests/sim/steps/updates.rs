@@ -61,8 +61,8 @@ fn damaged(draw: &mut Draw<'_>, body: Any) -> Option<Any> {
     }
 }
 
-fn any_of<M: prost::Message + Name>(message: &M) -> Any {
-    Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: message.encode_to_vec() }
+fn any_of<M: proto::Message + Name>(message: &M) -> Any {
+    Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: proto::Message::encode_to_vec(message) }
 }
 
 fn acceptance(draw: &mut Draw<'_>, update: &Update) -> (&'static str, Any) {

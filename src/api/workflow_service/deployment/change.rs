@@ -2,6 +2,8 @@
 #![expect(deprecated, reason = "clients still name versions by strings, and read the previous version")]
 
 use bytes::Bytes;
+use everstep_cluster::{now, Target};
+use everstep_effects::deployments::{has_pinned_workflows, Interrupted};
 use proto::everstep::deployment::v1::{
     op::Kind, Answer, Create, CreateVersion, Delete, DeleteVersion, Promotion, SetCurrent, SetManager, SetRamping,
     UpdateMetadata,
@@ -14,12 +16,10 @@ use statemachine::reject::code;
 use statemachine::{tables, Reject};
 
 use super::{named_version, queues_of, routing_of, Changer};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, Namespace, CALL_TIMEOUT};
-use crate::api::validate;
-use crate::cluster::{now, Target};
-use crate::effects::deployments::{has_pinned_workflows, Interrupted};
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::validate;
 
 fn changer<'r, T>(
     frontend: &'r Frontend,

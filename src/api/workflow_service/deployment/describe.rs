@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use everstep_cluster::Target;
 use proto::everstep::deployment::v1::{Deployment, Version as VersionRow};
 use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
@@ -26,11 +27,10 @@ use tokio::time::Instant;
 
 use super::change::conflict_token;
 use super::{await_copies, named_version, queues_of};
-use crate::api::call::Call;
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::api::workflow_service::task_queue::{stats, stats_by_priority};
-use crate::cluster::Target;
+use crate::call::Call;
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::workflow_service::task_queue::{stats, stats_by_priority};
 
 /// How long a description waits for the data shards, so that a workflow can be pinned at once to a version that it shows.
 const COPY_WAIT: Duration = Duration::from_secs(1);

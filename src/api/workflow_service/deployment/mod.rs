@@ -6,6 +6,7 @@ pub mod describe;
 
 use std::time::Duration;
 
+use everstep_cluster::{Target, SYSTEM_SHARD};
 use proto::everstep::deployment::v1::{op::Kind, Limits, Op, Register};
 use proto::everstep::migration_service::v1::ImportedDeployment;
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
@@ -17,9 +18,8 @@ use statemachine::op::answer;
 use statemachine::{op, tables, QueueKey, Reject, Rule};
 use tokio::time::{sleep, Instant};
 
-use crate::api::errors::ApiError;
-use crate::api::frontend::{Frontend, CALL_TIMEOUT};
-use crate::cluster::{Target, SYSTEM_SHARD};
+use crate::errors::ApiError;
+use crate::frontend::{Frontend, CALL_TIMEOUT};
 
 /// How long a change waits for all data shards to have the new routing. After that it returns, and they follow later.
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -129,7 +129,7 @@ pub fn version_of_worker(
     options: Option<&WorkerDeploymentOptions>,
 ) -> Result<Option<Version>, Reject> {
     let Some(given) = options else { return Ok(None) };
-    crate::api::validate::length("DeploymentName", &given.deployment_name)?;
+    crate::validate::length("DeploymentName", &given.deployment_name)?;
     let Some(version) = version::of_worker(frontend.router.directory.format(), options) else { return Ok(None) };
     if version.deployment_name.is_empty() || version.build_id.is_empty() {
         return Err(Reject::invalid_argument(

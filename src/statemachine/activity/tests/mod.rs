@@ -17,7 +17,6 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::*;
 
 use super::{start, texts};
-
 use crate::op::{self, answer, op::Kind, TaskRef};
 use crate::reject::code;
 use crate::state::Activity;

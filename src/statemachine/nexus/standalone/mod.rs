@@ -10,10 +10,9 @@ mod list_entry;
 pub mod progress;
 pub mod removal;
 
+pub use list_entry::{status_of, REQUEST_ID, SERVICE};
 use proto::everstep::nexus::v1::{outcome, Execution as Row, Operation, Outcome};
 use proto::temporal::api::enums::v1::NexusOperationExecutionStatus as Status;
-
-pub use list_entry::{status_of, REQUEST_ID, SERVICE};
 
 use super::operation;
 use crate::reject::Decided;

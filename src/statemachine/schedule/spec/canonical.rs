@@ -2,8 +2,8 @@
 
 use std::mem::take;
 
-use prost::Message;
 use proto::temporal::api::schedule::v1::{CalendarSpec, ScheduleSpec, StructuredCalendarSpec};
+use proto::Message;
 
 use super::field::{self, ranges_mut, FIELDS};
 use super::{cron, interval};

@@ -19,12 +19,11 @@ mod time_of_day;
 mod times;
 
 use proto::temporal::api::schedule::v1::ScheduleSpec;
+pub use times::{Next, Times};
 
 use crate::reject::Decided;
 use crate::time_zones::Rules;
 use crate::Reject;
-
-pub use times::{Next, Times};
 
 /// The beginning of the message for an invalid specification.
 const INVALID: &str = "Invalid schedule spec";

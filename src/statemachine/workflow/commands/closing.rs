@@ -1,7 +1,6 @@
 //! The commands that complete, fail or cancel a run. A completed or failed run may get a successor: a retry, or the
 //! next run of its cron schedule.
 
-use prost::Message;
 use proto::temporal::api::command::v1::{
     CancelWorkflowExecutionCommandAttributes, CompleteWorkflowExecutionCommandAttributes,
     FailWorkflowExecutionCommandAttributes,
@@ -12,6 +11,7 @@ use proto::temporal::api::history::v1::{
     WorkflowExecutionCanceledEventAttributes, WorkflowExecutionCompletedEventAttributes,
     WorkflowExecutionFailedEventAttributes,
 };
+use proto::Message;
 
 use super::properties::check_blob;
 use super::{missing_attributes, Refused, Scope};

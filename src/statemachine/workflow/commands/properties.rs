@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::temporal::api::command::v1::{
     ModifyWorkflowPropertiesCommandAttributes, ProtocolMessageCommandAttributes, RecordMarkerCommandAttributes,
     UpsertWorkflowSearchAttributesCommandAttributes,
@@ -14,6 +13,7 @@ use proto::temporal::api::history::v1::{
     MarkerRecordedEventAttributes, UpsertWorkflowSearchAttributesEventAttributes,
     WorkflowPropertiesModifiedEventAttributes,
 };
+use proto::Message;
 
 use super::{check_id, missing_attributes, Refused, Scope};
 use crate::visibility::attributes;

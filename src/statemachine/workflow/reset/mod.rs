@@ -19,6 +19,8 @@ pub(crate) mod messages;
 mod post_reset;
 mod reapply;
 
+pub use draft::expire as expire_draft;
+use draft::Draft;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
@@ -29,8 +31,6 @@ use crate::reject::Decided;
 use crate::reject::{code, Stop};
 use crate::{callback, checked, state, Context, Reject};
 use crate::{tables, Rule};
-pub use draft::expire as expire_draft;
-use draft::Draft;
 
 /// Identity in the Terminated event of the open run that a reset replaces.
 const IDENTITY: &str = "history-resetter";

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::Extension;
+use everstep_reads::schedules::MATCHING_TIMES_MAX;
 use maud::html;
 use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch};
 use proto::temporal::api::workflowservice::v1::{ListScheduleMatchingTimesRequest, PatchScheduleRequest};
@@ -10,22 +11,21 @@ use statemachine::time::{nanos_of_timestamp, timestamp};
 use tonic::Status;
 
 use super::schedule_link;
-use crate::reads::schedules::MATCHING_TIMES_MAX;
-use crate::web::format::counted;
-use crate::web::input::{self, Fields};
-use crate::web::notice::done;
-use crate::web::page::Tab;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{choice, confirmation, hidden, question, submit_drastic};
-use crate::web::pages::parts::time;
-use crate::web::User;
+use crate::format::counted;
+use crate::input::{self, Fields};
+use crate::notice::done;
+use crate::page::Tab;
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{choice, confirmation, hidden, question, submit_drastic};
+use crate::pages::parts::time;
+use crate::User;
 
 /// Overlap policies offered for a backfill. The schedule's own policy is not the default, because the usual policy,
 /// Skip, would drop every start but the first.
 const OVERLAPS: [(&str, &str); 3] =
     [("3", "One after the other"), ("6", "At the same time"), ("0", "As the schedule's overlap policy says")];
 
-pub(in crate::web) async fn backfill(
+pub(crate) async fn backfill(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
     body: String,

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use axum::Extension;
+use everstep_base::proto_json;
 use maud::{html, Markup};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{IntervalSpec, Schedule, ScheduleSpec};
@@ -14,17 +15,16 @@ use statemachine::time::timestamp;
 use tonic::{Code, Status};
 
 use super::{cron, schedule_link, times};
-use crate::proto_json;
-use crate::web::api::Api;
-use crate::web::format;
-use crate::web::input::{self, Fields};
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::error::{explained, ErrorPage};
-use crate::web::pages::forms::{arguments_area, check_box, choice, hidden, request_id, submit, text_area, text_field};
-use crate::web::pages::start_fields::StartFields;
-use crate::web::User;
+use crate::api::Api;
+use crate::format;
+use crate::input::{self, Fields};
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::error::{explained, ErrorPage};
+use crate::pages::forms::{arguments_area, check_box, choice, hidden, request_id, submit, text_area, text_field};
+use crate::pages::start_fields::StartFields;
+use crate::User;
 
 const OVERLAPS: [(&str, &str); 6] = [
     ("1", "Skip the new one"),
@@ -35,7 +35,7 @@ const OVERLAPS: [(&str, &str); 6] = [
     ("6", "Run them at the same time"),
 ];
 
-pub(in crate::web) async fn new(Path(namespace): Path<String>) -> Page {
+pub(crate) async fn new(Path(namespace): Path<String>) -> Page {
     let body = html! {
         h1 { "Create a schedule" }
         (form(&namespace, "", &Schedule::default(), &[]))
@@ -43,7 +43,7 @@ pub(in crate::web) async fn new(Path(namespace): Path<String>) -> Page {
     Page::of(&namespace, Tab::Schedules, "Create a schedule", body)
 }
 
-pub(in crate::web) async fn edit(
+pub(crate) async fn edit(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
@@ -182,7 +182,7 @@ fn change_times(spec: &mut ScheduleSpec, fields: &Fields) -> Result<(), Status> 
 }
 
 /// Previews the start times of the schedule that is being edited, without saving it.
-pub(in crate::web) async fn preview(Extension(api): User, Path(namespace): Path<String>, body: String) -> Page {
+pub(crate) async fn preview(Extension(api): User, Path(namespace): Path<String>, body: String) -> Page {
     let fields = Fields::parse(&body);
     let previewed = async {
         let mut spec = match fields.value("schedule") {
@@ -203,7 +203,7 @@ async fn stored(api: &Api, namespace: &str, id: &str) -> Result<DescribeSchedule
     api.describe_schedule(request).await
 }
 
-pub(in crate::web) async fn create(
+pub(crate) async fn create(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,
@@ -222,7 +222,7 @@ pub(in crate::web) async fn create(
     Ok(done("Schedule created.", &schedule_link(&namespace, &schedule_id)))
 }
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
     body: String,

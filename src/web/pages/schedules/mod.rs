@@ -14,16 +14,16 @@ use prost_types::Timestamp;
 use proto::temporal::api::schedule::v1::{ScheduleListEntry, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
 
-pub(in crate::web) use self::backfill::backfill;
-pub(in crate::web) use self::form::{change, create, edit, new, preview};
-pub(in crate::web) use self::one::{act, page};
-pub(in crate::web) use self::pause_many::change as change_many;
+pub(crate) use self::backfill::backfill;
+pub(crate) use self::form::{change, create, edit, new, preview};
+pub(crate) use self::one::{act, page};
+pub(crate) use self::pause_many::change as change_many;
 use super::error::ErrorPage;
 use super::forms::{encoded, id_of};
 use super::parts::{heading, label, older, status_label, time, time_after, PageOf, PAGE_SIZE};
-use crate::web::link::Link;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::link::Link;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// Number of upcoming start times shown for a schedule.
 const NEXT_MAX: usize = 5;
@@ -32,7 +32,7 @@ fn schedule_link(namespace: &str, id: &str) -> Link {
     Tab::Schedules.link(namespace).then(id)
 }
 
-pub(in crate::web) async fn list(
+pub(crate) async fn list(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(page): Query<PageOf>,

@@ -14,19 +14,17 @@ use tonic::{Code, Status};
 
 use super::pause_many::notes_after_pause;
 use super::{schedule_link, state_label, times};
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{
-    action, dialog, drastic, hidden, id_of, menu, opener, reason_field, submit, text_field,
-};
-use crate::web::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
-use crate::web::pages::{payloads, quarantine};
-use crate::web::User;
+use crate::api::Api;
+use crate::input::Fields;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{action, dialog, drastic, hidden, id_of, menu, opener, reason_field, submit, text_field};
+use crate::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
+use crate::pages::{payloads, quarantine};
+use crate::User;
 
-pub(in crate::web) async fn page(
+pub(crate) async fn page(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
@@ -132,7 +130,7 @@ fn latest(namespace: &str, actions: &[ScheduleActionResult]) -> Markup {
     }
 }
 
-pub(in crate::web) async fn act(
+pub(crate) async fn act(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
     body: String,

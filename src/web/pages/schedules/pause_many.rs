@@ -16,15 +16,15 @@ use proto::temporal::api::workflowservice::v1::{ListSchedulesRequest, PatchSched
 use statemachine::text::truncate;
 use tonic::Status;
 
-use crate::web::api::Api;
-use crate::web::format::counted;
-use crate::web::input::Fields;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::error::{explained, ErrorPage};
-use crate::web::pages::forms::{confirmation, hidden, question, submit_drastic};
-use crate::web::pages::parts::short_list;
-use crate::web::User;
+use crate::api::Api;
+use crate::format::counted;
+use crate::input::Fields;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::error::{explained, ErrorPage};
+use crate::pages::forms::{confirmation, hidden, question, submit_drastic};
+use crate::pages::parts::short_list;
+use crate::User;
 
 const PAUSED_ALL: &str = "[Pause all]";
 const PAUSED_SELECTED: &str = "[Paused]";
@@ -72,7 +72,7 @@ struct Target {
     patch: SchedulePatch,
 }
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,

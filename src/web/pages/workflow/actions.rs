@@ -4,11 +4,11 @@ use maud::{html, Markup};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 use super::{Described, Run};
-use crate::web::api::Api;
-use crate::web::pages::forms::{
+use crate::api::Api;
+use crate::pages::forms::{
     action, arguments_area, button, dialog, drastic, menu, opener, reason_field, submit, text_field,
 };
-use crate::web::pages::parts::workflows_link;
+use crate::pages::parts::workflows_link;
 
 pub(super) fn buttons(api: &Api, run: &Run, described: &Described) -> Markup {
     if !api.may("SignalWorkflowExecution", &run.namespace) {

@@ -11,15 +11,15 @@ use statemachine::time::nanos_of_timestamp;
 use tonic::Status;
 
 use super::{Described, Run};
-use crate::web::api::Api;
-use crate::web::format::pascal;
-use crate::web::input::Fields;
-use crate::web::notice::done;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{button, id_of};
-use crate::web::pages::parts::{label, time_after};
-use crate::web::pages::payloads;
-use crate::web::User;
+use crate::api::Api;
+use crate::format::pascal;
+use crate::input::Fields;
+use crate::notice::done;
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{button, id_of};
+use crate::pages::parts::{label, time_after};
+use crate::pages::payloads;
+use crate::User;
 
 /// Maximum number of pending activities listed on a run's page.
 const LISTED_MAX: usize = 20;
@@ -87,11 +87,7 @@ fn attempt_of(activity: &PendingActivityInfo) -> String {
     format!("{}-{}", activity.attempt, activity.scheduled_time.as_ref().map_or(0, nanos_of_timestamp))
 }
 
-pub(in crate::web) async fn change(
-    Extension(api): User,
-    Path(run): Path<Run>,
-    body: String,
-) -> Result<Response, ErrorPage> {
+pub(crate) async fn change(Extension(api): User, Path(run): Path<Run>, body: String) -> Result<Response, ErrorPage> {
     let fields = Fields::parse(&body);
     let id = fields.value("activity");
     let (namespace, execution, identity) = (run.namespace.clone(), Some(run.execution()), api.identity());

@@ -10,15 +10,15 @@ use proto::temporal::api::workflowservice::v1 as service;
 use tonic::{Code, Status};
 
 use super::{reset, waiting, Run};
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::notice::{done, done_with};
-use crate::web::pages::error::{refused, ErrorPage};
-use crate::web::pages::parts::workflows_link;
-use crate::web::pages::payloads::{cause, payloads};
-use crate::web::User;
+use crate::api::Api;
+use crate::input::Fields;
+use crate::notice::{done, done_with};
+use crate::pages::error::{refused, ErrorPage};
+use crate::pages::parts::workflows_link;
+use crate::pages::payloads::{cause, payloads};
+use crate::User;
 
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path((namespace, workflow, run, name)): Path<(String, String, String, String)>,
     body: String,

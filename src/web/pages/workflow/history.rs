@@ -4,6 +4,7 @@ use axum::extract::{Path, Query};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::Extension;
+use everstep_base::proto_json;
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -12,12 +13,11 @@ use serde::Deserialize;
 use super::history_filter::{self, KINDS};
 use super::state::link_to_state;
 use super::{reset, Run, View};
-use crate::proto_json;
-use crate::web::link::Link;
-use crate::web::page::Page;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::time;
-use crate::web::{format, history_text, User};
+use crate::link::Link;
+use crate::page::Page;
+use crate::pages::error::ErrorPage;
+use crate::pages::parts::time;
+use crate::{format, history_text, User};
 
 /// Payloads and strings in the event list are truncated to this size. An event's own page shows them in full.
 const LISTED_BYTES_MAX: usize = 1500;
@@ -30,7 +30,7 @@ const FORMS: [(&str, &str); 3] = [("compact", "Compact"), ("full", "Full"), ("js
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(in crate::web) struct Parameters {
+pub(crate) struct Parameters {
     from: u32,
     form: String,
     kind: String,
@@ -57,7 +57,7 @@ pub(super) fn link_to(run: &Run, event: i64) -> Link {
         .with_fragment(&format!("event-{event}"))
 }
 
-pub(in crate::web) async fn page(
+pub(crate) async fn page(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(parameters): Query<Parameters>,
@@ -107,7 +107,7 @@ pub(in crate::web) async fn page(
 }
 
 /// Shows one event with all of its payloads.
-pub(in crate::web) async fn event_page(
+pub(crate) async fn event_page(
     Extension(api): User,
     Path((namespace, id, run, event)): Path<(String, String, String, u32)>,
 ) -> Result<Page, ErrorPage> {
@@ -128,7 +128,7 @@ pub(in crate::web) async fn event_page(
 }
 
 /// Returns one chunk of the history as an HTML fragment, for the scrolling list.
-pub(in crate::web) async fn events(
+pub(crate) async fn events(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(parameters): Query<Parameters>,
@@ -151,7 +151,7 @@ fn piece(run: &Run, events: &[HistoryEvent], start: Option<&Timestamp>, form: &s
 
 /// Returns an event's row, which expands to show all attributes. `run` is `None` for an event from an exported history
 /// file.
-pub(in crate::web::pages) fn row(run: Option<&Run>, event: &HistoryEvent, start: Option<&Timestamp>) -> Markup {
+pub(in crate::pages) fn row(run: Option<&Run>, event: &HistoryEvent, start: Option<&Timestamp>) -> Markup {
     let text = history_text::event(event);
     html! {
         details.event id={ "event-" (text.id) } {
@@ -186,7 +186,7 @@ fn colour(name: &str) -> &'static str {
 }
 
 /// Returns the history as a file, like `temporal workflow show --output json`.
-pub(in crate::web) async fn export(Extension(api): User, Path(run): Path<Run>) -> Result<Response, ErrorPage> {
+pub(crate) async fn export(Extension(api): User, Path(run): Path<Run>) -> Result<Response, ErrorPage> {
     let events = run.events(&api, 1..=i64::MAX).await?;
     let name: String =
         run.id.chars().map(|c| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' }).collect();

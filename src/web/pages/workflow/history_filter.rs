@@ -1,14 +1,14 @@
 //! Filters a history by event category and by text.
 
-use prost::Message;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::update::v1::outcome;
+use proto::Message;
 use tonic::Status;
 
 use super::Run;
-use crate::web::api::Api;
-use crate::web::history_text;
+use crate::api::Api;
+use crate::history_text;
 
 /// Event categories of the history filter. Each has a URL key, a label, and substrings of the event type names that it
 /// matches.

@@ -29,26 +29,26 @@ use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest
 use serde::Deserialize;
 use tonic::Status;
 
-pub(in crate::web) use self::activities::change as change_activity;
-pub(in crate::web) use self::change::change;
+pub(crate) use self::activities::change as change_activity;
+pub(crate) use self::change::change;
 pub(super) use self::history::row as event_row;
-pub(in crate::web) use self::history::{event_page, events, export, page as history_page};
-pub(in crate::web) use self::overview::page;
-pub(in crate::web) use self::queries::{ask, metadata, page as queries_page};
-pub(in crate::web) use self::reset::form as reset_form;
-pub(in crate::web) use self::state::state;
-pub(in crate::web) use self::timeline::page as timeline;
+pub(crate) use self::history::{event_page, events, export, page as history_page};
+pub(crate) use self::overview::page;
+pub(crate) use self::queries::{ask, metadata, page as queries_page};
+pub(crate) use self::reset::form as reset_form;
+pub(crate) use self::state::state;
+pub(crate) use self::timeline::page as timeline;
 use super::error::ErrorPage;
 use super::parts::{copyable, heading, status_label, workflow_link};
 use super::payloads;
-use crate::web::api::Api;
-use crate::web::link::Link;
-use crate::web::page::{Page, Tab};
-use crate::web::User;
+use crate::api::Api;
+use crate::link::Link;
+use crate::page::{Page, Tab};
+use crate::User;
 
 /// The namespace, workflow id and run id from a page's URL.
 #[derive(Debug, Clone, Deserialize)]
-pub(in crate::web) struct Run {
+pub(crate) struct Run {
     namespace: String,
     #[serde(rename = "workflow")]
     id: String,
@@ -134,7 +134,7 @@ impl Run {
 }
 
 /// Redirects to the latest run of a workflow.
-pub(in crate::web) async fn latest(
+pub(crate) async fn latest(
     Extension(api): User,
     Path((namespace, id)): Path<(String, String)>,
 ) -> Result<Response, ErrorPage> {

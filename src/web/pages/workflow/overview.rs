@@ -9,17 +9,17 @@ use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEv
 use statemachine::quarantine::SubjectKind;
 
 use super::{activities, history, relations, timeline, waiting, Described, Run, View};
-use crate::web::page::Page;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{copyable, detail, taken, task_queue_link, time, workflow_link};
-use crate::web::pages::{payloads, quarantine};
-use crate::web::{format, User};
+use crate::page::Page;
+use crate::pages::error::ErrorPage;
+use crate::pages::parts::{copyable, detail, taken, task_queue_link, time, workflow_link};
+use crate::pages::{payloads, quarantine};
+use crate::{format, User};
 
 /// The overview's timeline is drawn from the last `LATEST` events, and the last `LATEST_LISTED` events are listed.
 const LATEST: i64 = 400;
 const LATEST_LISTED: usize = 6;
 
-pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let (described, pending, first, quarantined) = tokio::try_join!(
         run.describe(&api),
         api.pending(run.describe_request()),

@@ -10,26 +10,26 @@ use proto::temporal::api::workflowservice::v1::QueryWorkflowRequest;
 use tonic::{Code, Status};
 
 use super::{waiting, Described, Run, View};
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::page::Page;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{arguments_area, submit, text_field};
-use crate::web::pages::parts::status_name;
-use crate::web::pages::payloads::{payloads, text};
-use crate::web::{decode, markdown, User};
+use crate::api::Api;
+use crate::input::Fields;
+use crate::page::Page;
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{arguments_area, submit, text_field};
+use crate::pages::parts::status_name;
+use crate::pages::payloads::{payloads, text};
+use crate::{decode, markdown, User};
 
 /// The SDKs' built-in queries. `STACK` returns the call stack, and `METADATA` the workflow's handlers and current
 /// details.
 const STACK: &str = "__stack_trace";
 const METADATA: &str = "__temporal_workflow_metadata";
 
-pub(in crate::web) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
+pub(crate) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
     Ok(run.page(&api, &described, View::Queries, form(&run, html! {})))
 }
 
-pub(in crate::web) async fn ask(Extension(api): User, Path(run): Path<Run>, body: String) -> Result<Page, ErrorPage> {
+pub(crate) async fn ask(Extension(api): User, Path(run): Path<Run>, body: String) -> Result<Page, ErrorPage> {
     let fields = Fields::parse(&body);
     let (name, arguments) = match fields.is_set("stack") {
         true => (STACK, None),
@@ -49,7 +49,7 @@ pub(in crate::web) async fn ask(Extension(api): User, Path(run): Path<Run>, body
 
 /// Queries a workflow's metadata. Returns its current details, and the raw query result in a hidden element, from which
 /// JavaScript reads the names of signals, updates and queries.
-pub(in crate::web) async fn metadata(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
+pub(crate) async fn metadata(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let answer = query(&api, &run, &run.describe(&api).await?, METADATA, None).await?;
     let payload = answer.payloads.into_iter().next().unwrap_or_default();
     let metadata = decode::value(&payload);

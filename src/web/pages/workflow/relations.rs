@@ -5,11 +5,11 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::ListWorkflowExecutionsRequest;
 
 use super::Run;
-use crate::web::api::Api;
-use crate::web::decode;
-use crate::web::page::Tab;
-use crate::web::pages::forms::id_of;
-use crate::web::pages::parts::{quoted, status_label, time, workflow_link, workflows_link};
+use crate::api::Api;
+use crate::decode;
+use crate::page::Tab;
+use crate::pages::forms::id_of;
+use crate::pages::parts::{quoted, status_label, time, workflow_link, workflows_link};
 
 const SHOWN: i32 = 10;
 const SCHEDULED_BY: &str = "TemporalScheduledById";

@@ -12,15 +12,15 @@ use tonic::Status;
 
 use super::steps::{steps, Kind, Outcome, Step};
 use super::Run;
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::link::Link;
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
-use crate::web::pages::parts::{label, short_list};
-use crate::web::User;
+use crate::api::Api;
+use crate::input::Fields;
+use crate::link::Link;
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
+use crate::pages::parts::{label, short_list};
+use crate::User;
 
 /// Number of events that are read at a time.
 const WINDOW: i64 = 1000;
@@ -28,7 +28,7 @@ const WINDOW: i64 = 1000;
 const NAMED_MAX: usize = 12;
 
 #[derive(Deserialize)]
-pub(in crate::web) struct Before {
+pub(crate) struct Before {
     /// Id of the first event of the step to reset before. Without it, the page asks the user to choose a step.
     before: Option<u32>,
 }
@@ -37,7 +37,7 @@ pub(super) fn link(run: &Run, before: i64) -> Link {
     run.link().then("reset").with("before", &before.to_string())
 }
 
-pub(in crate::web) async fn form(
+pub(crate) async fn form(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(Before { before }): Query<Before>,

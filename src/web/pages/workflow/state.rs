@@ -7,20 +7,20 @@ use serde::Deserialize;
 
 use super::steps::{steps, Outcome, Step};
 use super::{history, Run, View};
-use crate::web::link::Link;
-use crate::web::page::Page;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{time, time_after};
-use crate::web::pages::payloads::cause;
-use crate::web::User;
+use crate::link::Link;
+use crate::page::Page;
+use crate::pages::error::ErrorPage;
+use crate::pages::parts::{time, time_after};
+use crate::pages::payloads::cause;
+use crate::User;
 
 #[derive(Deserialize)]
-pub(in crate::web) struct At {
+pub(crate) struct At {
     event: i64,
 }
 
 /// Shows the steps that were open right after an event.
-pub(in crate::web) async fn state(
+pub(crate) async fn state(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(At { event }): Query<At>,

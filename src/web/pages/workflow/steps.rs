@@ -12,7 +12,7 @@ use proto::temporal::api::history::v1::{HistoryEvent, MarkerRecordedEventAttribu
 use proto::temporal::api::update::v1::outcome;
 use serde_json::Value;
 
-use crate::web::decode;
+use crate::decode;
 
 /// Marker names of local activities: in the SDKs built on Temporal's Rust SDK Core, and in the Go and Java SDKs.
 const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];

@@ -3,6 +3,7 @@
 
 use axum::extract::{Path, Query};
 use axum::Extension;
+use everstep_base::clock::now;
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -12,13 +13,12 @@ use statemachine::time::{duration, nanos_of_timestamp, timestamp, DAY, HOUR, MIL
 
 use super::steps::{steps, Kind, Outcome, Step};
 use super::{history, reset, Described, Run, View};
-use crate::cluster::now;
-use crate::web::api::Api;
-use crate::web::page::Page;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::parts::{taken, time, workflow_link};
-use crate::web::pages::payloads;
-use crate::web::{format, User};
+use crate::api::Api;
+use crate::page::Page;
+use crate::pages::error::ErrorPage;
+use crate::pages::parts::{taken, time, workflow_link};
+use crate::pages::payloads;
+use crate::{format, User};
 
 /// Number of events per page of the full timeline.
 const WINDOW: i64 = 2000;
@@ -32,11 +32,11 @@ const TICKS_MAX: i64 = 4;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(in crate::web) struct From {
+pub(crate) struct From {
     from: u32,
 }
 
-pub(in crate::web) async fn page(
+pub(crate) async fn page(
     Extension(api): User,
     Path(run): Path<Run>,
     Query(From { from }): Query<From>,

@@ -1,5 +1,7 @@
 //! Explains in sentences what an open run is waiting for and why it is stuck, or how a closed run has ended.
 
+use everstep_base::clock::now;
+use everstep_reads::pending::Pending;
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{
@@ -12,13 +14,11 @@ use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::steps::{steps, Kind, Outcome};
 use super::{activities, Described, Run};
-use crate::cluster::now;
-use crate::reads::pending::Pending;
-use crate::web::api::Api;
-use crate::web::format::counted;
-use crate::web::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
-use crate::web::pages::payloads::cause;
-use crate::web::pages::task_queues::{workers, Workers};
+use crate::api::Api;
+use crate::format::counted;
+use crate::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
+use crate::pages::payloads::cause;
+use crate::pages::task_queues::{workers, Workers};
 
 /// Number of pending activities, children or timers that are described individually. Beyond that, only their total is
 /// shown.

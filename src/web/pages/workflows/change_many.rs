@@ -15,12 +15,12 @@ use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, S
 use tonic::{Code, Status};
 
 use super::confirm;
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::notice::done;
-use crate::web::page::Tab;
-use crate::web::pages::error::ErrorPage;
-use crate::web::User;
+use crate::api::Api;
+use crate::input::Fields;
+use crate::notice::done;
+use crate::page::Tab;
+use crate::pages::error::ErrorPage;
+use crate::User;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
@@ -99,7 +99,7 @@ pub(super) fn executions(fields: &Fields) -> Vec<WorkflowExecution> {
 
 /// Asks for confirmation, and starts the batch operation once the user has confirmed. The job id contains the form's
 /// request id, so a resubmitted form finds the existing job instead of starting a second one.
-pub(in crate::web) async fn change(
+pub(crate) async fn change(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,

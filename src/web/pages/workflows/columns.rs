@@ -6,8 +6,8 @@ use maud::{html, Markup};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
-use crate::web::decode;
-use crate::web::pages::parts::{status_label, status_name, taken, task_queue_link, time, workflow_link};
+use crate::decode;
+use crate::pages::parts::{status_label, status_name, taken, task_queue_link, time, workflow_link};
 
 /// URL key and heading of each built-in column.
 pub(super) const ALL: [(&str, &str); 10] = [
@@ -135,7 +135,7 @@ mod tests {
     use proto::temporal::api::common::v1::SearchAttributes;
 
     use super::*;
-    use crate::web::input::payload;
+    use crate::input::payload;
 
     #[test]
     fn numbers_are_sorted_as_numbers() {

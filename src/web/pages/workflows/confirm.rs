@@ -1,6 +1,9 @@
 //! The confirmation before a batch operation: counts the affected workflows and explains the effect.
 
 use chrono::{DateTime, SecondsFormat};
+use everstep_base::clock::now;
+use everstep_reads::attention::Reason;
+use everstep_reads::query::only_running;
 use futures::{stream, StreamExt, TryStreamExt};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -11,16 +14,13 @@ use tonic::{Code, Status};
 
 use super::change_many::{executions, row, Change};
 use super::search::Search;
-use crate::batches;
-use crate::cluster::now;
-use crate::reads::attention::Reason;
-use crate::web::api::Api;
-use crate::web::format::counted;
-use crate::web::input::Fields;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::attention;
-use crate::web::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
-use crate::web::pages::parts::{quoted, short_list, workflows_link};
+use crate::api::Api;
+use crate::format::counted;
+use crate::input::Fields;
+use crate::page::{Page, Tab};
+use crate::pages::attention;
+use crate::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
+use crate::pages::parts::{quoted, short_list, workflows_link};
 
 /// Number of concurrent requests that check whether the selected workflows are still open.
 const DESCRIBED_TOGETHER: usize = 16;
@@ -100,7 +100,7 @@ fn explanation(change: Change) -> Markup {
 
 /// Counts the runs that a batch operation with this query would change.
 pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &str) -> Result<i64, Status> {
-    let query = if change.needs_open() { batches::only_running(query) } else { query.into() };
+    let query = if change.needs_open() { only_running(query) } else { query.into() };
     Ok(api
         .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
         .await?

@@ -12,24 +12,24 @@ use std::collections::HashMap;
 
 use axum::extract::{Path, Query};
 use axum::Extension;
+use everstep_reads::attention::Attention;
 use maud::{html, Markup};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsResponse, ListWorkflowExecutionsRequest};
 use tonic::{Code, Status};
 
-pub(in crate::web) use self::change_many::change;
+pub(crate) use self::change_many::change;
 use self::search::{Search, PERIODS};
-pub(in crate::web) use self::start::{form as start_form, start};
-pub(in crate::web) use self::views::save as save_view;
+pub(crate) use self::start::{form as start_form, start};
+pub(crate) use self::views::save as save_view;
 use super::attention;
 use super::error::ErrorPage;
 use super::forms::encoded;
 use super::parts::{heading, older, page_token, workflows_link, PAGE_SIZE};
-use crate::reads::attention::Attention;
-use crate::web::api::Api;
-use crate::web::inspect::SHORT_WAIT;
-use crate::web::page::{Page, Tab};
-use crate::web::{decode, User};
+use crate::api::Api;
+use crate::inspect::SHORT_WAIT;
+use crate::page::{Page, Tab};
+use crate::{decode, User};
 
 /// Workflow statuses, in the order of their filter buttons.
 const STATUSES: [&str; 8] =
@@ -48,7 +48,7 @@ struct Found {
     note: Option<String>,
 }
 
-pub(in crate::web) async fn page(
+pub(crate) async fn page(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(search): Query<Search>,

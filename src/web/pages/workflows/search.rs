@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, DurationRound, SecondsFormat, TimeDelta, Utc};
 use serde::Deserialize;
 
-use crate::web::input;
-use crate::web::link::Link;
-use crate::web::pages::parts::{quoted, workflows_link};
+use crate::input;
+use crate::link::Link;
+use crate::pages::parts::{quoted, workflows_link};
 
 /// Options of the "started within" filter: the URL value and the label.
 pub(super) const PERIODS: [(&str, &str); 5] =
@@ -18,7 +18,7 @@ const QUERY_SIGNS: [&str; 9] = ["=", "<", ">", " in ", " in(", " is ", " between
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub(in crate::web) struct Search {
+pub(crate) struct Search {
     /// A visibility query, or part of a workflow id or type.
     pub(super) query: String,
     pub(super) status: String,
@@ -41,7 +41,7 @@ impl Search {
     /// Returns the search as a visibility query, without the status filter.
     pub(super) fn condition(&self) -> String {
         let text = condition(&self.query);
-        let since = crate::config::duration::parse(&self.within).ok().and_then(since);
+        let since = everstep_base::config::duration::parse(&self.within).ok().and_then(since);
         match (text.is_empty(), since) {
             (_, None) => text,
             (true, Some(since)) => format!("StartTime >= '{since}'"),

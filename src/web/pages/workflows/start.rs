@@ -4,6 +4,7 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::Extension;
+use everstep_reads::search_attributes::is_reserved;
 use maud::html;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
@@ -12,25 +13,24 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use serde::Deserialize;
 use tonic::Status;
 
-use crate::reads::search_attributes::is_reserved;
-use crate::web::api::Api;
-use crate::web::input::{self, Fields};
-use crate::web::notice::done;
-use crate::web::page::{Page, Tab};
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
-use crate::web::pages::parts::{workflow_link, workflows_link};
-use crate::web::pages::start_fields::StartFields;
-use crate::web::User;
+use crate::api::Api;
+use crate::input::{self, Fields};
+use crate::notice::done;
+use crate::page::{Page, Tab};
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
+use crate::pages::parts::{workflow_link, workflows_link};
+use crate::pages::start_fields::StartFields;
+use crate::User;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(in crate::web) struct Again {
+pub(crate) struct Again {
     workflow: String,
     run: String,
 }
 
-pub(in crate::web) async fn form(
+pub(crate) async fn form(
     Extension(api): User,
     Path(namespace): Path<String>,
     Query(again): Query<Again>,
@@ -102,7 +102,7 @@ async fn earlier(api: &Api, namespace: &str, again: &Again) -> Result<StartWorkf
     })
 }
 
-pub(in crate::web) async fn start(
+pub(crate) async fn start(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,

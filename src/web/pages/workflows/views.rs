@@ -12,13 +12,13 @@ use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, Update
 use tonic::Status;
 
 use super::search::Search;
-use crate::web::api::Api;
-use crate::web::input::Fields;
-use crate::web::notice::done;
-use crate::web::pages::error::ErrorPage;
-use crate::web::pages::forms::{dialog, drastic, hidden, opener, submit, text_field};
-use crate::web::pages::parts::workflows_link;
-use crate::web::User;
+use crate::api::Api;
+use crate::input::Fields;
+use crate::notice::done;
+use crate::pages::error::ErrorPage;
+use crate::pages::forms::{dialog, drastic, hidden, opener, submit, text_field};
+use crate::pages::parts::workflows_link;
+use crate::User;
 
 const PREFIX: &str = "view:";
 const NAME_MAX: usize = 60;
@@ -61,7 +61,7 @@ pub(super) fn list(api: &Api, namespace: &str, search: &Search, views: &Views) -
 }
 
 /// Saves a view, or removes it if it has no query.
-pub(in crate::web) async fn save(
+pub(crate) async fn save(
     Extension(api): User,
     Path(namespace): Path<String>,
     body: String,

@@ -10,29 +10,19 @@
 pub mod blocking;
 mod checkpoint;
 pub mod disk;
-#[path = "../../../../src/storage/disk_state.rs"]
-mod disk_state;
-#[path = "../../../../src/storage/entry.rs"]
-mod entry;
-#[path = "../../../../src/storage/error.rs"]
-mod error;
 pub mod fatal;
 mod log;
 mod log_watermark;
-#[path = "../../../../src/storage/metric.rs"]
-pub mod metric;
 mod options;
 mod rows;
 mod state;
 mod syncer;
 
 pub use checkpoint::{Checkpoint, SnapshotReader, SnapshotReceiver};
-pub use disk_state::{DiskState, Work};
-pub use entry::{LogEntry, LogId, Vote};
-pub use error::StoreError;
+pub use everstep_storage::{metric, DiskState, LogEntry, LogId, StorageConfig, StoreError, Vote, Work};
 pub use log::{LogStore, ShardLog};
 pub use log_watermark::LogWatermark;
-pub use options::{DiskWatch, Resources, StorageConfig};
+pub use options::{DiskWatch, Resources};
 pub use rows::ReadView;
 pub use state::{StateStore, UnfinishedCheckpoint};
 pub use syncer::Done;

@@ -1,16 +1,8 @@
 //! Options of the simulated stores. Their disks always have enough space.
 
 use std::path::Path;
-use std::time::Duration;
 
-use super::{DiskState, StoreError};
-
-#[derive(Debug, Clone)]
-pub struct StorageConfig {
-    pub flush_every: Duration,
-    pub flush_log_bytes: u64,
-    pub disk_reserve_bytes: u64,
-}
+use super::{DiskState, StorageConfig, StoreError};
 
 #[derive(Clone)]
 pub struct Resources {

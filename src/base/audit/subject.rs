@@ -1,0 +1,155 @@
+//! Extracts the ids and names that an audit entry records from a request. Only an explicit list of fields is read,
+//! which keeps payloads and secrets out of the log.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use prost::Name;
+use prost_reflect::{DescriptorPool, DynamicMessage, MapKey, MessageDescriptor, MethodDescriptor, Value};
+use proto::Message;
+use statemachine::text::truncate;
+
+static DESCRIPTORS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::ALL_DESCRIPTORS).expect("made by our own build"));
+
+/// Names of the request fields that are copied into an audit entry.
+const FIELDS: &[&str] = &[
+    "activity_id",
+    "any_caller",
+    "build_id",
+    "deployment_name",
+    "endpoint",
+    "id",
+    "identity",
+    "job_id",
+    "name",
+    "namespace",
+    "namespace_id",
+    "namespaces",
+    "node_id",
+    "nodes",
+    "open_workflows",
+    "permissions",
+    "pollers",
+    "replaced_by",
+    "request_bytes",
+    "requests_per_second",
+    "run_id",
+    "schedule_id",
+    "search_attributes",
+    "shard",
+    "signal_name",
+    "step",
+    "stored_bytes",
+    "task_queue",
+    "undo",
+    "visibility_query",
+    "workflow_id",
+];
+/// Longer values are truncated in the audit log. Any id that the API accepts fits.
+const VALUE_BYTES_MAX: usize = 1000;
+/// Names of the nested message fields that are also searched for `FIELDS`.
+const MESSAGES: &[&str] = &[
+    "callers",
+    "spec",
+    "deployment_version",
+    "execution",
+    "key",
+    "limits",
+    "operations",
+    "start_workflow",
+    "workflow_execution",
+];
+
+pub(super) fn of<T: Message + Name>(request: &T) -> BTreeMap<String, String> {
+    of_encoded(DESCRIPTORS.get_message_by_name(&T::full_name()), &Message::encode_to_vec(request))
+}
+
+/// Finds a method by its path, `/package.Service/Method`.
+pub(super) fn method(path: &str) -> Option<MethodDescriptor> {
+    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+    DESCRIPTORS.get_service_by_name(service).and_then(|service| service.methods().find(|method| method.name() == name))
+}
+
+pub(super) fn of_encoded(descriptor: Option<MessageDescriptor>, request: &[u8]) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let message = descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, request).ok());
+    message.iter().for_each(|message| collect(message, &mut found));
+    found
+}
+
+fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
+    for (field, value) in message.fields() {
+        if MESSAGES.contains(&field.name()) {
+            let items = value.as_list().unwrap_or(std::slice::from_ref(value));
+            items.iter().filter_map(Value::as_message).for_each(|inner| collect(inner, found));
+        } else if let Some(text) = text(value).filter(|_| FIELDS.contains(&field.name())) {
+            found.entry(field.name().to_owned()).or_insert_with(|| truncate(&text, VALUE_BYTES_MAX).into());
+        }
+    }
+}
+
+/// Formats a field's value for the audit log. Returns `None` for messages and bytes, which may be payloads, and for
+/// floats and enums.
+fn text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(value) => Some(value.to_string()),
+        Value::I32(value) => Some(value.to_string()),
+        Value::I64(value) => Some(value.to_string()),
+        Value::U32(value) => Some(value.to_string()),
+        Value::U64(value) => Some(value.to_string()),
+        Value::List(items) => items.iter().map(text).collect::<Option<Vec<_>>>().map(|all| all.join(" ")),
+        Value::Map(entries) => {
+            let keys = entries.keys().filter_map(MapKey::as_str);
+            Some(keys.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" "))
+        }
+        Value::F32(_) | Value::F64(_) | Value::Bytes(_) | Value::EnumNumber(_) | Value::Message(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::everstep::admin::v1::CreateKeyRequest;
+    use proto::everstep::key::v1::Key;
+    use proto::temporal::api::common::v1::{Payload, Payloads};
+    use proto::temporal::api::operatorservice::v1::AddSearchAttributesRequest;
+    use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
+
+    use super::*;
+
+    fn pairs(found: &BTreeMap<String, String>) -> Vec<(&str, &str)> {
+        found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+    }
+
+    #[test]
+    fn payloads_and_secrets_are_left_out() {
+        let secret = Payload { data: "secret".into(), ..Default::default() };
+        let start = StartWorkflowExecutionRequest {
+            namespace: "orders".into(),
+            workflow_id: "a".into(),
+            input: Some(Payloads { payloads: vec![secret.clone()] }),
+            memo: Some(proto::temporal::api::common::v1::Memo { fields: [("m".into(), secret)].into() }),
+            ..Default::default()
+        };
+        assert_eq!(pairs(&of(&start)), [("namespace", "orders"), ("workflow_id", "a")]);
+        let key = Key {
+            id: "1f".into(),
+            name: "ci".into(),
+            hash: "secret".into(),
+            permissions: vec!["a:read".into(), "b:write".into()],
+            ..Default::default()
+        };
+        let create = CreateKeyRequest { key: Some(key) };
+        assert_eq!(pairs(&of(&create)), [("id", "1f"), ("name", "ci"), ("permissions", "a:read b:write")]);
+    }
+
+    #[test]
+    fn search_attributes_are_named() {
+        let add = AddSearchAttributesRequest {
+            namespace: "orders".into(),
+            search_attributes: [("City".into(), 2), ("Age".into(), 3)].into(),
+        };
+        assert_eq!(pairs(&of(&add)), [("namespace", "orders"), ("search_attributes", "Age City")]);
+    }
+}

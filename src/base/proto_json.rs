@@ -1,0 +1,38 @@
+//! Converts messages of Temporal's API to and from protobuf JSON.
+
+use std::sync::LazyLock;
+
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
+use serde_json::Value;
+
+static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::PUBLIC_DESCRIPTORS).expect("made by our own build"));
+
+/// Returns the description of a message of Temporal's API.
+pub fn descriptor(full_name: &str) -> Option<MessageDescriptor> {
+    POOL.get_message_by_name(full_name)
+}
+
+/// Returns the message as JSON; `null` for a message that is not part of Temporal's API.
+pub fn to_json<M: proto::Message + prost::Name>(message: &M) -> Value {
+    let Some(descriptor) = descriptor(&M::full_name()) else { return Value::Null };
+    let decoded = DynamicMessage::decode(descriptor, proto::Message::encode_to_vec(message).as_slice());
+    decoded.ok().and_then(|message| serde_json::to_value(message).ok()).unwrap_or(Value::Null)
+}
+
+/// Reads a message from protobuf JSON. The error says what is wrong with the text.
+pub fn from_json<M: proto::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
+    let descriptor = descriptor(&M::full_name()).ok_or("not a message of Temporal's API")?;
+    let mut source = serde_json::Deserializer::from_str(text);
+    let message = DynamicMessage::deserialize(descriptor, &mut source).map_err(|error| error.to_string())?;
+    source.end().map_err(|error| error.to_string())?;
+    proto::Message::decode(message.encode_to_vec().as_slice()).map_err(|error| error.to_string())
+}
+
+/// Reads a message that another server has written, and skips the fields that only newer versions know.
+pub fn from_value<M: proto::Message + prost::Name + Default>(value: &Value) -> Option<M> {
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let message = DynamicMessage::deserialize_with_options(descriptor(&M::full_name())?, value, &options);
+    proto::Message::decode(message.ok()?.encode_to_vec().as_slice()).ok()
+}

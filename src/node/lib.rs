@@ -1,0 +1,507 @@
+//! A node: builds all components in dependency order, and shuts them down. This is the only file that knows them all.
+//!
+//! Startup order: listeners, directory, matching, effects, stores, router, peer server, and bootstrap, which starts the
+//! Raft groups. Only then does the API report that it is serving.
+//!
+//! Shutdown order: report "not serving", end long polls and transfer leaderships, then stop the API, the background
+//! tasks, the Raft groups, the peer server and the stores.
+
+mod api_keys;
+mod certificates;
+pub mod files;
+pub mod managed;
+mod memory;
+mod pages;
+mod peer_server;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, Context};
+use everstep_api::{self as api, ApiParts};
+use everstep_auth::LoginProvider;
+use everstep_backup::{self as backup, Source, Storage, Switch};
+use everstep_base::audit::AuditLog;
+use everstep_base::boxed;
+use everstep_base::config::{Config, NamespaceSeed};
+use everstep_base::listener::Listener;
+use everstep_base::telemetry;
+use everstep_base::telemetry::traces;
+use everstep_base::tls::Connector;
+use everstep_batches::Batches;
+use everstep_cluster::lifecycle::Phase;
+use everstep_cluster::tasks::Tasks;
+use everstep_cluster::{
+    balance, bootstrap, drain, says_removed, AdminService, Bootstrap, Directory, Namespaces, NodeMetadata, Peers,
+    Router, RouterOptions,
+};
+use everstep_effects::{
+    count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
+    LeaderContext, NexusSender, PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers,
+    LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
+};
+use everstep_matching::{self as matching, Matching};
+use everstep_raft::{Groups, Identity, RaftOptions};
+use everstep_storage::{self as storage, StorageConfig};
+use everstep_web as web;
+use futures::FutureExt;
+use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
+use statemachine::state;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use self::certificates::Certificates;
+use self::files::Files;
+use self::peer_server::PeerServer;
+
+/// Maximum time for transferring leaderships at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time for stopping background tasks, and for closing the stores.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
+#[boxed]
+pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
+    let node = tokio::select! {
+        node = Node::start(config) => node.map_err(name_removal)?,
+        () = stop.cancelled() => return Ok(()),
+    };
+    let failure = tokio::select! {
+        () = stop.cancelled() => None,
+        why = node.failed() => Some(why),
+    };
+    node.shutdown().await;
+    failure.map_or(Ok(()), |why| Err(name_removal(anyhow!(why))))
+}
+
+/// The error of a node that was removed from its cluster. Starting it again does not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Removed(String);
+
+fn name_removal(error: anyhow::Error) -> anyhow::Error {
+    match says_removed(&error.to_string()) {
+        true => Removed(error.to_string()).into(),
+        false => error,
+    }
+}
+
+/// A running node.
+pub struct Node {
+    backend: Backend,
+    namespaces: Arc<Namespaces>,
+    serving: watch::Sender<bool>,
+    phase: watch::Sender<Phase>,
+    stop_api: CancellationToken,
+    api: JoinHandle<()>,
+    peer_server: PeerServer,
+    traces: Option<traces::Exporter>,
+    api_address: SocketAddr,
+    http_address: Option<SocketAddr>,
+}
+
+impl Node {
+    /// Starts a node. Returns when it takes part in its cluster and serves the API.
+    #[boxed]
+    pub async fn start(config: Config) -> anyhow::Result<Self> {
+        let plan = plan(&config);
+        Self::start_with(config, plan).await
+    }
+
+    async fn start_with(config: Config, plan: Bootstrap) -> anyhow::Result<Self> {
+        if let Some(warning) = config.peer_port_warning() {
+            tracing::warn!("{warning}");
+        }
+        let memory::Shares { storage, api: api_memory } = memory::Shares::claim(&config);
+        let config = Arc::new(Config { storage, ..config });
+        let to_nexus_servers = config.nexus.callback_url.as_ref().map_or(0, |_| config.nexus.concurrent);
+        let files = Files::claim(config.callbacks.concurrent + to_nexus_servers)?;
+        let mut certificates = Certificates::read(&config)?;
+        let backup = open_backup(&config)?;
+        let traces = traces::Exporter::start(&config.traces, config.node_id)?;
+        let listeners = Listeners::bind(&config, files, &certificates).await?;
+        let metadata = listeners.metadata(&config)?;
+        let backend = Backend::open(&config, files, metadata, certificates.connector.clone()).await?;
+        certificates.keep_current(&backend.tasks);
+        let audit = AuditLog::open(&config.audit, config.node_id)?;
+        let phase = watch::Sender::new(Phase::Running);
+        let switch = Switch::new(backend.router.clone(), backup.clone());
+        let admin = Arc::new(AdminService::new(backend.router.clone(), audit.clone(), switch));
+        let peer_server = PeerServer::start(&backend, listeners.peer, &admin, audit.clone(), phase.subscribe());
+
+        let namespaces = Arc::new(Namespaces::new(backend.router.clone()));
+        let (serving, seen) = watch::channel(false);
+        let stop_api = CancellationToken::new();
+        let parts = ApiParts {
+            router: backend.router.clone(),
+            namespaces: namespaces.clone(),
+            matching: backend.matching.clone(),
+            watchers: backend.dispatcher.watchers().clone(),
+            config: config.clone(),
+            memory: Arc::new(everstep_api::Memory::new(api_memory)),
+            authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
+            audit,
+        };
+        serve_operators(&config, files, &parts, admin, &certificates, &stop_api).await?;
+        let api_address = listeners.api.local_addr()?;
+        let http_address = listeners.http.as_ref().map(Listener::local_addr).transpose()?;
+        let api = tokio::spawn(serve_api(
+            parts,
+            listeners.api,
+            listeners.http,
+            seen,
+            stop_api.clone(),
+            backend.tasks.clone(),
+        ));
+
+        let started = tokio::select! {
+            started = bootstrap(&backend.router, &plan) => started.map_err(anyhow::Error::from),
+            why = backend.tasks.failed() => Err(anyhow!(why)),
+        };
+        if let Err(error) = started {
+            stop_api.cancel();
+            drop(namespaces);
+            backend.shutdown(peer_server).await;
+            return Err(error);
+        }
+        warn_about_data_shards(&config, &backend.router);
+        backend.back_up(&config, backup, certificates.connector.clone()).await;
+        namespaces.open();
+        backend.dispatcher.configure_all();
+        backend.homes.follow(&backend.tasks, &backend.matching);
+        backend.tasks.spawn("balance", balance(backend.router.clone()));
+        if config.listen.metrics.is_some() {
+            backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone()));
+        }
+        serving.send_replace(true);
+        let format = backend.router.directory.format().number();
+        tracing::info!(node = config.node_id, api = %api_address, format, "serving");
+        Ok(Self { backend, namespaces, serving, phase, stop_api, api, peer_server, traces, api_address, http_address })
+    }
+
+    pub fn router(&self) -> &Arc<Router> {
+        &self.backend.router
+    }
+
+    pub fn namespaces(&self) -> &Arc<Namespaces> {
+        &self.namespaces
+    }
+
+    pub fn matching(&self) -> &Matching {
+        &self.backend.matching
+    }
+
+    pub fn watchers(&self) -> &Arc<Watchers> {
+        self.backend.dispatcher.watchers()
+    }
+
+    pub fn api_address(&self) -> SocketAddr {
+        self.api_address
+    }
+
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http_address
+    }
+
+    /// Waits until the node cannot continue. Returns the reason.
+    pub async fn failed(&self) -> String {
+        self.backend.tasks.failed().await
+    }
+
+    /// Shuts the node down gracefully: transfers its leaderships to other nodes before it stops serving. Afterwards the
+    /// data directory can be opened again, unless the caller still holds a component, such as the router.
+    pub async fn shutdown(self) {
+        tracing::info!("stopping");
+        self.phase.send_replace(Phase::Stopping);
+        self.serving.send_replace(false);
+        tokio::join!(self.backend.matching.drain(), drain(&self.backend.router, DRAIN_TIMEOUT));
+        self.stop_api.cancel();
+        if self.api.await.is_err() {
+            tracing::warn!("the API server panicked during shutdown");
+        }
+        drop(self.namespaces);
+        self.backend.shutdown(self.peer_server).await;
+        if let Some(traces) = self.traces {
+            storage::blocking::spawn(move || traces.stop(STOP_TIMEOUT)).await.ok();
+        }
+        tracing::info!("stopped");
+    }
+}
+
+/// Opens the storage of the continuous backup, if there is one.
+fn open_backup(config: &Config) -> anyhow::Result<Option<Arc<Storage>>> {
+    let storage = config.backup.storage.as_deref().map(Storage::open).transpose();
+    Ok(storage.context("backup.storage")?.map(Arc::new))
+}
+
+/// Warns if `data_shards` differs from the existing cluster's shard count, which is fixed when the cluster is created.
+fn warn_about_data_shards(config: &Config, router: &Router) {
+    let Some(cluster) = router.directory.cluster() else { return };
+    let (wanted, kept) = (config.data_shards, cluster.data_shards);
+    if wanted != kept && wanted != Config::default().data_shards {
+        tracing::warn!("data_shards = {wanted} is ignored: this cluster was created with {kept} data shards");
+    }
+}
+
+/// Listeners of the node. They are bound first, so that a port in use is reported before any store is opened.
+struct Listeners {
+    api: Listener,
+    http: Option<Listener>,
+    peer: Listener,
+}
+
+impl Listeners {
+    async fn bind(config: &Config, files: Files, certificates: &Certificates) -> anyhow::Result<Self> {
+        let api = Listener::bind("listen.api", config.listen.api, files.clients).await?;
+        let peer = Listener::bind("listen.peer", config.listen.peer, files.peers).await?;
+        let http = match config.listen.http {
+            Some(address) => Some(Listener::bind("listen.http", address, files.http).await?),
+            None => None,
+        };
+        let for_clients = |listener: Listener| listener.with_tls(certificates.clients.clone());
+        Ok(Self { api: for_clients(api), http: http.map(for_clients), peer: peer.with_tls(certificates.peers.clone()) })
+    }
+
+    /// Builds this node's metadata. If the configuration asks for port 0, uses the port that was actually bound.
+    fn metadata(&self, config: &Config) -> anyhow::Result<NodeMetadata> {
+        let bound = |listener: &Listener| listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
+        let advertised = config.advertised_peer_address();
+        let peer_address = if advertised.ends_with(":0") { bound(&self.peer) } else { advertised };
+        let reachable = |address: SocketAddr| reachable_address(address, &peer_address);
+        let node = state::Node {
+            node_id: config.node_id,
+            api_address: self.api.local_addr().map(reachable).unwrap_or_default(),
+            web_address: config.listen.web.map(reachable).unwrap_or_default(),
+            location: config.location.clone().unwrap_or_default(),
+            peer_address,
+        };
+        let incarnation = storage::identify(&config.data_dir, config.node_id, rand::random())
+            .with_context(|| format!("data_dir: cannot use {}", config.data_dir.display()))?;
+        let others = config.peers.iter().filter(|peer| peer.id != config.node_id).count();
+        // A pod of the Helm chart has all nodes in `join`.
+        let others = if config.join.contains(&node.peer_address) { config.join.len() - 1 } else { others };
+        let (started, configured_nodes) = (everstep_base::clock::now(), u32::try_from(others + 1).unwrap_or(u32::MAX));
+        let (chaos, placement) = (config.chaos, config.placement.clone());
+        Ok(NodeMetadata { started, incarnation: incarnation.into(), chaos, configured_nodes, node, placement })
+    }
+}
+
+/// Returns the address at which other machines reach a listener. For a wildcard address, uses the peer address's host.
+fn reachable_address(address: SocketAddr, peer_address: &str) -> String {
+    match peer_address.rsplit_once(':') {
+        Some((host, _)) if address.ip().is_unspecified() => format!("{host}:{}", address.port()),
+        _ => address.to_string(),
+    }
+}
+
+/// The node's components below the API layer.
+struct Backend {
+    groups: Arc<Groups>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    matching: Matching,
+    dispatcher: Arc<EffectDispatcher>,
+    homes: Arc<QueueHomes>,
+    tasks: Tasks,
+}
+
+impl Backend {
+    /// Builds the components in dependency order.
+    ///
+    /// The dependencies form a cycle: effects lead to proposals, proposals need the router, the router needs the Raft
+    /// groups, and the groups produce the effects. The channels `led` and `requests` break the cycle. Their senders
+    /// exist before the router does, and their receivers go to tasks that hold the router.
+    async fn open(config: &Config, files: Files, metadata: NodeMetadata, connector: Connector) -> anyhow::Result<Self> {
+        let tasks = Tasks::new();
+        let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &metadata))
+            .context("cluster_id: must be printable")?;
+        let peers =
+            Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
+        let directory = Directory::new(peers.clone());
+        let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
+        let homes = QueueHomes::new(directory.clone());
+        let (requests, requested) = mpsc::channel(TASK_REQUESTS_MAX);
+        let source = ReadyTaskSource::new(directory.clone(), requests);
+        let matching = Matching::start(homes.clone(), Arc::new(source), matching_limits(config));
+        let (led, newly_led) = mpsc::channel(LEADERSHIPS_MAX);
+        let dispatcher = EffectDispatcher::new(DispatcherParts {
+            tasks: tasks.clone(),
+            directory: directory.clone(),
+            queries: queries.clone(),
+            matching: matching.clone(),
+            led,
+        });
+        let options = raft_options(config, files, peers.identity().clone());
+        let groups = Groups::open(options, dispatcher.clone(), peers.clone())
+            .await
+            .inspect_err(|_| matching.stop())
+            .with_context(|| format!("data_dir: cannot open {}", config.data_dir.display()))?;
+        let router = Router::new(RouterOptions {
+            groups: groups.clone(),
+            tasks: tasks.clone(),
+            limits: config.core_limits(),
+            hooks: queries,
+            reservations: PollerReservations::new(directory.clone(), matching.clone()),
+            directory,
+            metadata,
+        });
+        let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
+        router.hold_logs(everstep_raft::LogHoldOptions { bytes_max, is_continuous });
+        tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
+        tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
+        let processed = Batches::new(router.clone(), config.batches.clone());
+        let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
+        let config = Arc::new(config.clone());
+        let callbacks = CallbackSender::new(router.clone(), config.clone());
+        let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
+        let context =
+            LeaderContext { router: router.clone(), matching: matching.clone(), callbacks, nexus, batches, config };
+        tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
+        Ok(Self { groups, peers, router, matching, dispatcher, homes, tasks })
+    }
+
+    /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.
+    async fn shutdown(self, peer_server: PeerServer) {
+        self.tasks.shutdown(STOP_TIMEOUT).await;
+        self.groups.shutdown().await;
+        peer_server.shutdown().await;
+        self.matching.stop();
+        let databases = self.groups.resources().databases.clone();
+        drop(self);
+        if timeout(STOP_TIMEOUT, databases.closed()).await.is_err() {
+            tracing::debug!("the stores are still in use; they close with the process");
+        }
+    }
+
+    /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
+    /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
+    async fn back_up(&self, config: &Config, storage: Option<Arc<Storage>>, connector: Connector) {
+        self.tasks.spawn("standby", backup::follow(self.router.clone()));
+        let Some(storage) = storage else { return };
+        if let Err(error) = backup::seal_if_succeeded(&storage, &self.router).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot find out whether a standby was promoted");
+        }
+        let own = self.peers.node(config.node_id).unwrap_or_default();
+        let source = Source::new(connector, vec![own.peer_address]);
+        self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.router.clone()));
+    }
+}
+
+fn matching_limits(config: &Config) -> matching::Limits {
+    matching::Limits::with_namespace_limits(config.frontend.namespace_queues, config.frontend.namespace_pollers)
+}
+
+fn raft_options(config: &Config, files: Files, identity: Arc<Identity>) -> RaftOptions {
+    RaftOptions {
+        identity,
+        data_dir: config.data_dir.clone(),
+        raft: config.raft.clone(),
+        storage: StorageConfig {
+            disk_reserve_bytes: storage::reserve_on(&config.data_dir, config.storage.disk_reserve_bytes),
+            table_files: files.tables,
+            background_jobs: storage::background_jobs(std::thread::available_parallelism().map_or(1, usize::from)),
+            ..config.storage.clone()
+        },
+        binary: everstep_raft::Binary::of_build(&format!(
+            "{} {}",
+            everstep_base::version::VERSION,
+            everstep_base::version::commit()
+        )),
+    }
+}
+
+/// Returns this node and the configured peers.
+fn known_nodes(config: &Config, metadata: &NodeMetadata) -> Vec<state::Node> {
+    let others = config.peers.iter().filter(|peer| peer.id != config.node_id);
+    let others =
+        others.map(|peer| state::Node { node_id: peer.id, peer_address: peer.address.clone(), ..Default::default() });
+    std::iter::once(metadata.node.clone()).chain(others).collect()
+}
+
+fn plan(config: &Config) -> Bootstrap {
+    let first: BTreeSet<u64> = config.peers.iter().map(|peer| peer.id).chain([config.node_id]).collect();
+    let voters = if config.join.is_empty() { first } else { BTreeSet::new() };
+    let attributes = &config.bootstrap.search_attributes;
+    let mut seeds = config.bootstrap.namespaces.clone();
+    if seeds.is_empty() && !attributes.is_empty() {
+        // Search attributes configured without a namespace belong to the `default` namespace.
+        seeds.push(NamespaceSeed::named("default"));
+    }
+    let namespaces = seeds.into_iter().map(|seed| RegisterNamespaceRequest {
+        namespace: seed.name,
+        workflow_execution_retention_period: seed.retention.try_into().ok(),
+        ..Default::default()
+    });
+    Bootstrap {
+        cluster_id: config.cluster_id.clone(),
+        data_dir: config.data_dir.clone(),
+        data_shards: config.data_shards,
+        voters,
+        join: config.join.clone(),
+        namespaces: namespaces.collect(),
+        search_attributes: attributes
+            .iter()
+            .map(|(name, kind)| (name.clone(), kind.indexed_value_type() as i32))
+            .collect(),
+    }
+}
+
+async fn serve_api(
+    parts: ApiParts,
+    listener: Listener,
+    http_listener: Option<Listener>,
+    serving: watch::Receiver<bool>,
+    stop: CancellationToken,
+    tasks: Tasks,
+) {
+    if let Err(error) = api::serve(parts, listener, http_listener, serving, stop).await {
+        tasks.fail(format!("the API server ended: {error}"));
+    }
+}
+
+/// Starts the configured listeners for metrics and the web UI.
+async fn serve_operators(
+    config: &Config,
+    files: Files,
+    parts: &ApiParts,
+    admin: Arc<AdminService>,
+    certificates: &Certificates,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let bind = async |name, address| -> anyhow::Result<Listener> {
+        Ok(Listener::bind(name, address, files.operators).await?.with_tls(certificates.clients.clone()))
+    };
+    if let Some(address) = config.listen.metrics {
+        let listener = bind("listen.metrics", address).await?;
+        telemetry::exporter::serve(listener, stop.clone())?;
+    }
+    if let Some(address) = config.listen.web {
+        let listener = bind("listen.web", address).await?;
+        web::serve(
+            listener,
+            pages::services(parts, admin, stop),
+            config.web.clone(),
+            LoginProvider::new(&config.login),
+            stop.clone(),
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_address_is_advertised_with_the_peer_host() {
+        let reached_at = |listens: &str, peer: &str| reachable_address(listens.parse().expect("an address"), peer);
+        assert_eq!(reached_at("0.0.0.0:7233", "10.0.0.2:7234"), "10.0.0.2:7233");
+        assert_eq!(reached_at("[::]:7233", "[fd00::2]:7234"), "[fd00::2]:7233");
+        assert_eq!(reached_at("0.0.0.0:7233", "orders-2:7234"), "orders-2:7233");
+        assert_eq!(reached_at("127.0.0.1:7233", "10.0.0.2:7234"), "127.0.0.1:7233");
+    }
+}
