@@ -16,9 +16,18 @@ from temporalio.api.workflowservice import v1 as api
 
 ROOT = pathlib.Path(__file__).parents[2]
 CHART = ROOT / "packaging/helm/everstep"
-EVERSTEP = os.environ["EVERSTEP"]
-VERSION = subprocess.check_output([EVERSTEP, "version"], text=True).split()[2]
-IMAGES = {f"everstep:{VERSION}": EVERSTEP, "everstep:0.2.0": os.environ["EVERSTEP_RELEASED"]}
+EVERSTEP, EVERSTEP_RELEASED = os.environ["EVERSTEP"], os.environ["EVERSTEP_RELEASED"]
+
+
+def version_of(program):
+    """Version 0.2.0, the oldest that these tests install, calls itself 0.1.0."""
+    version = subprocess.check_output([program, "version"], text=True).split()[2]
+    return "0.2.0" if version == "0.1.0" else version
+
+
+VERSION, RELEASED = version_of(EVERSTEP), version_of(EVERSTEP_RELEASED)
+assert VERSION != RELEASED, "an upgrade needs two versions"
+IMAGES = {f"everstep:{VERSION}": EVERSTEP, f"everstep:{RELEASED}": EVERSTEP_RELEASED}
 
 
 class Release:

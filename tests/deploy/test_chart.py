@@ -5,13 +5,14 @@ import json
 import subprocess
 import time
 
+import pytest
 from control_plane import http, until
 from kubelet import address_of
-from release import EVERSTEP, ROOT
+from release import EVERSTEP, RELEASED, ROOT
 
 PODS = ("orders-0", "orders-1", "orders-2")
-# The commit of version 0.2.0.
-RELEASED = "af03e47"
+COMMITS = {"0.2.0": "af03e47", "0.3.0": "fbd2b6a"}
+from_0_2_0 = pytest.mark.skipif(RELEASED != "0.2.0", reason="EVERSTEP_RELEASED is not version 0.2.0")
 
 
 def scrape(release, pod):
@@ -27,10 +28,13 @@ def job_has(release, condition):
 
 
 def install_released(release):
-    release.run("git", "-C", ROOT, "archive", "--output", release.folder / "old.tar", RELEASED, "packaging/helm")
-    release.run("tar", "-C", release.folder, "-xf", release.folder / "old.tar")
-    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": "0.2.0"}, foundingNodes=3)
+    archive = release.folder / "old.tar"
+    release.run("git", "-C", ROOT, "archive", "--output", archive, COMMITS[RELEASED], "packaging/helm")
+    release.run("tar", "-C", release.folder, "-xf", archive)
+    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": RELEASED}, foundingNodes=3)
     release.await_whole(1, 2, 3)
+    if RELEASED != "0.2.0":
+        until("the Job is complete", lambda: job_has(release, "Complete"))
     release.write()
 
 
@@ -207,7 +211,8 @@ def test_backup_and_restore(release):
         release.await_whole(101, 2, 3)
 
 
-def test_an_installation_of_the_released_chart_upgrades(release):
+@from_0_2_0
+def test_the_chart_0_2_0_upgrades_only_with_a_newer_image_and_ready_pods(release):
     install_released(release)
     assert "needs Everstep 0.3.0" in release.upgrade(succeeds=False).stderr
 
@@ -216,6 +221,11 @@ def test_an_installation_of_the_released_chart_upgrades(release):
     assert "orders-0 is not ready" in release.upgrade(image={"tag": ""}, succeeds=False).stderr
     release.kubelet.power_on("orders-0")
     release.await_whole(1, 2, 3)
+
+
+def test_an_installation_of_the_released_chart_upgrades(release):
+    install_released(release)
+    assert "needs Everstep 0.3.0" in release.upgrade(image={"tag": "0.2.0"}, succeeds=False).stderr
 
     # The rollout is held after the first pod, so that an old one restarts with the new configuration.
     hold = {"spec": {"updateStrategy": {"rollingUpdate": {"partition": 2}}}}
@@ -236,7 +246,8 @@ def test_an_installation_of_the_released_chart_upgrades(release):
         release.await_whole(1, 102, 3)
 
 
-def test_an_upgrade_mends_a_pod_of_the_released_chart_that_has_lost_its_volume(release):
+@from_0_2_0
+def test_an_upgrade_mends_a_pod_of_the_chart_0_2_0_that_has_lost_its_volume(release):
     install_released(release)
     release.lose_volume("orders-1")
     until("orders-1 is refused", lambda: "another data directory" in release.kubelet.log("orders-1"))
