@@ -34,8 +34,11 @@ HERE = Path(__file__).parent
 CLOCK_SHIM = HERE.parent / "jepsen" / "clock" / "shim.c"
 CITY = SearchAttributeKey.for_keyword("City")
 QUERIES = ["", "ExecutionStatus = 'Running'", "ExecutionStatus = 'Failed'", "City = 'Wien'", "WorkflowId = 'order-3'"]
+RELEASED_FORMATS = (1, 2, 3)
 CLOSED = 12
 OPEN = 4
+# One of the orders that would stay open is refused.
+RUNNING = OPEN - 1
 # The time between writing a data directory and opening it, on the server's clock. The retention is a day.
 DOWNTIME_SECONDS = 3600
 
@@ -104,18 +107,21 @@ async def fill(client: Client) -> None:
 
 async def finish(client: Client) -> list[str]:
     """Delivers the open orders. Returns what goes wrong."""
-    wrong = []
+    wrong, delivered = [], 0
     async with Worker(client, task_queue=QUEUE, workflows=[Order], activities=[charge]):
         async for run in client.list_workflows("ExecutionStatus = 'Running'"):
             handle = client.get_workflow_handle(run.id)
             await handle.execute_update(Order.note, "packed")
             await handle.signal(Order.deliver)
+            delivered += 1
             try:
                 result = await asyncio.wait_for(handle.result(), 60)
             except (WorkflowFailureError, asyncio.TimeoutError) as error:
                 result = repr(error)
             if result != f"charged {run.id}, notes: paid, packed":
                 wrong.append(f"{run.id}: {result}")
+    if delivered != RUNNING:
+        wrong.append(f"{delivered} orders were open instead of {RUNNING}")
     return wrong
 
 
@@ -151,7 +157,10 @@ async def check(program: str, archive: Path) -> list[str]:
         with served(program, Path(folder) / "data", environment) as address:
             client = await Client.connect(address)
             found = await answers(client)
-            wrong = [f"{name}: another answer" for name in expected if expected[name] != found[name]]
+            wrong = [f"{name}: another answer" for name in found if expected[name] != found[name]]
+            compared = sum(map(bool, expected["histories"].values()))
+            if compared != CLOSED + OPEN:
+                wrong.append(f"{compared} histories were compared instead of {CLOSED + OPEN}")
             return wrong + await finish(client)
 
 
@@ -165,14 +174,16 @@ def main() -> None:
     if arguments.make:
         asyncio.run(make(arguments.program, arguments.make))
         return
-    archives = sorted(HERE.glob("format-*.tar.xz"))
+    archives = [HERE / f"format-{number}.tar.xz" for number in RELEASED_FORMATS]
+    if unmatched := set(archives) ^ set(HERE.glob("format-*.tar.xz")):
+        raise SystemExit(f"missing, or not in RELEASED_FORMATS: {sorted(archive.name for archive in unmatched)}")
     failed = 0
     for archive in archives:
         wrong = asyncio.run(check(arguments.program, archive))
         failed += bool(wrong)
         print("\n".join([f"wrong: {archive.name}: {line}" for line in wrong] or [f"{archive.name}: as it was"]))
     print(f"{len(archives) - failed} passed, {failed} failed")
-    sys.exit(bool(failed) or not archives)
+    sys.exit(bool(failed))
 
 
 if __name__ == "__main__":
