@@ -210,7 +210,7 @@ rules! {
     SlotRanges since V3;
 }
 
-/// A format version. New rules are added to the newest format until a release freezes it.
+/// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Format {
     /// Released with version 0.1.0.
@@ -218,6 +218,7 @@ pub enum Format {
     V1 = 1,
     /// Released with version 0.2.0.
     V2 = 2,
+    /// Released with version 0.3.0.
     V3 = 3,
 }
 

@@ -58,17 +58,18 @@ class Cluster:
             self.configure(node, f"peers = [{peers}]\n{settings}")
         self.start(*nodes)
 
-    def join(self, node: int) -> None:
-        self.configure(node, f'join = ["{self.peer[1]}"]')
+    def join(self, node: int, settings: str = "") -> None:
+        self.configure(node, f'join = ["{self.peer[1]}"]\n{settings}')
         self.start(node)
         self.operate("cluster", "join", str(node))
 
-    def start(self, *nodes: int) -> None:
+    def start(self, *nodes: int, panics: str = "") -> None:
         for node in nodes:
             clock = {"LD_PRELOAD": str(self.folder / "clock.so"), "JEP_CLOCK": str(self.folder / f"clock-{node}")}
+            environment = {**os.environ, **clock, "EVERSTEP_PLANTED_PANICS": panics}
             command = [self.program, "server", "--config", self.config(node)]
             with (self.folder / f"{node}.log").open("ab") as log:
-                self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **clock})
+                self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
         for node in nodes:
             if not await_serving(self.api[node], self.processes[node].pid, 90):
                 raise RuntimeError(f"node {node} does not serve:\n{(self.folder / f'{node}.log').read_text()[-2000:]}")
@@ -100,13 +101,27 @@ class Cluster:
     def run(self, *arguments: str) -> str:
         """Runs a command of the program and returns its output."""
         command = [self.program, *arguments]
-        output = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=180).stdout
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=180)
+        if done.returncode != 0:
+            raise RuntimeError(f"{command} fails:\n{done.stdout}{done.stderr}")
         time.sleep(FLUSH_SECONDS)
-        return output
+        return done.stdout
 
     def operate(self, *arguments: str) -> str:
         """Runs an operator's command on the cluster."""
         return self.run(*arguments, "--address", self.peer[1])
+
+    @contextmanager
+    def beside(self) -> Iterator["Cluster"]:
+        """Gives the block a second cluster, which is not recorded."""
+        (self.folder / "other").mkdir()
+        other = Cluster(self.folder / "other", self.program)
+        try:
+            yield other
+        finally:
+            for process in other.processes.values():
+                process.kill()
+                process.wait()
 
     @contextmanager
     def recorded(self, observer: str, output: Path) -> Iterator[None]:

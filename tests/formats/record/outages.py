@@ -117,6 +117,29 @@ def work(s):
         s.complete(task, fail_workflow() if number % 3 == 2 else complete_workflow(number))
 
 
+def update_time_zones(cluster, s):
+    """Loads a database in which New York has the rules of Chicago, and which has a new zone."""
+    folder, zones = cluster.folder / "zones", {"America/New_York": "America/Chicago", "Asia/New": "Asia/Tokyo"}
+    for name, source in zones.items():
+        (folder / name).parent.mkdir(parents=True)
+        (folder / name).write_bytes((BERLIN.parents[1] / source).read_bytes())
+    (folder / "tzdata.zi").write_text("# version 2099a\n" + "".join(f"Z {name} 0 - UTC\n" for name in zones))
+    cluster.operate("cluster", "time-zones", "--update", str(folder))
+    for name in zones:
+        assert s.start(name, queue="idle", cron_schedule=f"TZ={name} 0 9 * * *").ok
+
+
+def delete_latest_run_first(cluster, s):
+    """Deletes the earlier run of a standalone activity when nothing is left of the later one."""
+    activity = {"activity_id": s.id("a1")}
+    earlier = start_activity(s).run_id
+    s.rpc("TerminateActivityExecution", activity)
+    start_activity(s)
+    s.rpc("DeleteActivityExecution", activity)
+    pass_days(cluster, 0.01)
+    assert s.rpc("DeleteActivityExecution", {**activity, "run_id": earlier}).ok
+
+
 def change_retention(s, seconds):
     assert s.rpc("UpdateNamespace", {"config": {"workflow_execution_retention_ttl": f"{seconds}s"}}).ok
     time.sleep(3)

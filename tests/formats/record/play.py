@@ -32,6 +32,9 @@ class Session(golden.Session):
         self.paced_calls = paced_calls
         # A difference is then reported with the name of its scenario.
         self.prefix = scenario.name.replace(".", "_")
+        if self.prefix.startswith("nexus"):
+            # The name of an endpoint cannot have an underscore.
+            self.prefix = self.prefix.replace("_", "-")
 
     def _call(self, method, request, timeout, headers=None):
         answer = super()._call(method, request, timeout, headers)
@@ -82,7 +85,7 @@ def play_one(server, scenario):
         return error and f"{scenario.name}: {error}"
     if error or diff(json.loads(expected.read_text()), answers):
         # The waits may have led it off its path.
-        attempt(server, scenario, 0, "_again")
+        attempt(server, scenario, 0, "-again")
     return ""
 
 

@@ -57,20 +57,23 @@ def overtake_messages(cluster, s):
 
 
 def return_tasks(cluster, s, data_format):
-    """Polls end while their tasks are being started. One activity is paused before its task comes back."""
+    """Polls end while their tasks are being started. Activities are paused, reset or terminated meanwhile."""
     for name in ("plain", "paused"):
         workflow(s, schedule_activity(s, queue=name, start_to_close_timeout="600s"), name=name)
     s.start(queue="first")
     polls = [("Activity", "plain"), ("Activity", "paused"), ("Workflow", "first")]
     if data_format >= 2:
-        activity = {"activity_id": "alone", "activity_type": {"name": "Act"}, "start_to_close_timeout": "600s"}
-        s.rpc("StartActivityExecution", {**activity, "task_queue": {"name": s.id("alone")}})
-        polls.append(("Activity", "alone"))
+        activity = {"activity_type": {"name": "Act"}, "start_to_close_timeout": "600s"}
+        for name in ("alone", "Terminate", "Reset"):
+            s.rpc("StartActivityExecution", {**activity, "activity_id": name, "task_queue": {"name": s.id(name)}})
+            polls.append(("Activity", name))
     time.sleep(FLUSH_SECONDS)
     with cluster.frozen(2, 3):
         calls = [s.cancellable(f"Poll{kind}TaskQueue", task_queue={"name": s.id(queue)}) for kind, queue in polls]
         time.sleep(0.5)
         pause = s.background("PauseActivity", {"execution": s.execution("paused"), "id": "a1"})
+        for verb in ("Terminate", "Reset") if data_format >= 2 else ():
+            s.background(f"{verb}ActivityExecution", {"activity_id": verb})
         for call in calls:
             call.cancel()
         time.sleep(0.3)

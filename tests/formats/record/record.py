@@ -1,7 +1,6 @@
 """Records the logs and rows of a released program (../README.md)."""
 
 import argparse
-import os
 import sys
 import tempfile
 import time
@@ -12,8 +11,11 @@ ROOT = HERE.parents[2]
 sys.path += [str(path) for path in (HERE / "scenarios", ROOT / "tests/golden", ROOT / "tests/golden/scenarios")]
 sys.path.append(str(ROOT / "scripts"))
 
+import failures
+import moves
 import outages
 import races
+from nexus import started, succeed
 from play import play, session, target
 
 from cluster import Cluster
@@ -22,6 +24,7 @@ GOLDEN_SETTINGS = """
 limits.run_gap_min = "0s"
 features.cross_namespace_commands = false
 """
+QUICK_DRAINAGE = 'deployments = { drainage_grace_period = "3s", drainage_interval = "3s" }'
 LOW_LIMITS = """
 [limits]
 blob_bytes = 1000
@@ -62,7 +65,11 @@ def rules(cluster: Cluster, release: argparse.Namespace) -> None:
     cluster.found(1)
     server = target(cluster.api[1])
     play(server, r"rules\.|resets\.|random_calls\.")
+    if release.format >= 3:
+        play(server, r"rules_3\.")
     backlog(cluster)
+    if release.format >= 2:
+        outages.delete_latest_run_first(cluster, session(server, "runs", 20))
     outages.change_retention(session(server, "retention"), 2 * outages.DAY)
     outages.pass_days(cluster, 1.5, 4)
 
@@ -106,6 +113,8 @@ def calendar(cluster: Cluster, release: argparse.Namespace) -> None:
         cluster.start(1)
         outages.start_cron_workflows(s, number)
         outages.work(s)
+        if release.format >= 3 and moment == outages.MOMENTS[-2]:
+            outages.update_time_zones(cluster, s)
 
 
 def three_nodes(cluster: Cluster) -> None:
@@ -126,11 +135,15 @@ def members(cluster: Cluster, release: argparse.Namespace) -> None:
         races.overtake_messages(cluster, session(server, "overtaken"))
     cluster.operate("cluster", "drain", "2")
     cluster.operate("cluster", "drain", "2", "--undo")
-    cluster.join(4)
+    cluster.join(4, 'location = "eu.a"' if release.format >= 3 else "")
     cluster.operate("cluster", "remove", "3")
     cluster.join(5)
     cluster.stop(2)
     cluster.operate("cluster", "replace", "2", "5")
+    if release.format >= 3:
+        cluster.operate("cluster", "survive", "node")
+        cluster.operate("cluster", "seal")
+        cluster.operate("cluster", "unseal", "--force")
     if release.format >= 2:
         races.keys_and_limits(cluster, session(server, "limited", 20))
         races.recover(cluster)
@@ -139,9 +152,8 @@ def members(cluster: Cluster, release: argparse.Namespace) -> None:
 
 def restore(cluster: Cluster, release: argparse.Namespace) -> None:
     """A cluster that begins with the backup of another one."""
-    (cluster.folder / "source").mkdir()
-    source, storage = Cluster(cluster.folder / "source", cluster.program), str(cluster.folder / "backup")
-    with source.recorded(release.observer, Path(os.devnull)):
+    storage = str(cluster.folder / "backup")
+    with cluster.beside() as source:
         source.found(1)
         races.open_family(session(target(source.api[1]), "family"))
         source.operate("backup", "create", "--storage", storage)
@@ -163,9 +175,100 @@ def upgrade(cluster: Cluster, release: argparse.Namespace) -> None:
         cluster.start(node)
     races.spread_leaders(cluster)
     play(server, r"rules\.|child\.(signal_another|cancel_another|result_reaches|parent_completes)")
+    if release.format >= 3:
+        play(server, r"rules_3\.")
     with races.after(30, lambda: cluster.operate("cluster", "upgrade")):
         play(server, r"random_calls\.walk_1")
     races.close_family(session(server, "family", 20))
+
+
+def nexus(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Nexus endpoints and operations. Then their retention ends, and their namespace is deleted."""
+    cluster.found(1, GOLDEN_SETTINGS)
+    server = target(cluster.api[1])
+    # The two scenarios that are left out name other hosts.
+    play(server, r"nexus\.(?!endpoint_spec_rules|callback_rules)|nexus_calls\.")
+    s = session(server, "allowed", 20)
+    moves.call_endpoint(s, started)
+    for callers in (s.namespace, "--none", "--any"):
+        cluster.operate("nexus", "allow", s.id("ep"), callers)
+    outages.pass_days(cluster, 1.5)
+    for endpoint in s.rpc("ListNexusEndpoints").endpoints:
+        s.rpc("DeleteNexusEndpoint", {"id": endpoint.id, "version": endpoint.version})
+    outages.delete_namespace(s)
+
+
+def deployments(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Worker deployments, and the deletion of their namespace."""
+    cluster.found(1, GOLDEN_SETTINGS + QUICK_DRAINAGE)
+    server = target(cluster.api[1])
+    play(server, r"deployment\.|routing\.")
+    outages.delete_namespace(session(server, "deletion"))
+
+
+def budget(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Work that exceeds the budget of a log entry."""
+    cluster.found(1, 'limits = { entry_steps = 150_000, entry_bytes = "14MiB" }')
+    play(target(cluster.api[1]), r"budget\.")
+
+
+def quarantine(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Refused entries, the release of what they have quarantined, and a resync before and after it."""
+    cluster.configure(1, "")
+    cluster.start(1, panics=failures.PANICS)
+    server = target(cluster.api[1])
+    s = session(server, "held", 80)
+    moves.fill(session(server, "family"))
+    failures.provoke(s)
+    cluster.operate("cluster", "resync")
+    cluster.stop(1)
+    cluster.start(1)
+    failures.release(cluster, s)
+    cluster.operate("cluster", "resync")
+
+
+def migration(cluster: Cluster, release: argparse.Namespace) -> None:
+    """An import that is undone, one that is finished, and an export whose source is reopened."""
+    cluster.found(1)
+    with cluster.beside() as other:
+        other.found(1)
+        s = session(target(other.api[1]), "family")
+        moves.fill(s)
+        moves.call_endpoint(s, succeed)
+        for step in (["copy"], ["undo", "--yes"], ["copy"]):
+            moves.export(other, cluster, *step)
+        moves.delete_some(s)
+        moves.export(other, cluster, "finish")
+        races.close_family(session(target(cluster.api[1]), "family", 20))
+        s = session(target(cluster.api[1], "leaving"), "leaving", 20)
+        races.open_family(s)
+        moves.export(cluster, other, "finish", namespace=s.namespace)
+        moves.export(cluster, other, "undo", "--force", "--yes", namespace=s.namespace)
+        races.close_family(s)
+
+
+def standby(cluster: Cluster, release: argparse.Namespace) -> None:
+    """A standby follows its primary, and is promoted once the primary is sealed."""
+    with cluster.beside() as primary:
+        moves.follow(cluster, primary)
+        moves.fill(session(target(primary.api[1]), "family", 10))
+        for step in ("seal", "unseal", "seal"):
+            primary.operate("cluster", step)
+        cluster.operate("standby", "promote")
+    races.close_family(session(target(cluster.api[1]), "family", 20))
+
+
+def takeover(cluster: Cluster, release: argparse.Namespace) -> None:
+    """A standby is promoted by force without its primary and its storage. Then the storage returns."""
+    with cluster.beside() as primary:
+        storage = moves.follow(cluster, primary)
+        races.open_family(session(target(primary.api[1]), "family", 20))
+        time.sleep(5)
+    away = storage.rename(cluster.folder / "away")
+    cluster.operate("standby", "promote", "--force", "--yes")
+    away.rename(storage)
+    races.close_family(session(target(cluster.api[1]), "family", 20))
+    time.sleep(10)
 
 
 # Each recording with the first format that it applies to.
@@ -179,6 +282,13 @@ RECORDINGS = {
     entities: 2,
     restore: 2,
     upgrade: 2,
+    nexus: 3,
+    deployments: 3,
+    budget: 3,
+    quarantine: 3,
+    migration: 3,
+    standby: 3,
+    takeover: 3,
 }
 
 

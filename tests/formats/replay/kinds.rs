@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use formats::Entry;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, ReflectMessage};
 
 /// The op kinds that each version after the first has added. A kind includes its nested kinds. The last version is the
 /// one in development, which has no recording yet.
@@ -39,13 +39,19 @@ const ADDED: &[(&str, &[&str])] = &[
             "time_zones",
         ],
     ),
+    ("0.4.0", &[]),
 ];
 
 /// Kinds that no release writes to a log.
 const NEVER_LOGGED: &[&str] = &[
     // `backup restore` applies this op directly to the rows, so no other version ever replays it.
     "restore_cluster",
+    // `standby create` does the same.
+    "standby.begin",
 ];
+
+/// Kinds that a release writes only to repair rows, and that no known requests lead to.
+const ONLY_REPAIRS: &[&str] = &["nexus.drop_request"];
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::ALL_DESCRIPTORS).expect("generated descriptors decode"));
@@ -59,7 +65,7 @@ pub fn assert_complete(release: &str, found: &BTreeSet<String>) {
     let later = ADDED.iter().rev().take_while(|(version, _)| *version != release);
     let newer: Vec<&str> = later.flat_map(|(_, kinds)| kinds.iter().copied()).collect();
     let mut expected = all_in(&descriptor("everstep.op.v1.Op"));
-    for name in [&newer, NEVER_LOGGED].concat() {
+    for name in [NEVER_LOGGED, ONLY_REPAIRS, &newer].concat() {
         let count = expected.len();
         expected.retain(|kind| kind != name && !kind.starts_with(&format!("{name}.")));
         assert!(expected.len() < count, "{name} is listed here, but is no kind of op");
@@ -70,11 +76,20 @@ pub fn assert_complete(release: &str, found: &BTreeSet<String>) {
     assert!(early.is_empty(), "{release} wrote {early:?}, which is listed as newer or as never logged");
 }
 
+/// Tells the kinds of an `Op` message from the fields that all its kinds share, such as a namespace.
+fn is_kind(field: &FieldDescriptor) -> bool {
+    field.containing_oneof().is_some_and(|oneof| oneof.name() == "kind")
+}
+
+fn has_kinds(message: &MessageDescriptor) -> bool {
+    message.name() == "Op" && message.fields().any(|field| is_kind(&field))
+}
+
 /// Returns all kinds of an `Op` message. Nested kinds have their parent as a prefix: `schedule.create`.
 fn all_in(op: &MessageDescriptor) -> BTreeSet<String> {
     let mut kinds = BTreeSet::new();
-    for field in op.fields() {
-        match field.kind().as_message().filter(|message| message.name() == "Op") {
+    for field in op.fields().filter(is_kind) {
+        match field.kind().as_message().filter(|message| has_kinds(message)) {
             Some(nested) => kinds.extend(all_in(nested).iter().map(|kind| format!("{}.{kind}", field.name()))),
             None => kinds.extend([field.name().to_owned()]),
         }
@@ -90,10 +105,10 @@ pub fn of(entry: &Entry) -> Vec<String> {
 }
 
 fn of_op(op: &DynamicMessage) -> Option<Vec<String>> {
-    let (field, body) = op.fields().next()?;
+    let (field, body) = op.fields().find(|(field, _)| is_kind(field))?;
     let (name, body) = (field.name().to_owned(), body.as_message()?);
     match body.descriptor().name() {
-        "Op" => Some(of_op(body)?.iter().map(|kind| format!("{name}.{kind}")).collect()),
+        _ if has_kinds(&body.descriptor()) => Some(of_op(body)?.iter().map(|kind| format!("{name}.{kind}")).collect()),
         "Deliver" => {
             let message = DynamicMessage::decode(op.descriptor(), body.get_field_by_name("op")?.as_bytes()?.clone());
             Some([vec![name], of_op(&message.ok()?)?].concat())

@@ -16,21 +16,31 @@ use statemachine::{apply, MemoryKv, Txn};
 
 #[test]
 fn logs_of_0_1_0_give_the_same_rows() {
-    replay_release("0.1.0");
+    replay_release("0.1.0", 6);
 }
 
 #[test]
 fn logs_of_0_2_0_give_the_same_rows() {
-    replay_release("0.2.0");
+    replay_release("0.2.0", 9);
 }
 
-/// Replays every recording of a release, and checks that together they have every kind of op.
-fn replay_release(release: &str) {
+#[test]
+fn logs_of_0_3_0_give_the_same_rows() {
+    replay_release("0.3.0", 16);
+}
+
+/// Replays the `count` recordings of a release, and checks that together they have every kind of op.
+fn replay_release(release: &str, count: usize) {
+    let paths = recordings(release);
+    assert_eq!(paths.len(), count, "the recordings of {release} are {paths:?}");
     let mut accepted = BTreeSet::new();
     let mut differences = Vec::new();
-    for path in recordings(release) {
+    for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        for shard in read(&path).shards {
+        let shards = read(&path).shards;
+        let mut of_data = shards.iter().filter(|shard| shard.number > 0).flat_map(|shard| &shard.stretches);
+        assert!(of_data.any(|stretch| !stretch.changes.is_empty()), "{release}/{name} has no data rows to compare");
+        for shard in shards {
             let number = shard.number;
             if let Err(difference) = replay_shard(shard, &mut accepted) {
                 differences.push(format!("{release}/{name}, shard {number}: {difference}"));

@@ -49,6 +49,16 @@ const TABLES: &[(Table, &str)] = &[
     (Table::Batch, "everstep.batch.v1.Job"),
     (Table::Standalone, "everstep.standalone.v1.Execution"),
     (Table::ApiKey, "everstep.key.v1.Key"),
+    (Table::Cleanup, "everstep.state.v1.Cleanup"),
+    (Table::ResetDraft, "everstep.state.v1.ResetDraft"),
+    (Table::Quarantine, "everstep.quarantine.v1.Quarantine"),
+    (Table::Deployment, "everstep.deployment.v1.Deployment"),
+    (Table::Routing, "everstep.deployment.v1.StoredRouting"),
+    (Table::QueueVersions, "everstep.deployment.v1.QueueVersions"),
+    (Table::Endpoint, "everstep.nexus.v1.Endpoint"),
+    (Table::NexusOperation, "everstep.nexus.v1.Operation"),
+    (Table::OperationExecution, "everstep.nexus.v1.Execution"),
+    (Table::Standby, "everstep.standby.v1.Standby"),
 ];
 
 /// Describes the rows that differ after a stretch of entries, in the order in which the replay last wrote them.

@@ -1,6 +1,6 @@
 """Exceeds each of the low limits that record.py sets."""
 
-from chain import answer, begin, cancel_workflow, continue_as_new, start_child, workflow
+from chain import answer, begin, cancel_workflow, continue_as_new, reset, start_child, workflow
 from child import cancel_external, signal_external
 from golden import (
     accept_update,
@@ -14,6 +14,7 @@ from golden import (
     schedule_activity,
     start_timer,
 )
+from resets import last_completed_task
 from rules import INLINE, accept_and_complete, answer_updates, update
 
 LARGE = "x" * 1100
@@ -120,3 +121,14 @@ def task_heartbeats_for_too_long(s):
     for _ in range(6):
         if answered.ok and answered.workflow_task.task_token:
             answered = s.complete(answered.workflow_task, **INLINE)
+
+
+@scenario
+def reset_over_the_history_limit(s):
+    """The signals of the second run do not fit behind the events of the first."""
+    first = workflow(s, *[marker()] * 48)
+    s.signal()
+    answer(s, continue_as_new())
+    for _ in range(6):
+        s.signal()
+    reset(s, last_completed_task(s, run=first), run=first)
