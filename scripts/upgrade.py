@@ -8,6 +8,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -15,7 +16,7 @@ import sys
 import time
 import traceback
 import uuid
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -88,6 +89,7 @@ class Cluster:
 
     def __init__(self, folder: pathlib.Path) -> None:
         self.folder = folder
+        folder.mkdir()
         addresses = free_addresses()
         self.api = {node: next(addresses) for node in NODES}
         self.peer = {node: next(addresses) for node in NODES}
@@ -145,6 +147,13 @@ def can_scrub(program: str) -> bool:
     return "scrub" in run([program, "cluster", "--help"])
 
 
+def newest_format(program: str) -> int:
+    """Versions before 0.3.0 do not print their formats."""
+    if formats := re.search(r"data formats \d+-(\d+)", run([program, "version"])):
+        return int(formats[1])
+    return 2 if can_scrub(program) else 1
+
+
 def scrub(cluster: Cluster, label: str) -> None:
     """Compares the digests of all replicas. Fails unless every shard is equal on every node."""
     if not all(can_scrub(program) for program in cluster.programs.values()):
@@ -166,7 +175,7 @@ async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
         await asyncio.to_thread(cluster.await_start, node)
         print(f"{label}: node {node} serves again after {time.monotonic() - began:.1f} s", flush=True)
         await asyncio.sleep(CALM)
-        if len(set(cluster.programs.values())) > 1:
+        if node != NODES[-1]:
             await asyncio.to_thread(scrub, cluster, label)
         if kills:
             victim = random.choice([other for other in NODES if other != node])
@@ -176,8 +185,8 @@ async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
 
 
 async def load(cluster: Cluster, stop: asyncio.Event) -> tuple[list[Writer], list[StepsHandle]]:
-    """Sends signals through every node, and runs workflows with workers connected to every node."""
-    clients = [await Client.connect(address) for address in cluster.api.values()]
+    """Sends signals through every started node, and runs workflows with workers connected to each of them."""
+    clients = [await Client.connect(cluster.api[node]) for node in list(cluster.processes)]
     writers = [Writer(client, f"upgrade-{uuid.uuid4().hex}") for client in clients for _ in range(3)]
     for writer in writers:
         await writer.client.start_workflow("never-run", id=writer.workflow_id, task_queue="nobody-polls")
@@ -219,11 +228,14 @@ async def differing(cluster: Cluster, workflow_ids: list[str]) -> list[str]:
 
 
 def refuses(cluster: Cluster, node: int, program: str) -> str:
-    """Returns the error of a program that must refuse the node's data; empty if it starts."""
+    """Returns the error with which a program exits on the node's data; empty if it serves."""
     cluster.stop(node)
     cluster.start(node, program)
-    served = await_serving(cluster.api[node], cluster.processes[node].pid, 10)
-    return "" if served else cluster.end_of_log(node).splitlines()[-1]
+    if await_serving(cluster.api[node], cluster.processes[node].pid, STARTS_WITHIN):
+        return ""
+    # A program that hangs has refused nothing.
+    cluster.processes[node].wait(CALM)
+    return cluster.end_of_log(node).splitlines()[-1]
 
 
 async def main() -> int:
@@ -233,9 +245,17 @@ async def main() -> int:
     parser.add_argument("--folder", required=True, type=pathlib.Path)
     parser.add_argument("--kills", action="store_true")
     args = parser.parse_args()
-    cluster = Cluster(args.folder)
+    cluster = Cluster(args.folder / "rolling")
+    passed = await passes(cluster, upgrade(cluster, args.old, args.new, args.kills))
+    if passed and newest_format(args.old) == newest_format(args.new):
+        cluster = Cluster(args.folder / "late-founder")
+        passed = await passes(cluster, switch_with_late_founder(cluster, args.old, args.new))
+    return 0 if passed else 1
+
+
+async def passes(cluster: Cluster, scenario: Awaitable[bool]) -> bool:
     try:
-        return await asyncio.wait_for(upgrade(cluster, args.old, args.new, args.kills), ENDS_WITHIN)
+        return await asyncio.wait_for(scenario, ENDS_WITHIN)
     except Exception:
         cluster.kill_all()
         traceback.print_exc()
@@ -245,11 +265,16 @@ async def main() -> int:
         cluster.kill_all()
 
 
-async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> int:
-    for node in NODES:
-        cluster.start(node, old)
-    for node in NODES:
+async def start(cluster: Cluster, nodes: Sequence[int], program: str) -> None:
+    for node in nodes:
+        cluster.start(node, program)
+    for node in nodes:
         await asyncio.to_thread(cluster.await_start, node)
+
+
+async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> bool:
+    """Replaces the program three times, and then switches to the new program's format."""
+    await start(cluster, NODES, old)
     stop = asyncio.Event()
     loaded = asyncio.create_task(load(cluster, stop))
     await asyncio.sleep(CALM)
@@ -261,9 +286,41 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> int:
     print(await asyncio.to_thread(run, [new, "cluster", "upgrade", "--address", address]))
     after = data_format(new, address)
     await asyncio.sleep(CALM)
-    await asyncio.to_thread(scrub, cluster, "after the switch")
+    await asyncio.to_thread(scrub, cluster, "after `cluster upgrade`")
     stop.set()
-    writers, steps = await loaded
+    intact = await is_intact(cluster, *await loaded)
+    refused = await asyncio.to_thread(refuses, cluster, 3, old)
+    print(f"format {before}, then {after}; the older version then: {refused or 'serves'}")
+    if before == after:
+        print("not checked without a new format: that it waits for `cluster upgrade`, and the older version refuses it")
+    return intact and (before, after) == (newest_format(old), newest_format(new)) and bool(refused) == (before < after)
+
+
+async def switch_with_late_founder(cluster: Cluster, old: str, new: str) -> bool:
+    """Switches the format under load although both programs have the same newest one.
+
+    A new cluster keeps format 1 until all its founders are up. The last one runs the old program, so both programs
+    apply the entries from before and after the switch.
+    """
+    await start(cluster, NODES[:-1], new)
+    stop = asyncio.Event()
+    loaded = asyncio.create_task(load(cluster, stop))
+    await asyncio.sleep(CALM)
+    before = after = await asyncio.to_thread(data_format, new, cluster.peer[1])
+    await start(cluster, NODES[-1:], old)
+    deadline = time.monotonic() + STARTS_WITHIN
+    while after == before and time.monotonic() < deadline:
+        await asyncio.sleep(0.2)
+        after = await asyncio.to_thread(data_format, new, cluster.peer[1])
+    print(f"late founder: format {before}, then {after}")
+    await asyncio.sleep(CALM)
+    await asyncio.to_thread(scrub, cluster, "late founder")
+    stop.set()
+    return await is_intact(cluster, *await loaded) and before < after == newest_format(new)
+
+
+async def is_intact(cluster: Cluster, writers: list[Writer], steps: list[StepsHandle]) -> bool:
+    """Ends the workflows of a load, and checks that it has made progress and lost nothing."""
     async with worker(await Client.connect(cluster.api[1])):
         results = await end(steps)
     missing = doubled = acknowledged = 0
@@ -272,14 +329,11 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> int:
         acknowledged, missing, doubled = acknowledged + there, missing + lost, doubled + twice
     failed = [line for writer in writers for line in writer.failed]
     different = await differing(cluster, [writer.workflow_id for writer in writers] + [handle.id for handle in steps])
-    refused = await asyncio.to_thread(refuses, cluster, 3, old)
-    print(f"format {before}, then {after}; the older version then: {refused or 'serves'}")
     print(f"signals acknowledged: {acknowledged}, missing: {missing}, doubled: {doubled}, failed calls: {len(failed)}")
     print(f"steps of the workflows: {results}; histories that differ between nodes: {len(different)}")
     for line in failed[:10]:
         print(f"failed: {line}")
-    is_intact = missing == doubled == 0 and not failed and not different and min(results) > 0
-    return 0 if is_intact and before < after and refused else 1
+    return missing == doubled == 0 and not failed and not different and min(acknowledged, *results) > 0
 
 
 if __name__ == "__main__":
