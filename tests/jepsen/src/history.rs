@@ -134,9 +134,12 @@ impl History {
     }
 
     pub fn load(folder: &Path) -> anyhow::Result<Self> {
-        let finals = fs_err::read_to_string(folder.join("finals.json")).unwrap_or_else(|_| "{}".into());
+        let finals = fs_err::read_to_string(folder.join("finals.json"))?;
+        // The file is in the order of completion, and the checkers need the order of invocation.
+        let mut ops: Vec<Op> = read_lines(&folder.join("operations.jsonl"))?;
+        ops.sort_by_key(|op| (op.invoke, op.id));
         Ok(Self {
-            ops: read_lines(&folder.join("operations.jsonl"))?,
+            ops,
             runs: read_lines(&folder.join("runs.jsonl"))?,
             finals: serde_json::from_str(&finals).context("finals.json")?,
         })

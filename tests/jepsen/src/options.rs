@@ -63,6 +63,10 @@ pub struct Run {
     /// Inject this many faults, however long that takes. The load still lasts at least `--time`.
     #[arg(long, value_name = "NUMBER")]
     pub faults: Option<usize>,
+    /// Treat slow failovers after `kill` and `restart` as violations. Needs the workload `signals`, a release build and
+    /// a quiet machine.
+    #[arg(long, conflicts_with = "combine")]
+    pub failover_limits: bool,
     /// Seed of the fault schedule and of the clients' random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
@@ -121,6 +125,16 @@ impl Run {
         let python = self.sdk.as_deref().map(|python| (Language::Python, python));
         let go = self.sdk_go.as_deref().map(|program| (Language::Go, program));
         python.into_iter().chain(go).collect()
+    }
+
+    /// Returns those of `checker::all` that must compare something in this run.
+    pub fn required_checkers(&self) -> Vec<&'static str> {
+        let fed = |workload: &Workload| match workload {
+            Workload::Signals => vec!["signals", "reads", "dates"],
+            other => vec![other.name()],
+        };
+        let sdks = self.sdks().into_iter().map(|(language, _)| language.checker());
+        self.workload.iter().flat_map(fed).chain(["closes", "lists", "digests"]).chain(sdks).collect()
     }
 
     pub fn kinds(&self) -> Vec<Kind> {

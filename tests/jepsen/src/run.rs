@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{ensure, Context as _};
-use tokio::task::{JoinHandle, JoinSet};
+use serde::Deserialize;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{self, Disaster, Store};
-use crate::checker::{self, Outages};
+use crate::checker::{self, failover, Outages};
 use crate::cluster::{self, Cluster};
 use crate::disk;
 use crate::history::{self, History, Recorder};
@@ -196,6 +197,10 @@ async fn load(
     let (load, (mut faults, mut broken)) =
         tokio::join!(tokio::time::sleep(length), nemesis::run(cluster, &recorder, &steps));
     let () = load;
+    if options.failover_limits {
+        // The last fault is measured by the writes that follow it.
+        tokio::time::sleep(failover::KILL_PAUSE_MAX).await;
+    }
     if let Some(disaster) = disaster.filter(|_| broken.is_none()) {
         match disaster.strike(cluster, &recorder, epoch).await {
             Ok(fault) => faults.push(fault),
@@ -203,10 +208,13 @@ async fn load(
         }
     }
     context.stop.cancel();
-    finish(&mut clients).await;
+    if let Err(error) = finish(&mut clients).await {
+        broken.get_or_insert(Broken::Harness(format!("a client has failed: {error}")));
+    }
     let leaders = ended(sampling, &stop).await?;
     let seconds = recorder.now() as f64 / 1e9;
     let mut history = History { ops: recorder.take()?, ..History::default() };
+    history.finals.insert("required".into(), options.required_checkers().into());
     history.finals.insert("epoch".into(), epoch.into());
     history.finals.insert("sleeps".into(), serde_json::to_value(recorder.sleeps())?);
     sdks.iter_mut().for_each(Sdk::stop);
@@ -231,11 +239,15 @@ fn now() -> i64 {
     i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
 }
 
-async fn finish(clients: &mut JoinSet<()>) {
-    let all = async { while clients.join_next().await.is_some() {} };
-    if tokio::time::timeout(FINISH, all).await.is_err() {
-        clients.abort_all();
-    }
+/// Waits for the clients. Fails if one has panicked, because a part of the load was then missing.
+async fn finish(clients: &mut JoinSet<()>) -> Result<(), JoinError> {
+    let all = async {
+        while clients.join_next().await.transpose()?.is_some() {}
+        Ok(())
+    };
+    let ended = tokio::time::timeout(FINISH, all).await;
+    clients.abort_all();
+    ended.unwrap_or(Ok(()))
 }
 
 /// Samples the leader of each shard periodically.
@@ -268,6 +280,7 @@ fn judge(
     checked.push(processes(&broken, wrong, &log_lines));
     let writes = Writes::of(&history.ops, &shards);
     let faults = stats::strike(faults, &history.ops, &writes);
+    checked.extend((options.failover_limits && broken.is_none()).then(|| failover::check(&faults, &history)));
     let failures = match &broken {
         Some(Broken::Harness(why)) => {
             println!("the faults could not be gone on with: {why}");
@@ -323,19 +336,10 @@ fn empty(options: &Run, faults: &[Struck], checked: &[Checked]) -> Vec<String> {
     if !faults.is_empty() && !led {
         reasons.push("no fault hit a leader".into());
     }
-    let needed = |workload: &Workload| match workload {
-        Workload::Signals => vec!["signals", "reads", "dates"],
-        other => vec![other.name()],
-    };
-    let mut needed: Vec<&str> = options.workload.iter().flat_map(needed).collect();
-    needed.extend(["closes", "lists", "digests"]);
-    needed.extend(options.disaster.then_some("standby"));
-    needed.extend(options.sdks().iter().map(|(language, _)| language.checker()));
-    for name in needed {
-        if !checked.iter().any(|checked| checked.checker == name && checked.compared > 0) {
-            reasons.push(format!("the checker `{name}` compared nothing"));
-        }
-    }
+    let mut required = options.required_checkers();
+    required.extend(options.disaster.then_some("standby"));
+    required.extend(options.failover_limits.then_some(failover::NAME));
+    reasons.extend(checker::unproven(checked, &required));
     reasons
 }
 
@@ -383,6 +387,8 @@ pub fn check_again(folder: &Path) -> anyhow::Result<Verdict> {
     let history = History::load(folder)?;
     let outages = history.finals.get("outages").cloned().unwrap_or_default();
     let outages: Outages = serde_json::from_value(outages).unwrap_or_default();
+    let required = history.finals.get("required").context("finals.json does not name the required checkers")?;
+    let required = Vec::<&str>::deserialize(required)?;
     let checked = checker::all(&history, &outages);
     let mut violated = false;
     for checked in &checked {
@@ -393,5 +399,47 @@ pub fn check_again(folder: &Path) -> anyhow::Result<Verdict> {
             violation.example.iter().for_each(|line| println!("      {line}"));
         }
     }
-    Ok(Verdict::of(violated, Vec::new()))
+    let reasons = checker::unproven(&checked, &required);
+    reasons.iter().for_each(|reason| println!("harness failure: {reason}"));
+    Ok(Verdict::of(violated, reasons))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{json, Value};
+
+    use super::*;
+    use crate::checker::testing::{done, run};
+    use crate::history::Op;
+
+    fn check_files(ops: &[Op], runs: &[history::Run], finals: &Value) -> anyhow::Result<Verdict> {
+        let folder = tempfile::tempdir()?;
+        history::write_lines(&folder.path().join("operations.jsonl"), ops)?;
+        history::write_lines(&folder.path().join("runs.jsonl"), runs)?;
+        fs_err::write(folder.path().join("finals.json"), finals.to_string())?;
+        check_again(folder.path())
+    }
+
+    #[test]
+    fn checking_empty_files_is_a_harness_failure() {
+        let verdict = check_files(&[], &[], &json!({ "required": ["reads"] })).unwrap();
+        assert_eq!(verdict, Verdict::HarnessFailure(vec!["the checker `reads` compared nothing".into()]));
+        assert!(check_files(&[], &[], &json!({})).is_err());
+    }
+
+    #[test]
+    fn files_are_checked_in_the_order_of_invocation() {
+        let read = |at, events: u32| done("signals", "describe", at, Value::Null, json!({ "events": events }));
+        let ops = [read(20, 2), read(30, 2), Op { complete: 40, ..read(10, 1) }];
+        let events = [("WorkflowExecutionStarted", Value::Null), ("WorkflowTaskScheduled", Value::Null)];
+        let verdict = check_files(&ops, &[run("signals", "Running", &events)], &json!({ "required": ["reads"] }));
+        assert_eq!(verdict.unwrap(), Verdict::Pass);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_panics_is_noticed() {
+        let mut clients = JoinSet::new();
+        clients.spawn(async { panic!("planted") });
+        assert!(finish(&mut clients).await.is_err());
+    }
 }

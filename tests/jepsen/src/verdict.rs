@@ -29,6 +29,9 @@ pub struct Checked {
     /// Number of things compared. A checker that compared nothing has proved nothing.
     pub compared: u64,
     pub violations: Vec<Violation>,
+    /// What the checker could neither accept nor reject. Each entry is a harness failure.
+    #[serde(default)]
+    pub undecided: Vec<String>,
 }
 
 impl Checked {

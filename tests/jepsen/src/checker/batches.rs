@@ -13,10 +13,11 @@ pub fn check(history: &History) -> Checked {
     }
     let mut targets: BTreeMap<&str, i64> = BTreeMap::new();
     for run in history.runs_of("batches") {
-        checked.compared += 1;
         let job = run.key.rsplit_once('-').map_or("", |(job, _)| job);
         let signals = run.events.iter().filter(|event| event.kind == "WorkflowExecutionSignaled").count();
         let completed = results.get(job).is_some_and(|result| result.text("state") == "completed");
+        // The targets exist even if the server has refused every batch operation.
+        checked.compared += u64::from(completed);
         *targets.entry(job).or_default() += 1;
         match signals {
             0 if completed => checked.violation(&run.key, "the batch operation left it out"),
@@ -52,6 +53,11 @@ mod tests {
             run
         });
         check(&history(vec![result], runs.collect())).violations.len()
+    }
+
+    #[test]
+    fn targets_without_a_completed_operation_prove_nothing() {
+        assert_eq!(check(&history(Vec::new(), vec![run("batches", "Terminated", &[])])).compared, 0);
     }
 
     #[test]

@@ -30,6 +30,9 @@ pub fn check(history: &History) -> Checked {
         }
         let last = at.last_key_value().map_or(0, |(&index, _)| index);
         let voters = history.finals.get("voters").map_or(&Value::Null, |voters| &voters[shard]);
+        if voters.is_null() {
+            checked.undecided.push(format!("no node has named the voters of shard {shard}"));
+        }
         for voter in voters.as_array().into_iter().flatten().filter_map(Value::as_u64) {
             let replica = replicas.as_array().into_iter().flatten().find(|replica| replica[0] == voter);
             let applied = replica.and_then(|replica| replica[1].as_u64());
@@ -62,6 +65,14 @@ mod tests {
         assert_eq!(with(json!([[1, 7, "aa"], [2, 6, "cc"]])), 1);
         assert_eq!(with(json!([[1, 7, "aa"]])), 1);
         assert_eq!(with(json!([[1, 7, "aa"], [2, 7, "aa"], [3, 5, "dd"]])), 0, "3 is leaving");
+    }
+
+    #[test]
+    fn a_shard_with_unknown_voters_is_undecided() {
+        let mut history = History::default();
+        history.finals.insert("digests".into(), json!({ "1": [[1, 7, "aa"], [2, 7, "aa"], [3, 5, "dd"]] }));
+        history.finals.insert("voters".into(), json!({}));
+        assert_eq!(check(&history).undecided.len(), 1);
     }
 
     #[test]

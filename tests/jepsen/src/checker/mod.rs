@@ -4,7 +4,7 @@
 //! does no I/O, so `jep check FOLDER` can run all checkers again on the files of a finished run.
 //!
 //! Every checker counts the things it compared. A checker that compared nothing has proved nothing, and the run is then
-//! a harness failure instead of a pass.
+//! a harness failure instead of a pass. So is a run in which a checker left something undecided.
 
 mod accounts;
 mod batches;
@@ -13,6 +13,7 @@ mod children;
 mod closes;
 mod dates;
 mod digests;
+pub mod failover;
 mod lists;
 mod nexus;
 mod reads;
@@ -60,4 +61,19 @@ pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {
         sdk::check(history, Language::Python),
         sdk::check(history, Language::Go),
     ]
+}
+
+/// Returns why these results are no pass even without a violation: a `required` checker compared nothing, or any
+/// checker left something undecided.
+pub fn unproven(checked: &[Checked], required: &[&str]) -> Vec<String> {
+    let mut reasons = Vec::new();
+    for name in required {
+        if !checked.iter().any(|checked| checked.checker == *name && checked.compared > 0) {
+            reasons.push(format!("the checker `{name}` compared nothing"));
+        }
+    }
+    for Checked { checker, undecided, .. } in checked {
+        reasons.extend(undecided.iter().map(|what| format!("the checker `{checker}` is undecided: {what}")));
+    }
+    reasons
 }

@@ -62,6 +62,10 @@ fn start(state: &Newest, op: &Op) -> Option<Newest> {
 }
 
 pub fn check(history: &History) -> Checked {
+    check_within(history, wgl::STEPS_MAX)
+}
+
+fn check_within(history: &History, steps_max: u64) -> Checked {
     let mut checked = Checked::new("register");
     let ops = settled::operations(history);
     let mut keys: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
@@ -70,9 +74,12 @@ pub fn check(history: &History) -> Checked {
     }
     for (key, ops) in keys {
         checked.compared += ops.len() as u64;
-        match wgl::check(&Register, &ops) {
+        match wgl::check(&Register, &ops, steps_max) {
             Answer::Linearizable => {}
-            Answer::GaveUp => checked.compared -= ops.len() as u64,
+            Answer::GaveUp => {
+                checked.compared -= ops.len() as u64;
+                checked.undecided.push(format!("the search gave up on the {} operations of {key}", ops.len()));
+            }
             Answer::Not { example } => checked.violations.push(Violation {
                 example,
                 ..Violation::new("register", key, "start, describe and terminate have no order that explains them")
@@ -146,6 +153,17 @@ mod tests {
         assert_eq!(violations(seen), 0);
         // A start with an unknown outcome that never took effect.
         assert_eq!(violations(vec![unknown, with(Outcome::Fail, describe(30, "", false))]), 0);
+    }
+
+    #[test]
+    fn a_search_that_gives_up_is_a_harness_failure_although_another_key_is_decided() {
+        let other = Op { key: "other".into(), ..start(40, "b", "2") };
+        let stale = history(vec![start(10, "a", "1"), terminate(20), describe(30, "1", true), other], Vec::new());
+        assert_eq!(check(&stale).violations.len(), 1);
+        let checked = check_within(&stale, 2);
+        assert_eq!((checked.compared, checked.violations.len()), (1, 0));
+        let reasons = crate::checker::unproven(&[checked], &["register"]);
+        assert_eq!(reasons, ["the checker `register` is undecided: the search gave up on the 3 operations of k"]);
     }
 
     #[test]

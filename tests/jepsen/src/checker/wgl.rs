@@ -30,16 +30,17 @@ pub enum Answer {
     Not {
         example: Vec<String>,
     },
-    /// Too many orders to try.
+    /// Too many orders to try. A violation needs the longest search, so this must never count as a pass.
     GaveUp,
 }
 
-const STEPS_MAX: u64 = 3_000_000;
+/// Bounds the time and the memory of one search.
+pub const STEPS_MAX: u64 = 3_000_000;
 const EXAMPLE_LINES: usize = 14;
 
 /// Checks the operations of one key, which must be in invocation order.
-pub fn check<M: Model>(model: &M, ops: &[&Op]) -> Answer {
-    match search(model, ops, Nanos::MAX) {
+pub fn check<M: Model>(model: &M, ops: &[&Op], steps_max: u64) -> Answer {
+    match search(model, ops, Nanos::MAX, steps_max) {
         Some(true) => return Answer::Linearizable,
         None => return Answer::GaveUp,
         Some(false) => {}
@@ -48,7 +49,7 @@ pub fn check<M: Model>(model: &M, ops: &[&Op]) -> Answer {
     // binary search works.
     let mut ends: Vec<Nanos> = ops.iter().filter(|op| op.outcome != Outcome::Info).map(|op| op.complete).collect();
     ends.sort_unstable();
-    let first = ends.partition_point(|&end| search(model, ops, end) != Some(false));
+    let first = ends.partition_point(|&end| search(model, ops, end, steps_max) != Some(false));
     let end = ends.get(first).copied().unwrap_or(Nanos::MAX);
     let mut shown: Vec<&&Op> = ops.iter().filter(|op| op.invoke <= end).collect();
     shown.sort_by_key(|op| if op.outcome == Outcome::Info { op.invoke } else { op.complete });
@@ -62,7 +63,7 @@ pub fn check<M: Model>(model: &M, ops: &[&Op]) -> Answer {
 }
 
 /// Returns whether the history up to `end` is linearizable. Operations that complete later count as unknown.
-fn search<M: Model>(model: &M, ops: &[&Op], end: Nanos) -> Option<bool> {
+fn search<M: Model>(model: &M, ops: &[&Op], end: Nanos, steps_max: u64) -> Option<bool> {
     let ops: Vec<(&Op, Nanos)> = ops
         .iter()
         .filter(|op| op.invoke <= end)
@@ -77,7 +78,7 @@ fn search<M: Model>(model: &M, ops: &[&Op], end: Nanos) -> Option<bool> {
             return Some(true);
         }
         steps += 1;
-        if steps > STEPS_MAX {
+        if steps > steps_max {
             return None;
         }
         for at in candidates(&ops, &done) {
@@ -162,7 +163,7 @@ mod tests {
 
     fn answer(rows: &[Row]) -> Answer {
         let ops = history(rows);
-        check(&Register, &ops.iter().collect::<Vec<_>>())
+        check(&Register, &ops.iter().collect::<Vec<_>>(), STEPS_MAX)
     }
 
     use Outcome::{Info, Ok};
@@ -236,7 +237,7 @@ mod tests {
         rows.push(("read", 399, 5000, 5001, Ok));
         assert_eq!(answer(&rows), Answer::Linearizable);
         rows.push(("read", 7, 5002, 5003, Ok));
-        assert!(matches!(answer(&rows[10..]), Answer::Not { .. } | Answer::GaveUp));
+        assert!(matches!(answer(&rows[10..]), Answer::Not { .. }));
     }
 
     /// Compares the search with brute force over all orders, on small histories.
@@ -258,7 +259,7 @@ mod tests {
             ops.sort_by_key(|op| op.invoke);
             let refs: Vec<&Op> = ops.iter().collect();
             let expected = any_order(&refs, &mut Vec::new(), 0);
-            assert_eq!(check(&Register, &refs) == Answer::Linearizable, expected, "{rows:?}");
+            assert_eq!(check(&Register, &refs, STEPS_MAX) == Answer::Linearizable, expected, "{rows:?}");
             if expected {
                 good += 1
             } else {
