@@ -10,6 +10,8 @@ import grpc
 
 COMPAT = pathlib.Path(__file__).parent.parent / "COMPAT.md"
 TIMEOUT = 3  # seconds; a call that still waits then is implemented
+# A server that is gone or broken answers with these, whatever it implements.
+BROKEN = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN, grpc.StatusCode.CANCELLED)
 
 
 def rows() -> dict[str, str]:
@@ -38,12 +40,14 @@ def main() -> int:
             except grpc.RpcError as error:
                 code, message = error.code(), error.details() or ""
             unimplemented = code == grpc.StatusCode.UNIMPLEMENTED
-            if unimplemented != (state == "Unimplemented"):
+            if code in BROKEN or unimplemented != (state == "Unimplemented"):
                 wrong.append(f"{name}: COMPAT.md says {state}, the server {code.name} {message}")
             elif unimplemented and name.rpartition("/")[2] not in message:
                 wrong.append(f"{name}: the answer does not name it: {message}")
             else:
                 passed += 1
+    if not passed and not wrong:
+        wrong.append("no row of COMPAT.md was recognised")
     for line in wrong:
         print(f"FAIL {line}")
     print(f"{passed} passed, {len(wrong)} failed")

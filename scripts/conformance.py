@@ -159,12 +159,17 @@ def report(results: Results, temporal: Results, causes: dict[str, str], kills: c
         failed += kills.print_explained(late)
     else:
         print_names("passed only when run again, alone", late)
+    print_names("skipped, but pass on Temporal", [name for name, word in results.items() if word == "skip" and temporal.get(name) == "pass"])
     print_names("UNEXPECTED failures, without a cause", failed, lambda name: on_temporal.get(temporal.get(name), ""))
     print_names("UNEXPECTED passes: their cause is gone", passed)
     count = collections.Counter(results.values())
     print(f"\n{count['pass'] + count['late']} passed, {count['FAIL']} failed, {count['skip']} skipped", end="; ")
     print(f"{len(failed)} failures and {len(passed)} passes are unexpected")
-    return 1 if failed or passed or not results else 0
+    if count["skip"] == len(results):
+        sys.exit("no test has run")
+    if kills and not kills.times:
+        sys.exit("no node was killed")
+    return 1 if failed or passed else 0
 
 
 def main() -> int:

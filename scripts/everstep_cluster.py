@@ -4,6 +4,8 @@
     everstep_cluster.py wait --address 127.0.0.1:7233 [--pid PID]      until it serves
     everstep_cluster.py leaders --db DIR --everstep PROGRAM            shards and their leaders, one line
     everstep_cluster.py kill-leader --db DIR --everstep PROGRAM        kill -9 of the node that leads most shards
+
+kill-leader exits with 1 if no shard has a leader, after waiting for one for --seconds (default 0).
 """
 from __future__ import annotations
 
@@ -133,6 +135,8 @@ def main() -> int:
         sub = verbs.add_parser(verb)
         sub.add_argument("--db", required=True)
         sub.add_argument("--everstep", required=True)
+        if verb == "kill-leader":
+            sub.add_argument("--seconds", type=float, default=0)
     args = parser.parse_args()
     if args.verb == "wait":
         return 0 if await_serving(args.address, args.pid, args.seconds) else 1
@@ -140,11 +144,16 @@ def main() -> int:
     if args.verb == "leaders":
         print(", ".join(f"shard {shard}: node {node}" for shard, node in sorted(cluster.await_leaders().items())))
         return 0
-    try:
-        node, led, shards = cluster.busiest()
-    except RuntimeError as error:
-        print(f"no kill: {error}")
-        return 0
+    end = time.monotonic() + args.seconds
+    while True:
+        try:
+            node, led, shards = cluster.busiest()
+            break
+        except RuntimeError as error:
+            if time.monotonic() >= end:
+                print(f"no kill: {error}")
+                return 1
+            time.sleep(0.2)
     pid = cluster.signal(node, signal.SIGKILL)
     print(f"{time.time():.1f} {time.strftime('%H:%M:%S')} kill -9 of node {node} (process {pid}), which leads {led} of {shards} shards")
     return 0

@@ -44,6 +44,8 @@ def at_rest(cluster: Cluster, supervisor: int, seconds: float) -> bool:
     cluster.await_leaders(nodes=3)
     time.sleep(SETTLE)
     names = {node["pid"]: f"node {node['id']}" for node in cluster.alive()} | {supervisor: "supervisor"}
+    if len(names) != 4:
+        raise RuntimeError(f"a node has ended: {names}")
     before = {pid: cpu_seconds(pid) for pid in names}
     time.sleep(seconds)
     good, total = True, 0.0
@@ -69,6 +71,8 @@ async def first_workflow(everstep: str, port: int) -> bool:
                 client = await Client.connect(f"127.0.0.1:{port}")
                 break
             except RuntimeError:
+                if server.poll() is not None or time.monotonic() > began + 30:
+                    raise
                 await asyncio.sleep(0.01)
         async with Worker(client, task_queue="first", workflows=[Nothing]):
             await client.execute_workflow(Nothing.run, id="first", task_queue="first")
