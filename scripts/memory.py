@@ -5,7 +5,6 @@ import asyncio
 import contextlib
 import os
 import pathlib
-import socket
 import subprocess
 import sys
 import tempfile
@@ -14,6 +13,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
 
+from processes import free_port, running, wait_until
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig
@@ -36,16 +36,10 @@ class Echo:
         return len(await workflow.execute_activity(echo, payload, start_to_close_timeout=TASK_TIMEOUT))
 
 
-def free_addresses(count: int) -> list[str]:
-    with contextlib.ExitStack() as stack:
-        held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in held]
-
-
 @contextlib.contextmanager
 def cluster(everstep: str, nodes: int, limit_mib: int) -> Iterator[tuple[str, list[int]]]:
     """Runs a cluster. Yields the API address of the first node, and the process ids of all."""
-    addresses = free_addresses(2 * nodes)
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(2 * nodes)]
     apis, peers = addresses[:nodes], addresses[nodes:]
     members = ", ".join(f'{{ id = {node}, address = "{peer}" }}' for node, peer in enumerate(peers, 1))
     with tempfile.TemporaryDirectory(prefix="everstep-memory.") as folder, contextlib.ExitStack() as stack:
@@ -57,12 +51,9 @@ def cluster(everstep: str, nodes: int, limit_mib: int) -> Iterator[tuple[str, li
                 f'peers = [{members}]\n[listen]\napi = "{api}"\npeer = "{peer}"\n[log]\nlevel = "error"\n'
             )
             command = [everstep, "server", "--config", str(config), "--stop-on-stdin-eof"]
-            pids.append(stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE)).pid)
-        status, end = [everstep, "cluster", "status", "--address", peers[0]], time.monotonic() + 60
-        while subprocess.run(status, capture_output=True, check=False).returncode != 0:
-            if time.monotonic() > end:
-                raise RuntimeError("the cluster has not started within a minute")
-            time.sleep(0.2)
+            pids.append(stack.enter_context(running(command, stdin=subprocess.PIPE)).pid)
+        status = [everstep, "cluster", "status", "--address", peers[0]]
+        wait_until(lambda: subprocess.run(status, capture_output=True, check=False).returncode == 0, 60)
         yield apis[0], pids
 
 

@@ -8,11 +8,13 @@ import pathlib
 import re
 import shlex
 import signal
-import socket
 import sqlite3
 import subprocess
 import sys
 import time
+
+sys.path.append(str(pathlib.Path(__file__).parents[2] / "scripts"))
+from processes import await_log, free_port, stop
 
 ROOT = pathlib.Path(__file__).parents[2]
 EVERSTEP = os.environ["EVERSTEP"]
@@ -22,12 +24,6 @@ COMMANDS = [
     for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/migration.md").read_text(), re.DOTALL)
     for line in block.splitlines()
 ]
-
-
-def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
 
 
 class Server(contextlib.AbstractContextManager):
@@ -43,17 +39,10 @@ class Server(contextlib.AbstractContextManager):
             self.process = subprocess.Popen(list(map(str, arguments)), stdout=log, stderr=log)
 
     def await_log(self, text):
-        deadline = time.monotonic() + PATIENCE
-        while text not in (self.folder / "log").read_text():
-            assert self.process.poll() is None and time.monotonic() < deadline, (self.folder / "log").read_text()
-            time.sleep(0.1)
+        await_log(self.process, self.folder / "log", text, PATIENCE)
 
     def stop(self):
-        self.process.send_signal(signal.SIGINT)
-        try:
-            self.process.wait(30)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
+        stop(self.process, signal.SIGINT)
 
     def __exit__(self, kind, *_):
         self.stop()
@@ -100,7 +89,7 @@ class Everstep(Server):
         self.await_log("Ready")
 
     async def kill_leader(self):
-        script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader"]
+        script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader", "--seconds", "30"]
         process = await asyncio.create_subprocess_exec(*script, "--db", self.folder / "db", "--everstep", EVERSTEP)
         assert await process.wait() == 0
 

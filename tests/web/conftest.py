@@ -7,19 +7,18 @@ import asyncio
 import os
 import pathlib
 import shutil
-import socket
-import subprocess
 import sys
 import threading
-import time
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
 from codec import CodecServer
 from playwright.sync_api import sync_playwright
-from steps import free_port
 from workflows import connect
+
+sys.path.append(str(pathlib.Path(__file__).parents[2] / "scripts"))
+from processes import free_port, is_listening, running, wait_until
 
 FOLDER = pathlib.Path(__file__).parent
 # A browser without these asks its makers' servers for updates.
@@ -57,10 +56,8 @@ class Cluster:
 @pytest.fixture(scope="session")
 def cluster():
     address = os.environ["EVERSTEP_ADDRESS"]
-    worker = subprocess.Popen([sys.executable, str(FOLDER / "workflows.py"), address])
-    yield Cluster(address)
-    worker.terminate()
-    worker.wait(10)
+    with running([sys.executable, FOLDER / "workflows.py", address]):
+        yield Cluster(address)
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -85,17 +82,9 @@ def nginx(tmp_path_factory):
             server {{ listen 127.0.0.1:{ports[1]}; location /everstep/ {{ proxy_pass {web}/; }} }}
         }}
     """)
-    server = subprocess.Popen(["nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr"])
-    end = time.monotonic() + 30
-    while True:
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", ports[1])) == 0:
-                break
-        assert server.poll() is None and time.monotonic() < end, "nginx does not start"
-        time.sleep(0.05)
-    yield SimpleNamespace(url=f"https://127.0.0.1:{ports[0]}", plain_url=f"http://flows.test:{ports[1]}")
-    server.kill()
-    server.wait()
+    with running(["nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr"]) as server:
+        wait_until(lambda: is_listening(ports[1]), process=server)
+        yield SimpleNamespace(url=f"https://127.0.0.1:{ports[0]}", plain_url=f"http://flows.test:{ports[1]}")
 
 
 @pytest.fixture(scope="session")

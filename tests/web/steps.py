@@ -1,20 +1,14 @@
 """What several tests do with a page."""
 
-import socket
-import time
 import uuid
 from urllib.parse import quote
 
 from playwright.sync_api import expect
+from processes import wait_until
 from temporalio.api.workflowservice.v1 import DescribeBatchOperationRequest
 
 NAMESPACE = "/everstep/namespaces/default"
 WORKFLOWS = f"{NAMESPACE}/workflows"
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def new_id(name):
@@ -48,13 +42,6 @@ def after_updates(page):
     for _ in range(2):
         with page.expect_response(lambda answer: answer.url == page.url.split("#")[0]):
             pass
-
-
-def wait_until(holds):
-    end = time.monotonic() + 30
-    while not holds():
-        assert time.monotonic() < end, "the server does not get there"
-        time.sleep(0.05)
 
 
 def expect_completed_batch(page, cluster):

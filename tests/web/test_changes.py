@@ -4,6 +4,7 @@ import re
 
 import pytest
 from playwright.sync_api import expect
+from processes import wait_until
 from steps import (
     NAMESPACE,
     WORKFLOWS,
@@ -14,7 +15,6 @@ from steps import (
     link,
     new_id,
     open_dialog,
-    wait_until,
 )
 from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState

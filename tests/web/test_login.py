@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import threading
 import time
 from base64 import urlsafe_b64decode
@@ -12,8 +11,8 @@ from urllib.parse import urlencode
 import pytest
 from codec import CodecServer
 from playwright.sync_api import expect
+from processes import await_log, free_port, running
 from provider import CLIENT_ID, ROLE, Provider
-from steps import free_port
 
 WANTED = "/namespaces/default/workflows?query=WorkflowId%3D%27a%27"
 
@@ -39,18 +38,11 @@ def site(tmp_path_factory):
         groups = {{ {ROLE} = ["temporal-system:admin"] }}
     """)
     log = folder / "node.log"
-    with log.open("w") as errors:
-        node = subprocess.Popen([os.environ["EVERSTEP"], "server", "--config", "node.toml"], cwd=folder, stderr=errors)
-    try:
-        end = time.monotonic() + 30
-        while " serving " not in log.read_text():
-            assert node.poll() is None and time.monotonic() < end, log.read_text()
-            time.sleep(0.05)
+    command = [os.environ["EVERSTEP"], "server", "--config", "node.toml"]
+    with log.open("w") as errors, running(command, cwd=folder, stderr=errors) as node:
+        await_log(node, log, " serving ")
         yield SimpleNamespace(url=f"https://localhost:{port}/ui", provider=provider)
-    finally:
-        node.kill()
-        node.wait()
-        provider.shutdown()
+    provider.shutdown()
 
 
 def test_a_login_at_the_provider_returns_to_the_page_and_lasts_the_day(page, site):

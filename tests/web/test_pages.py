@@ -219,6 +219,7 @@ def test_a_leader_dies_between_click_and_answer(page, cluster):
         sys.executable,
         script,
         "kill-leader",
+        "--seconds=20",
         "--db",
         os.environ["EVERSTEP_DB"],
         "--everstep",
