@@ -15,7 +15,7 @@ from machine import Machine
 from temporalio.client import Client
 
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
-PAGES = ("backup.md", "config.md", "membership.md", "monitoring.md", "repair.md", "security.md", "upgrade.md")
+PAGES = ("backup.md", "config.md", "membership.md", "monitoring.md", "repair.md", "tls.md", "authentication.md", "quotas.md")
 # Commands that need something else than a node.
 ELSEWHERE = {"export EVERSTEP_BACKUP": "set for all machines"}
 
@@ -85,16 +85,16 @@ class Journey:
         asyncio.run(start(self.machines[2].address, "before"))
 
     def secure(self):
-        key = self.run(1, "security.md", "everstep key create")
+        key = self.run(1, "authentication.md", "everstep key create")
         identifier = re.search(r"everstep_([0-9a-f]{16})_", key).group(1)
-        assert identifier in self.run(2, "security.md", "everstep key list")
-        revoke = self.manual.command("security.md", "everstep key revoke")
+        assert identifier in self.run(2, "authentication.md", "everstep key list")
+        revoke = self.manual.command("authentication.md", "everstep key revoke")
         self.machines[3].run(" ".join([*revoke.split()[:-1], identifier]))
-        limits = self.manual.command("security.md", "everstep namespace limits")
+        limits = self.manual.command("quotas.md", "everstep namespace limits")
         self.machines[1].run(limits.replace("orders", "default"))
-        self.machines[1].run("everstep tls create certs --nodes 3 --host orders.example.com")
+        self.run(1, "tls.md", "everstep tls create")
         for command in ("add certs --node", "add certs --client", "renew", "list", "rotate", "rotate certs --finish"):
-            self.run(1, "security.md", f"everstep tls {command}")
+            self.run(1, "tls.md", f"everstep tls {command}")
 
     def back_up(self):
         """Returns the moment before a mistake."""
