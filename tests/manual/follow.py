@@ -15,7 +15,7 @@ from machine import Machine
 from temporalio.client import Client
 
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
-PAGES = ("backup.md", "config.md", "membership.md", "monitoring.md", "repair.md", "tls.md", "authentication.md", "quotas.md")
+PAGES = ("backup.md", "config.md", "membership.md", "monitoring.md", "repair.md", "tls.md", "authentication.md", "quotas.md", "disaster-recovery.md")
 # Commands that need something else than a node.
 ELSEWHERE = {"export EVERSTEP_BACKUP": "set for all machines"}
 
@@ -139,7 +139,7 @@ class Journey:
         self.machines[1].stop()
         self.run(1, "repair.md", "everstep inspect /var/lib/everstep")
         self.run(1, "repair.md", "everstep inspect /var/lib/everstep --help")
-        self.run(1, "membership.md", "everstep cluster recover", answer="yes\n")
+        self.run(1, "disaster-recovery.md", "everstep cluster recover", answer="yes\n")
         example = self.manual.configuration("config.md", "peers = [")
         self.machines[1].configure(re.sub(r"  \{ id = [23].*\n", "", example), 1)
         self.machines[1].start("everstep server --config everstep.toml")
