@@ -67,9 +67,9 @@ pub fn page() -> String {
     for key in dynamic::KEYS {
         let effect = match &key.rule {
             Rule::Sets(ours) => format!("sets `{ours}`"),
-            Rule::Always(value) => format!("always `{value}`; any other value is ignored with a warning"),
+            Rule::Always(value) => format!("always `{value}`"),
             Rule::Nothing(why) => format!("none: {why}"),
-            Rule::Later(part) => format!("none yet: {part}"),
+            Rule::Later(part) => format!("none: Everstep has no {part}"),
         };
         let _ = writeln!(page, "| `{}` | {effect} |", key.name);
     }
@@ -123,7 +123,7 @@ const DYNAMIC: &str = "
 ## Temporal's dynamic configuration
 
 `everstep dev`, `everstep server` and `everstep server start-dev` accept Temporal's keys as `--dynamic-config-value KEY=JSON`, in
-upper or lower case. The table lists the keys that Everstep knows; any other key is ignored with a warning.
+upper or lower case. A key that is not in the table is ignored with a warning, and so is another value for a key marked *always*.
 
 | key | effect |
 |---|---|
