@@ -12,10 +12,11 @@ import tempfile
 import time
 
 from machine import Machine
+from pages import DOCS, FOR_OPERATORS, check_lists
 from temporalio.client import Client
 
-DOCS = pathlib.Path(__file__).parents[2] / "docs"
-PAGES = ("backup.md", "config.md", "membership.md", "monitoring.md", "repair.md", "tls.md", "authentication.md", "quotas.md", "disaster-recovery.md")
+# config.md has no commands, but the configuration of the nodes.
+PAGES = (*FOR_OPERATORS, "config.md")
 # Commands that need something else than a node.
 ELSEWHERE = {"export EVERSTEP_BACKUP": "set for all machines"}
 
@@ -179,6 +180,7 @@ class Journey:
 
 
 def main():
+    check_lists()
     with tempfile.TemporaryDirectory() as root:
         journey = Journey(pathlib.Path(root), pathlib.Path(sys.argv[1]).resolve())
         try:

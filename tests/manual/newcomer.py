@@ -7,9 +7,9 @@ import sys
 import time
 
 from desk import ROOT, Desk
+from pages import OVERVIEWS, TUTORIALS
 
 LANGUAGES = ("Python", "TypeScript", "Go", "Java")
-OVERVIEWS = ("concepts", "coming-from-temporal", "sizing", "production-checklist", "faq")
 # These would build the binary that is being tested, and run this test.
 NOT_RUN = ("scripts/install", "scripts/test")
 DOWNLOAD_PATIENCE = 600
@@ -51,6 +51,8 @@ class Page:
 
     def take(self, heading=None):
         commands = self.commands(heading)
+        if not commands:
+            raise SystemExit(f"FAIL: {self.path} has no command to run under `{heading or 'any heading'}`")
         self.taken.update(commands)
         return commands
 
@@ -84,6 +86,9 @@ class Program:
 
 
 def compare_code(readme, guide):
+    for page in (readme, guide):
+        if not list(page.code()):
+            raise SystemExit(f"FAIL: {page.path} shows no code to compare with the samples")
     for shown, path, source in readme.code():
         if shown not in source:
             raise SystemExit(f"FAIL: the code in {readme.path} is no excerpt of {path}")
@@ -199,9 +204,9 @@ def follow_deployments(desk, page):
 
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
-    readme, guide = Page("README.md"), Page("docs/getting-started.md")
-    overviews = [Page(f"docs/{name}.md") for name in OVERVIEWS]
-    http_api, deployments = Page("docs/http-api.md"), Page("docs/worker-deployments.md")
+    readme = Page("README.md")
+    guide, http_api, deployments = (Page(f"docs/{name}") for name in TUTORIALS)
+    overviews = [Page(f"docs/{name}") for name in OVERVIEWS]
     compare_code(readme, guide)
     with Desk(binary) as desk, Desk(binary) as other_desk:
         # They download and compile in the background, while the README is followed.
