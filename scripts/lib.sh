@@ -9,6 +9,10 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$EVERSTEP_CACHE/target}
 PYTHON=$EVERSTEP_CACHE/venv/bin/python
 mkdir -p "$EVERSTEP_CACHE"
 
+# The releases from which the tests upgrade, with their commits.
+declare -A RELEASES=([0.2.0]=af03e47 [0.3.0]=fbd2b6a)
+LATEST_RELEASE=0.3.0
+
 say() { printf '%s\n' "$*"; }
 heading() { printf '\n== %s\n' "$*"; }
 die() {
@@ -20,6 +24,18 @@ die() {
 as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
+
+can_install_debian_packages() { command -v apt-get >/dev/null && { [ "$(id -u)" = 0 ] || command -v sudo >/dev/null; }; }
+
+install_debian_packages() {
+  [ $# -gt 0 ] || return 0
+  can_install_debian_packages || die "please install these packages by hand, because apt-get or sudo is missing: $*"
+  say "Installing Debian packages: $*"
+  as_root apt-get -qq update
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "$@" >/dev/null
+}
+
+has_commit() { git -C "$ROOT" cat-file -e "$1^{commit}" 2>/dev/null; }
 
 # Sets the variables for librocksdb-sys, and builds RocksDB if it is missing (scripts/rocksdb).
 rust_environment() {
@@ -34,21 +50,28 @@ rust_environment() {
 # All checkouts share the builds, and Cargo compares only the times of files. It would run the programs of the checkout that built last.
 outdate_builds_of_other_checkout() {
   local stamp=$CARGO_TARGET_DIR/checkout
-  if [ -f "$stamp" ] && [ "$(cat "$stamp")" != "$ROOT" ]; then
-    find "$ROOT"/{crates,proto,src,tests} -name '*.rs' -exec touch {} +
+  if [ -f "$stamp" ]; then
+    [ "$(cat "$stamp")" != "$ROOT" ] || return 0
+    find "$ROOT"/{benches,build.rs,crates,proto,src,tests} -name '*.rs' -exec touch {} +
   fi
   mkdir -p "$CARGO_TARGET_DIR"
   printf '%s\n' "$ROOT" >"$stamp"
 }
 
-# Builds the server (profile: release or debug) and sets EVERSTEP to the binary, unless EVERSTEP is already set.
+folder_of_profile() { say "$CARGO_TARGET_DIR/${1/#dev/debug}"; }
+
+# build_server PROFILE: builds the server and sets EVERSTEP to the binary, unless that is already set. EVERSTEP_PROFILE overrides PROFILE.
 build_server() {
   [ -z "${EVERSTEP:-}" ] || return 0
-  local profile=${1:-release} flags=()
-  [ "$profile" = release ] && flags=(--release)
-  (cd "$ROOT" && cargo build --locked --workspace "${flags[@]}" --bin everstep)
-  EVERSTEP=$CARGO_TARGET_DIR/$profile/everstep
+  local profile=${EVERSTEP_PROFILE:-$1} flags=()
+  [ "$profile" != dev ] || flags=("${LIKE_TESTS[@]}")
+  rust_environment
+  (cd "$ROOT" && cargo build --locked --profile "$profile" "${flags[@]}" --bin everstep)
+  EVERSTEP=$(folder_of_profile "$profile")/everstep
 }
+
+# Gives a program the features that the tests turn on, so that nothing is compiled a second time. Naming any one test has that effect.
+LIKE_TESTS=(--workspace --test tidy)
 
 # Creates the virtual environment of all Python programs here, again when requirements.txt changes.
 python_environment() {
@@ -64,15 +87,8 @@ python_environment() {
 # Adds the packages of a requirements file to that environment.
 install_python_packages() { "$PYTHON" -m pip -q --disable-pip-version-check install -r "$1"; }
 
-# install_conda_packages FOLDER [PACKAGE…]: installs packages from conda-forge into FOLDER, again when the list changes.
-install_conda_packages() {
-  local folder=$1
-  shift
-  [ "$(cat "$folder/installed" 2>/dev/null)" != "$*" ] && [ $# -gt 0 ] || return 0
-  command -v micromamba >/dev/null || die "micromamba is needed to install $*: see https://mamba.readthedocs.io"
-  rm -rf "$folder"
-  micromamba create -y -q -p "$folder" -c conda-forge "$@"
-  say "$*" >"$folder/installed"
+run_pytest() {
+  PYTHONPATH=$ROOT/scripts PYTHONDONTWRITEBYTECODE=1 "$PYTHON" -m pytest -q -p no:cacheprovider --timeout 600 --durations 5 "$@"
 }
 
 # Installs the packages of package-lock.json in the current folder, once. `npm ci` fails if the registry lacks packages for other
@@ -83,11 +99,11 @@ install_node_packages() {
   cp package-lock.json node_modules/.installed
 }
 
-# Prints a free TCP port below the ephemeral range. It derives from the id of the subshell in `$(free_port)`, so that two calls give
-# different ports even if nothing listens on the first one yet.
+# Prints a free TCP port below those that `everstep dev` picks for its nodes. It is even, because `everstep dev` also takes the next one.
+# It derives from the id of the subshell in `$(free_port)`, so that two calls differ even if nothing listens on the first port yet.
 free_port() {
-  local port=$((20000 + BASHPID * 101 % 12000))
-  while port_open "$port"; do port=$((20000 + (port + 1) % 12000)); done
+  local port=$((10000 + BASHPID * 202 % 7000))
+  while port_open "$port"; do port=$((10000 + (port - 9998) % 7000)); done
   printf '%s\n' "$port"
 }
 
@@ -169,6 +185,14 @@ start_three() {
     --http-port "$(free_port)" "${COMPATIBILITY_FLAGS[@]}" "$@"
   SERVER_PID=$!
   await_server "$ADDRESS" "$SERVER_PID" "$dir/server.log"
+}
+
+# Runs the greeting workflow on the server at ADDRESS, and checks its result.
+run_greeting() {
+  local said
+  said=$(EVERSTEP_ADDRESS=$ADDRESS timeout --foreground 60 "$PYTHON" -B "$ROOT/samples/greeting/python/greeting.py") || die "the workflow has failed"
+  say "$said"
+  [ "$said" = "Hello, Python!" ] || die "the workflow has a wrong result"
 }
 
 ORDER_WORKERS=(payment_worker inventory_worker shipping_worker email_worker workflow)

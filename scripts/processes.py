@@ -15,14 +15,19 @@ from typing import Any
 PORTS = range(10000, 17000, 2)
 STOP_SECONDS = 30
 
-unused_ports = iter(random.sample(PORTS, len(PORTS)))
+claims: list[socket.socket] = []
 
 
 def free_port() -> int:
-    """Returns a free port of the loopback address, and never the same one twice."""
-    for port in unused_ports:
-        with contextlib.suppress(OSError), socket.socket() as probe:
+    """Returns a free port of the loopback address.
+
+    No other test gets it while this process lives, because the process holds the UDP port of the same number.
+    """
+    for port in random.sample(PORTS, len(PORTS)):
+        with contextlib.suppress(OSError), socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as claim:
+            claim.bind(("127.0.0.1", port))
             probe.bind(("127.0.0.1", port))
+            claims.append(claim.dup())
             return port
     raise RuntimeError("no port is free")
 

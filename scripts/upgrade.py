@@ -21,7 +21,7 @@ from datetime import timedelta
 from typing import Any
 
 from everstep_cluster import await_serving
-from failover import Writer
+from signal_writer import Writer
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker

@@ -1,5 +1,5 @@
 //! Defines sections of the configuration file. This is a separate crate so that `src/raft` and `src/storage` can
-//! declare their settings without depending on `src/config`. It reads no files.
+//! declare their settings without depending on `src/base/config`. It reads no files.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Releases old blob files of a state store from the page cache.
 //!
 //! A payload is usually read soon after it was written, and then never again. Left in the page cache, payloads would displace the tables,
-//! and each new file would need memory that the kernel has to find first (docs/performance.md).
+//! and each new file would need memory that the kernel has to find first (docs/internals/storage-contract.md).
 
 use std::collections::BTreeSet;
 

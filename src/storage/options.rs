@@ -162,7 +162,7 @@ impl Resources {
         options.set_memtable_prefix_bloom_ratio(0.01);
         options.set_target_file_size_base(16 << 20);
         options.set_level_compaction_dynamic_level_bytes(true);
-        // Run keys are random, so these two settings determine write amplification (docs/performance.md).
+        // Run keys are random, so these two settings determine write amplification (docs/internals/storage-contract.md).
         options.set_level_zero_file_num_compaction_trigger(FLUSHES_PER_COMPACTION);
         options.set_max_bytes_for_level_multiplier(5.0);
         options.set_compression_type(DBCompressionType::Lz4);

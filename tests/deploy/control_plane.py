@@ -3,12 +3,13 @@
 import json
 import os
 import secrets
-import socket
 import ssl
 import subprocess
 import time
 import urllib.error
 import urllib.request
+
+from processes import free_port
 
 CONTROLLERS = "statefulset,job,disruption,garbagecollector,serviceaccount,pvc-protection"
 
@@ -35,11 +36,7 @@ def http(url, data=None, headers=None, method=None, context=None):
 
 
 def free_ports(count):
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
+    return [free_port() for _ in range(count)]
 
 
 class ControlPlane:

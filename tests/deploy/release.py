@@ -20,14 +20,16 @@ EVERSTEP, EVERSTEP_RELEASED = os.environ["EVERSTEP"], os.environ["EVERSTEP_RELEA
 
 
 def version_of(program):
-    """Version 0.2.0, the oldest that these tests install, calls itself 0.1.0."""
-    version = subprocess.check_output([program, "version"], text=True).split()[2]
-    return "0.2.0" if version == "0.1.0" else version
+    return subprocess.check_output([program, "version"], text=True).split()[2]
 
 
 VERSION, RELEASED = version_of(EVERSTEP), version_of(EVERSTEP_RELEASED)
 assert VERSION != RELEASED, "an upgrade needs two versions"
-IMAGES = {f"everstep:{VERSION}": EVERSTEP, f"everstep:{RELEASED}": EVERSTEP_RELEASED}
+IMAGES = {
+    f"everstep:{VERSION}": EVERSTEP,
+    f"everstep:{RELEASED}": EVERSTEP_RELEASED,
+    "everstep:0.2.0": os.environ["EVERSTEP_0_2_0"],
+}
 
 
 class Release:

@@ -12,7 +12,6 @@ from release import EVERSTEP, RELEASED, ROOT
 
 PODS = ("orders-0", "orders-1", "orders-2")
 COMMITS = {"0.2.0": "af03e47", "0.3.0": "fbd2b6a"}
-from_0_2_0 = pytest.mark.skipif(RELEASED != "0.2.0", reason="EVERSTEP_RELEASED is not version 0.2.0")
 
 
 def scrape(release, pod):
@@ -27,13 +26,13 @@ def job_has(release, condition):
     return any(c["type"] == condition for job in jobs for c in job["status"].get("conditions", []))
 
 
-def install_released(release):
+def install_released(release, version):
     archive = release.folder / "old.tar"
-    release.run("git", "-C", ROOT, "archive", "--output", archive, COMMITS[RELEASED], "packaging/helm")
+    release.run("git", "-C", ROOT, "archive", "--output", archive, COMMITS[version], "packaging/helm")
     release.run("tar", "-C", release.folder, "-xf", archive)
-    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": RELEASED}, foundingNodes=3)
+    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": version}, foundingNodes=3)
     release.await_whole(1, 2, 3)
-    if RELEASED != "0.2.0":
+    if version != "0.2.0":
         until("the Job is complete", lambda: job_has(release, "Complete"))
     release.write()
 
@@ -211,21 +210,17 @@ def test_backup_and_restore(release):
         release.await_whole(101, 2, 3)
 
 
-@from_0_2_0
-def test_the_chart_0_2_0_upgrades_only_with_a_newer_image_and_ready_pods(release):
-    install_released(release)
-    assert "needs Everstep 0.3.0" in release.upgrade(succeeds=False).stderr
-
-    release.kubelet.power_off("orders-0")
-    until("orders-0 is not ready", lambda: "orders-0" not in release.ready())
-    assert "orders-0 is not ready" in release.upgrade(image={"tag": ""}, succeeds=False).stderr
-    release.kubelet.power_on("orders-0")
-    release.await_whole(1, 2, 3)
-
-
-def test_an_installation_of_the_released_chart_upgrades(release):
-    install_released(release)
+@pytest.mark.parametrize("version", ["0.2.0", RELEASED])
+def test_an_installation_of_a_released_chart_upgrades(release, version):
+    install_released(release, version)
     assert "needs Everstep 0.3.0" in release.upgrade(image={"tag": "0.2.0"}, succeeds=False).stderr
+
+    if version == "0.2.0":
+        release.kubelet.power_off("orders-0")
+        until("orders-0 is not ready", lambda: "orders-0" not in release.ready())
+        assert "orders-0 is not ready" in release.upgrade(image={"tag": ""}, succeeds=False).stderr
+        release.kubelet.power_on("orders-0")
+        release.await_whole(1, 2, 3)
 
     # The rollout is held after the first pod, so that an old one restarts with the new configuration.
     hold = {"spec": {"updateStrategy": {"rollingUpdate": {"partition": 2}}}}
@@ -246,9 +241,8 @@ def test_an_installation_of_the_released_chart_upgrades(release):
         release.await_whole(1, 102, 3)
 
 
-@from_0_2_0
 def test_an_upgrade_mends_a_pod_of_the_chart_0_2_0_that_has_lost_its_volume(release):
-    install_released(release)
+    install_released(release, "0.2.0")
     release.lose_volume("orders-1")
     until("orders-1 is refused", lambda: "another data directory" in release.kubelet.log("orders-1"))
     release.upgrade(image={"tag": ""}, upgradeWithUnreadyPods=True)

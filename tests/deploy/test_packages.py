@@ -1,4 +1,4 @@
-"""The image, the compose file, the systemd unit and the monitoring files."""
+"""The image, the wheel, the compose file, the systemd unit and the monitoring files."""
 
 import configparser
 import json
@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tarfile
 
 from kubelet import NETWORK
@@ -35,6 +36,20 @@ def test_the_image_has_its_name_for_both_stores_of_docker(tmp_path):
     with tarfile.open(archive) as files:
         (image,) = json.load(files.extractfile("./index.json"))["manifests"]
     assert image["annotations"]["io.containerd.image.name"] == f"docker.io/library/{IMAGE}"
+
+
+def test_the_wheel_serves_the_test_environment_of_the_manual(tmp_path):
+    run(ROOT / "scripts/package", "wheel", env=os.environ | {"EVERSTEP_PACKAGES": str(tmp_path)})
+    (wheel,) = tmp_path.glob(f"everstep-{VERSION}-*.whl")
+    run(sys.executable, "-m", "pip", "install", "--no-index", "--prefix", tmp_path / "env", wheel)
+    (packages,) = tmp_path.glob("env/lib/*/site-packages")
+    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(packages)}}
+    assert run(tmp_path / "env/bin/everstep", "version") == run(EVERSTEP, "version")
+    assert run(sys.executable, "-m", "everstep", "version", **options) == run(EVERSTEP, "version")
+    (example,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/development.md").read_text(), re.DOTALL)
+    # The SDK's threads can crash the interpreter during a normal exit.
+    (tmp_path / "example.py").write_text(f"{example}    import os\n    os._exit(0)\n")
+    assert "passed" in run(sys.executable, "example.py", **options).splitlines()
 
 
 def test_the_manual_the_compose_file_and_the_chart_name_this_image():

@@ -2,14 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::panic;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 
 use crate::seeds;
 use crate::targets::{Target, TARGETS};
 
 pub fn run(name: &str) {
     let target: &Target = TARGETS.iter().find(|target| target.name == name).expect("the table names it");
+    // An async runtime catches the panics of its tasks, so only the hook sees all of them.
+    let (panicked, report) = (Arc::new(AtomicBool::new(false)), panic::take_hook());
+    let noted = panicked.clone();
+    panic::set_hook(Box::new(move |panic| {
+        noted.store(true, Ordering::Relaxed);
+        report(panic);
+    }));
     for input in seeds::of(target).into_iter().chain(seeds::generated(target, 1).take(target.rounds)) {
-        let is_passed = panic::catch_unwind(|| (target.check)(&input)).is_ok();
+        let is_passed = panic::catch_unwind(|| (target.check)(&input)).is_ok() && !panicked.load(Ordering::Relaxed);
         assert!(is_passed, "{name} fails on this line of seeds:\n{}", seeds::line(&input));
     }
 }

@@ -53,7 +53,7 @@ class Machine:
         if asks and "--address" not in command and not any(command.startswith(f"everstep {verb}") for verb in ALONE):
             command += f" --address {self.address}:7234"
         done = subprocess.run(
-            ["bash", "-ec", command],
+            ["bash", "-o", "pipefail", "-ec", command],
             check=False,
             cwd=self.folder,
             env=self.environment,

@@ -19,10 +19,10 @@ struct Options {
     #[arg(default_value_t = 1)]
     seed: u64,
     /// Number of seeds to run.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Starts no more seeds after this many seconds.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Number of steps per seed.
     #[arg(long, default_value_t = 20_000)]

@@ -13,7 +13,7 @@ fn compat_rows() -> Vec<Vec<String>> {
 fn not_evidence(name: &str, tests: &[Source], differing: &[&str]) -> Option<String> {
     if name.starts_with("scripts/") {
         let (script, step) = name.split_once(' ').unwrap_or((name, ""));
-        let text = fs_err::read_to_string(root().join(script)).unwrap_or_default();
+        let text = fs_err::read_to_string(root().join(format!("{script}-step"))).unwrap_or_default();
         return (!text.contains(&format!("step_{step}()"))).then(|| format!("{name} is no step of a script"));
     }
     if let Some(script) = name.strip_suffix(".txt") {

@@ -1,7 +1,7 @@
 //! Runs the matching of three nodes from a seed, with lost messages, dying workers and changing leaders, and compares each task that
 //! starts with a plain list of the waiting ones. `MATCHING_SEEDS=FIRST..END` runs other seeds.
 //!
-//! The tolerances are those of docs/task-queues.md. Faults come in episodes, and the order is checked between them.
+//! The tolerances are those of docs/reference/task-queues.md. Faults come in episodes, and the order is checked between them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

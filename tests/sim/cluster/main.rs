@@ -43,7 +43,7 @@ struct Options {
     #[arg(default_value_t = 1)]
     seed: u64,
     /// Number of seeds to run, each in its own process.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// Number of seeds to run in parallel; by default, the number of cores.
     #[arg(long)]

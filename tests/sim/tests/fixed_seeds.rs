@@ -1,7 +1,5 @@
 //! Runs the simulation of the state machine with a few fixed seeds as a part of `cargo test`. `scripts/sim` runs more.
 
-use std::sync::LazyLock;
-
 use sim::coverage::Coverage;
 use sim::{Trial, Verdict};
 
@@ -10,9 +8,6 @@ const SEEDS: std::ops::Range<u64> = 1..37;
 /// step changes what a seed reaches.
 const SEED_MAX: u64 = 150;
 const STEPS: usize = 2000;
-
-/// The verdict of each seed, for all tests.
-static VERDICTS: LazyLock<Vec<Verdict>> = LazyLock::new(|| SEEDS.map(run).collect());
 
 fn run(seed: u64) -> Verdict {
     Trial::of_seed(seed, STEPS).run()
@@ -25,26 +20,23 @@ fn assert_sound(seed: u64, verdict: &Verdict) {
 }
 
 #[test]
-fn no_invariant_is_violated() {
-    for (seed, verdict) in SEEDS.zip(VERDICTS.iter()) {
-        assert_sound(seed, verdict);
-    }
-    let ops: u64 = VERDICTS.iter().map(|verdict| verdict.ops).sum();
-    assert!(ops > 10_000, "{ops} ops are too few to mean anything");
-}
-
-#[test]
 fn a_seed_gives_the_same_bytes_twice() {
-    assert_eq!(run(SEEDS.start).result, VERDICTS[0].result);
-    assert_ne!(VERDICTS[0].result, VERDICTS[1].result, "and another one others");
+    let first = run(SEEDS.start).result;
+    assert_eq!(run(SEEDS.start).result, first);
+    assert_ne!(run(SEEDS.start + 1).result, first, "and another one others");
 }
 
+/// The two checks share their runs, because each test has a process of its own.
 #[test]
-fn every_op_is_accepted_in_every_format_that_has_it() {
-    let mut coverage = Coverage::default();
-    for verdict in VERDICTS.iter() {
+fn no_invariant_is_violated_and_every_op_is_accepted_in_every_format_that_has_it() {
+    let (mut coverage, mut ops) = (Coverage::default(), 0);
+    for seed in SEEDS {
+        let verdict = run(seed);
+        assert_sound(seed, &verdict);
         coverage.add(&verdict.coverage);
+        ops += verdict.ops;
     }
+    assert!(ops > 10_000, "{ops} ops are too few to mean anything");
     for seed in SEEDS.end..SEED_MAX {
         if coverage.gaps().is_empty() {
             break;

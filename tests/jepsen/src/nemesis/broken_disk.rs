@@ -11,7 +11,7 @@ use crate::disk::Failing;
 
 /// Time within which a node must give up all leaderships after its disk fails or fills up.
 const FENCED: Duration = Duration::from_secs(5);
-/// The message that a node logs when it exits because of a disk failure (docs/membership.md).
+/// The message that a node logs when it exits because of a disk failure (docs/repair.md).
 pub const SAID: &str = "storage failed; this node stops without acknowledging";
 /// Bytes left on a disk that is nearly full: less than the nodes' reserve (`cluster/layout.rs`).
 const NEARLY: u64 = 6 << 20;

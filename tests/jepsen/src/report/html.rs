@@ -15,7 +15,7 @@ svg text{font-size:11px;fill:#555}.ok{fill:#8db8a0}.failed{fill:#b9b9c9}.unknown
 .pass{color:#2c7a4b}.bad{color:#b3261e}.dot{display:inline-block;width:10px;height:10px;margin:0 4px 0 12px}";
 
 pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    maud::html! { (text) }.into_string()
 }
 
 pub fn page(summary: &Summary, ops: &[Op], leaders: &[Leaders]) -> String {

@@ -1,0 +1,101 @@
+# The tools that steps of scripts/test need besides Rust, a C++ compiler and Python. Source it after lib.sh.
+
+# Packages from conda-forge, by step. They go into $EVERSTEP_CACHE/tools/STEP.
+declare -A CONDA_PACKAGES=(
+  [alerts]="prometheus=2.34.0"
+  [book]="mdbook=0.5.2 lychee=0.23.0"
+  [deny]="cargo-deny=0.19.0"
+  [deploy]="kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16"
+  [manual]="temporalio-cli=1.7.0"
+  [migration]="temporalio-cli=1.7.0"
+)
+# Debian's Go and Node.js are too old for the SDKs.
+command -v go >/dev/null || CONDA_PACKAGES[manual]+=" go-nocgo=1.26"
+command -v npm >/dev/null || CONDA_PACKAGES[manual]+=" nodejs=22"
+
+# Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.
+declare -A DEBIAN_PACKAGES=(
+  [deploy]="skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"
+  [manual]="curl:curl jq:jq ip:iproute2 javac:default-jdk-headless mvn:maven"
+  [pages]="nginx:nginx-light"
+)
+command -v google-chrome >/dev/null || DEBIAN_PACKAGES[pages]+=" chromium:chromium"
+
+# Python's packages, by step. mypy needs Playwright, because scripts/web_latency.py imports it.
+declare -A PYTHON_REQUIREMENTS=(
+  [deploy]="tests/requirements.txt"
+  [harnesses]="tests/requirements.txt"
+  [migration]="tests/requirements.txt"
+  [mypy]="scripts/requirements-lint.txt tests/web/requirements.txt"
+  [pages]="tests/requirements.txt tests/web/requirements.txt"
+  [ruff]="scripts/requirements-lint.txt"
+)
+
+PATH=$PATH:/usr/sbin
+
+missing_debian_packages() {
+  local step entry
+  for step in "$@"; do
+    for entry in ${DEBIAN_PACKAGES[$step]:-}; do command -v "${entry%:*}" >/dev/null || say "${entry#*:}"; done
+  done
+}
+
+has_conda_packages() { [ "$(cat "$EVERSTEP_CACHE/tools/$1/installed" 2>/dev/null)" = "${CONDA_PACKAGES[$1]:-}" ]; }
+
+# check_tools STEP…: says what will be installed, and fails if something is lacking that cannot be installed.
+check_tools() {
+  local step commit debian conda=() lacking=()
+  debian=$(missing_debian_packages "$@" | xargs)
+  for step in "$@"; do has_conda_packages "$step" || conda+=("${CONDA_PACKAGES[$step]}"); done
+  if [ -n "$debian" ]; then
+    say "To install on this machine, with apt-get as root: $debian"
+    can_install_debian_packages || lacking+=("apt-get with root or sudo; or install those packages by hand")
+  fi
+  if [ ${#conda[@]} -gt 0 ]; then
+    say "To install in $EVERSTEP_CACHE/tools, from conda-forge: $(xargs -n 1 <<<"${conda[*]}" | sort -u | xargs)"
+    command -v micromamba >/dev/null || lacking+=("micromamba, which installs from conda-forge: see https://mamba.readthedocs.io")
+  fi
+  if [[ " $* " = *" build "* ]] && python3 -c 'import sys; sys.exit(sys.version_info >= (3, 11))' 2>/dev/null; then
+    lacking+=("Python 3.11 or newer")
+  fi
+  for step in fmt clippy; do
+    [[ " $* " != *" $step"* ]] || cargo "$step" --version >/dev/null 2>&1 || lacking+=("cargo $step: see https://rustup.rs")
+  done
+  if [[ " $* " =~ \ (released|upgrade|deploy)\  ]]; then
+    for commit in "${RELEASES[@]}"; do has_commit "$commit" || lacking+=("the release $commit: run \`git fetch --unshallow\`"); done
+  fi
+  if [[ " $* " = *" deploy "* ]] && [ "$(id -u)" != 0 ]; then
+    say "The step deploy uses sudo to make a container image."
+    command -v sudo >/dev/null || lacking+=(sudo)
+  fi
+  [ ${#lacking[@]} = 0 ] || die "this machine lacks:$(printf '\n  %s' "${lacking[@]}")"
+}
+
+# install_tools STEP…
+install_tools() {
+  local step folder debian file
+  mapfile -t debian < <(missing_debian_packages "$@")
+  install_debian_packages "${debian[@]}"
+  for step in "$@"; do
+    folder=$EVERSTEP_CACHE/tools/$step
+    if ! has_conda_packages "$step"; then
+      rm -rf "$folder"
+      xargs micromamba create -y -q -p "$folder" -c conda-forge <<<"${CONDA_PACKAGES[$step]}"
+      say "${CONDA_PACKAGES[$step]}" >"$folder/installed"
+    fi
+    for file in ${PYTHON_REQUIREMENTS[$step]:-}; do
+      python_environment
+      install_python_packages "$ROOT/$file"
+    done
+  done
+}
+
+# use_tools STEP: puts a step's tools on the PATH.
+use_tools() { export PATH=$EVERSTEP_CACHE/tools/$1/bin:$PATH; }
+
+# require_tools STEP: all of the above, for a script that runs one step.
+require_tools() {
+  check_tools "$1"
+  install_tools "$1"
+  use_tools "$1"
+}
