@@ -15,6 +15,8 @@ command -v npm >/dev/null || CONDA_PACKAGES[manual]+=" nodejs=22"
 
 # Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.
 declare -A DEBIAN_PACKAGES=(
+  [cluster]="ps:procps"
+  [jepsen]="ps:procps"
   [deploy]="skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"
   [manual]="curl:curl jq:jq ip:iproute2 javac:default-jdk-headless mvn:maven"
   [pages]="nginx:nginx-light"
@@ -32,6 +34,11 @@ declare -A PYTHON_REQUIREMENTS=(
 )
 
 PATH=$PATH:/usr/sbin
+
+# Runs a command that may mount file systems, which end with it. Without root, that takes a user namespace.
+with_own_mounts() {
+  if [ "$(id -u)" = 0 ]; then unshare --mount "$@"; else unshare --mount --map-root-user "$@"; fi
+}
 
 missing_debian_packages() {
   local step entry
@@ -63,6 +70,9 @@ check_tools() {
   done
   if [[ " $* " =~ \ (released|upgrade|deploy)\  ]]; then
     for commit in "${RELEASES[@]}"; do has_commit "$commit" || lacking+=("the release $commit: run \`git fetch --unshallow\`"); done
+  fi
+  if [[ " $* " =~ \ (cluster|manual)\  ]]; then
+    with_own_mounts true 2>/dev/null || lacking+=("the right to create namespaces with unshare, for the steps cluster and manual")
   fi
   if [[ " $* " = *" deploy "* ]] && [ "$(id -u)" != 0 ]; then
     say "The step deploy uses sudo to make a container image."

@@ -15,7 +15,6 @@ use tonic::transport::{Channel, Endpoint};
 pub(crate) type Client = WorkflowServiceClient<Channel>;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(20);
 
 /// Starts a single-node cluster with the namespaces `default` and `other`, and connects to it.
 pub(crate) async fn node(directory: &Path, change: impl FnOnce(&mut Config)) -> (Node, Channel) {

@@ -24,11 +24,11 @@ const LAST_WORDS: &str = "storage failed; this node stops without acknowledging"
 struct SmallDisk<'d>(&'d Path);
 
 impl<'d> SmallDisk<'d> {
-    /// Mounts the tmpfs. Returns `None` if the test is not allowed to mount file systems.
-    fn mount(at: &'d Path) -> Option<Self> {
+    fn mount(at: &'d Path) -> Self {
         fs_err::create_dir_all(at).expect("a directory");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", DISK, "everstep-test"]).arg(at).status();
-        mounted.is_ok_and(|status| status.success()).then_some(Self(at))
+        assert!(mounted.is_ok_and(|status| status.success()), "run this test in `unshare --mount --map-root-user`");
+        Self(at)
     }
 
     /// Fills the disk until `room` bytes are free. Retries if the node's own writes have used up space in the meantime.
@@ -167,13 +167,8 @@ async fn a_node_whose_disk_fails_does_not_block_the_cluster_and_can_be_replaced(
     let disk = SmallDisk::mount(&small);
     let mut fourth = Process::join(&cluster, 4);
     everstep(&["join", "4", "--timeout", "60"], &cluster);
-    match &disk {
-        Some(disk) => {
-            full(&cluster, disk, &fourth).await;
-            truly_full(&cluster, disk, &mut fourth).await;
-        }
-        None => println!("no right to mount: the full disk is left out"),
-    }
+    full(&cluster, &disk, &fourth).await;
+    truly_full(&cluster, &disk, &mut fourth).await;
     failing_disk(&mut fourth).await;
     damaged(&mut fourth).await;
     let fifth = Process::join(&cluster, 5);
@@ -194,9 +189,7 @@ async fn a_node_whose_disk_fails_does_not_block_the_cluster_and_can_be_replaced(
 async fn a_removed_node_whose_disk_is_full_stops() {
     let cluster = Cluster::start().await;
     let small = cluster.directory().join("node-4-data");
-    let Some(disk) = SmallDisk::mount(&small) else {
-        return println!("no right to mount: the full disk is left out");
-    };
+    let disk = SmallDisk::mount(&small);
     let mut fourth = Process::join(&cluster, 4);
     everstep(&["join", "4", "--timeout", "60"], &cluster);
     disk.fill(20 << 20);

@@ -35,6 +35,8 @@ pub fn manifests() -> Vec<String> {
 fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(root()).args(["tree", "--locked", "--color=never", "--prefix=none"]).args(arguments);
+    // Without a target, the tree hides a build dependency behind a normal one that looks the same.
+    cargo.arg("--target=x86_64-unknown-linux-gnu");
     let output = cargo.output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
