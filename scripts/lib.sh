@@ -4,8 +4,11 @@
 set -euo pipefail
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-export EVERSTEP_CACHE=${EVERSTEP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/everstep}
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$EVERSTEP_CACHE/target}
+EVERSTEP_CACHE=$(realpath -ms "${EVERSTEP_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/everstep}")
+CARGO_TARGET_DIR=$(realpath -ms "${CARGO_TARGET_DIR:-$EVERSTEP_CACHE/target}")
+export EVERSTEP_CACHE CARGO_TARGET_DIR
+# The scripts run what they build, so they build for this machine.
+unset CARGO_BUILD_TARGET
 PYTHON=$EVERSTEP_CACHE/venv/bin/python
 mkdir -p "$EVERSTEP_CACHE"
 
@@ -58,16 +61,20 @@ outdate_builds_of_other_checkout() {
   printf '%s\n' "$ROOT" >"$stamp"
 }
 
-folder_of_profile() { say "$CARGO_TARGET_DIR/${1/#dev/debug}"; }
+folder_of_profile() {
+  [[ $1 =~ ^(dev|quick|release|dist)$ ]] || die "$1 is not one of the profiles dev, quick, release and dist"
+  say "$CARGO_TARGET_DIR/${1/dev/debug}"
+}
 
 # build_server PROFILE: builds the server and sets EVERSTEP to the binary, unless that is already set. EVERSTEP_PROFILE overrides PROFILE.
 build_server() {
   [ -z "${EVERSTEP:-}" ] || return 0
   local profile=${EVERSTEP_PROFILE:-$1} flags=()
+  EVERSTEP=$(folder_of_profile "$profile")/everstep
   [ "$profile" != dev ] || flags=("${LIKE_TESTS[@]}")
   rust_environment
   (cd "$ROOT" && cargo build --locked --profile "$profile" "${flags[@]}" --bin everstep)
-  EVERSTEP=$(folder_of_profile "$profile")/everstep
+  [ -x "$EVERSTEP" ] || die "cargo has not written $EVERSTEP; does its configuration name a build target?"
 }
 
 # Gives a program the features that the tests turn on, so that nothing is compiled a second time. Naming any one test has that effect.
@@ -146,7 +153,7 @@ await_server() {
   local address=$1 pid=$2 log=$3
   if ! "$PYTHON" "$ROOT/scripts/everstep_cluster.py" wait --address "$address" --pid "$pid"; then
     tail -n 20 "$log" >&2
-    die "the server at $address did not become ready (its log: $log)"
+    die "the server at $address did not become ready; the end of its log is above"
   fi
 }
 

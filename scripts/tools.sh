@@ -74,10 +74,6 @@ check_tools() {
   if [[ " $* " =~ \ (cluster|manual)\  ]]; then
     with_own_mounts true 2>/dev/null || lacking+=("the right to create namespaces with unshare, for the steps cluster and manual")
   fi
-  if [[ " $* " = *" deploy "* ]] && [ "$(id -u)" != 0 ]; then
-    say "The step deploy uses sudo to make a container image."
-    command -v sudo >/dev/null || lacking+=(sudo)
-  fi
   [ ${#lacking[@]} = 0 ] || die "this machine lacks:$(printf '\n  %s' "${lacking[@]}")"
 }
 

@@ -36,20 +36,20 @@ fn rows(store: &StateStore) -> MemoryKv {
 fn run(path: &Path) {
     let text = fs_err::read_to_string(path).expect("a script");
     let directory = tempfile::tempdir().expect("a directory");
-    let mut applied = 0;
+    let (mut applied, mut reopened) = (0, None);
     script::run_in(Harness::new(Mode::Plain), &text, |harness| {
         if applied == harness.log.len() {
             return;
         }
-        let store = open(directory.path());
+        let store = reopened.take().unwrap_or_else(|| open(directory.path()));
         for (at, proposal) in harness.log.iter().enumerate().skip(applied) {
             apply(&store, proposal, at as u64 + 1);
         }
         applied = harness.log.len();
         store.flush().expect("rows can be flushed");
         drop(store);
-        let reopened = rows(&open(directory.path()));
-        assert!(reopened == harness.kv, "{}: after {applied} ops the store holds other rows", path.display());
+        let stored = rows(reopened.insert(open(directory.path())));
+        assert!(stored == harness.kv, "{}: after {applied} ops the store holds other rows", path.display());
     });
     assert!(applied > 0, "{}: nothing was proposed", path.display());
 }
@@ -60,5 +60,10 @@ fn every_script_on_a_store_that_is_reopened_after_every_line() {
     let scripts: Vec<PathBuf> =
         fs_err::read_dir(folder).expect("scripts").map(|entry| entry.expect("an entry").path()).collect();
     assert!(scripts.len() > 30, "only {} scripts", scripts.len());
-    scripts.iter().for_each(|path| run(path));
+    // Opening a store mostly waits for the disk.
+    std::thread::scope(|threads| {
+        for part in scripts.chunks(scripts.len().div_ceil(4)) {
+            threads.spawn(move || part.iter().for_each(|path| run(path)));
+        }
+    });
 }

@@ -35,6 +35,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, Log, Machine), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().expect("a directory");
         let resources = Resources::new(StorageConfig::default());
+        super::test_kit::close_before_exit(&resources);
         let logs = LogStore::open(&directory.path().join("log"), &resources).expect("the log opens");
         let store = StateStore::open(&directory.path().join("state"), &resources).expect("the store opens");
         let store = Arc::new(store);

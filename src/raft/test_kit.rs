@@ -1,5 +1,6 @@
 //! Test clusters for this folder: nodes in one process that communicate over real sockets, through proxies that can interrupt them.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use proto::Message;
@@ -21,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::{EffectSink, Group, Groups, Identity, OpenError, PeerDirectory, ProposeError, RaftConfig, RaftOptions};
-use crate::storage::StorageConfig;
+use crate::storage::{OpenDatabases, Resources, StorageConfig};
 
 /// Returns a proposal that registers a namespace. The op id, the generated ids and the rows all derive from `name`.
 pub fn proposal(name: &str) -> Bytes {
@@ -51,6 +52,24 @@ pub async fn until(condition: impl Fn() -> bool) {
         }
     };
     tokio::time::timeout(TEST_TIMEOUT, waiting).await.expect("it happens in time");
+}
+
+/// Makes the test's thread wait, at its end, until these stores have closed.
+///
+/// An apply thread closes its store after the test's runtime has gone. If the process exited meanwhile, RocksDB would
+/// use its destroyed globals and abort.
+pub fn close_before_exit(resources: &Resources) {
+    struct Closing(OpenDatabases);
+    impl Drop for Closing {
+        fn drop(&mut self) {
+            let end = std::time::Instant::now() + TEST_TIMEOUT;
+            while self.0.closed().now_or_never().is_none() && std::time::Instant::now() < end {
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        }
+    }
+    thread_local!(static OPENED: RefCell<Vec<Closing>> = const { RefCell::new(Vec::new()) });
+    OPENED.with_borrow_mut(|opened| opened.push(Closing(resources.databases.clone())));
 }
 
 #[derive(Default)]
@@ -273,6 +292,7 @@ impl Node {
         };
         fs_err::create_dir_all(&options.data_dir).expect("a directory");
         let groups = Groups::open(options, sink.clone(), peers).await?;
+        close_before_exit(groups.resources());
         let group = groups.start_shard(SHARD).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();

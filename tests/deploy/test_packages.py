@@ -43,13 +43,14 @@ def test_the_wheel_serves_the_test_environment_of_the_manual(tmp_path):
     (wheel,) = tmp_path.glob(f"everstep-{VERSION}-*.whl")
     run(sys.executable, "-m", "pip", "install", "--no-index", "--prefix", tmp_path / "env", wheel)
     (packages,) = tmp_path.glob("env/lib/*/site-packages")
-    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(packages)}}
+    (scratch := tmp_path / "scratch").mkdir()
+    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(packages), "TMPDIR": str(scratch)}}
     assert run(tmp_path / "env/bin/everstep", "version") == run(EVERSTEP, "version")
     assert run(sys.executable, "-m", "everstep", "version", **options) == run(EVERSTEP, "version")
     (example,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/development.md").read_text(), re.DOTALL)
-    # The SDK's threads can crash the interpreter during a normal exit.
-    (tmp_path / "example.py").write_text(f"{example}    import os\n    os._exit(0)\n")
-    assert "passed" in run(sys.executable, "example.py", **options).splitlines()
+    (tmp_path / "test_greeting.py").write_text(example)
+    assert "1 passed" in run(sys.executable, "-m", "pytest", "test_greeting.py", **options)
+    assert not list(scratch.iterdir())
 
 
 def test_the_manual_the_compose_file_and_the_chart_name_this_image():

@@ -203,7 +203,7 @@ fn every_folder_says_what_it_is() {
 fn todos_have_an_issue() {
     let mut wrong = Vec::new();
     for source in sources(&["crates", "src", "proto", "tests"]) {
-        if source.path == "tests/tidy/main.rs" {
+        if source.path == "tests/tidy/tidy.rs" {
             continue;
         }
         for (at, line) in source.text.lines().enumerate() {
