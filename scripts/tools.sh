@@ -2,7 +2,6 @@
 
 # Packages from conda-forge, by step. They go into $EVERSTEP_CACHE/tools/STEP.
 declare -A CONDA_PACKAGES=(
-  [alerts]="prometheus=2.34.0"
   [book]="mdbook=0.5.2 lychee=0.23.0"
   [deny]="cargo-deny=0.19.0"
   [deploy]="kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16"
@@ -49,6 +48,18 @@ missing_debian_packages() {
 
 has_conda_packages() { [ "$(cat "$EVERSTEP_CACHE/tools/$1/installed" 2>/dev/null)" = "${CONDA_PACKAGES[$1]:-}" ]; }
 
+needs_promtool() { [[ " $* " = *" alerts "* ]] && ! (use_tools alerts && command -v promtool >/dev/null); }
+
+# promtool is only unpacked, because Debian's package would start a server. Newer releases have a package for it alone.
+unpack_promtool() {
+  local folder=$EVERSTEP_CACHE/tools/alerts package=prometheus
+  as_root apt-get -qq update
+  [ -z "$(apt-cache madison promtool)" ] || package=promtool
+  rm -rf "$folder"
+  mkdir -p "$folder"
+  (cd "$folder" && apt-get -qq download "$package" && dpkg --extract "$package"_*.deb . && ln -s usr/bin bin)
+}
+
 # check_tools STEP…: says what will be installed, and fails if something is lacking that cannot be installed.
 check_tools() {
   local step commit debian conda=() lacking=()
@@ -57,6 +68,10 @@ check_tools() {
   if [ -n "$debian" ]; then
     say "To install on this machine, with apt-get as root: $debian"
     can_install_debian_packages || lacking+=("apt-get with root or sudo; or install those packages by hand")
+  fi
+  if needs_promtool "$@"; then
+    say "To unpack in $EVERSTEP_CACHE/tools, from Debian: promtool"
+    can_install_debian_packages || lacking+=(promtool)
   fi
   if [ ${#conda[@]} -gt 0 ]; then
     say "To install in $EVERSTEP_CACHE/tools, from conda-forge: $(xargs -n 1 <<<"${conda[*]}" | sort -u | xargs)"
@@ -82,6 +97,7 @@ install_tools() {
   local step folder debian file
   mapfile -t debian < <(missing_debian_packages "$@")
   install_debian_packages "${debian[@]}"
+  if needs_promtool "$@"; then unpack_promtool; fi
   for step in "$@"; do
     folder=$EVERSTEP_CACHE/tools/$step
     if ! has_conda_packages "$step"; then

@@ -111,7 +111,7 @@ async fn measure(
             while !stop.is_cancelled() {
                 let begun = Instant::now();
                 let deadline = tokio::time::Instant::now() + PROPOSE_TIMEOUT;
-                leader.propose(Target::Shard(shard), op.clone(), deadline).await?;
+                leader.propose(Target::Shard(shard), &op, deadline).await?;
                 histogram.record(begun.elapsed());
                 count.fetch_add(1, Ordering::Relaxed);
             }

@@ -23,7 +23,7 @@ pub(super) async fn keep_up_to_date(router: Arc<Router>) {
 pub(super) async fn update_led_shards(router: &Router) {
     for shard in router.directory.data_shards().into_iter().filter(|shard| router.directory.leads(*shard)) {
         let Some(kind) = missing_op(router, shard) else { continue };
-        if let Err(error) = router.propose_locally(shard, Op { kind: Some(kind) }).await {
+        if let Err(error) = router.propose_locally(shard, &Op { kind: Some(kind) }).await {
             tracing::debug!(shard, %error, "updating the slots or the seal of a shard failed; retrying");
         }
     }

@@ -49,7 +49,7 @@ pub(super) async fn after_entry(router: &Router, shard: u32, index: u64) -> Resu
 async fn lengthen(router: &Router, group: &Group, index: u64) -> Infallible {
     loop {
         let applied = group.read_view().applied().ok().flatten().map_or(0, |last| last.index);
-        let tick = |_| router.propose_locally(group.shard(), Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) });
+        let tick = |_| router.propose_locally(group.shard(), &Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) });
         let fillers = (applied..index).take(FILLERS_MAX).map(tick);
         if !group.is_leader() || applied >= index || try_join_all(fillers).await.is_err() {
             sleep(RETRY_DELAY).await;

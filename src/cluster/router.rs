@@ -10,6 +10,7 @@
 //!
 //! Reads are served by the local replica after a read barrier. Only the read index comes from the leader.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,10 +132,10 @@ impl Router {
     pub fn propose<'r>(
         &'r self,
         target: Target<'_>,
-        op: op::Op,
+        op: impl Borrow<op::Op>,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {
-        self.propose_with_query_results(target, &op, QueryResults::new(), deadline)
+        self.propose_with_query_results(target, op.borrow(), QueryResults::new(), deadline)
     }
 
     /// Commits an op and passes query results along to the leader. Only `CompleteWorkflowTask` ops have query results.
@@ -257,10 +258,10 @@ impl Router {
     /// Commits an op only if this node leads the shard, without forwarding or retries. For ops that a leader generates
     /// itself: after an election, the new leader generates its own.
     #[boxed]
-    pub async fn propose_locally(&self, shard: u32, op: op::Op) -> Result<Committed, ProposeError> {
-        let group = self.groups.group(shard).filter(|_| self.directory.standstill_for(&op).is_none());
+    pub async fn propose_locally(&self, shard: u32, op: &op::Op) -> Result<Committed, ProposeError> {
+        let group = self.groups.group(shard).filter(|_| self.directory.standstill_for(op).is_none());
         let group = group.ok_or(ProposeError::NotLeader { leader: None })?;
-        let call = EncodedOp::new(shard, &op, QueryResults::new(), self.directory.format());
+        let call = EncodedOp::new(shard, op, QueryResults::new(), self.directory.format());
         match self.proposer.propose(&group, &call, None).await? {
             committed if committed.answer.read_only => Err(ProposeError::NotLeader { leader: None }),
             committed => Ok(committed),

@@ -50,7 +50,7 @@ pub(super) async fn update_led_shards(router: &Router) -> Result<(), String> {
     let version = database.edition.as_ref().map_or("", |edition| &edition.version);
     for shard in shards {
         let op = Op { kind: Some(Kind::TimeZones(database.clone())) };
-        match router.propose_locally(shard, op).await.map(|done| done.answer.kind) {
+        match router.propose_locally(shard, &op).await.map(|done| done.answer.kind) {
             Ok(Some(answer::Kind::Reject(reject))) => return Err(reject.message),
             Ok(_) => tracing::info!(shard, version, "the shard has a new time zone database"),
             Err(error) => tracing::debug!(shard, %error, "updating the time zone database failed; retrying"),

@@ -103,7 +103,7 @@ pub(super) async fn keep_deadlines(shard: u32, router: Arc<Router>, alarm: Arc<A
 async fn tick(shard: u32, router: &Router) {
     loop {
         let op = Op { kind: Some(op::Kind::Tick(Tick { max: TICK_MAX })) };
-        match router.propose_locally(shard, op).await.map(|committed| committed.answer.kind) {
+        match router.propose_locally(shard, &op).await.map(|committed| committed.answer.kind) {
             Ok(Some(answer::Kind::Tick(fired))) if fired.more => {}
             Ok(Some(answer::Kind::Tick(fired))) if fired.fired > 0 => return,
             // Nothing was due, because the clock went back or another leader was faster, or the entry was refused.

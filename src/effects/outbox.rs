@@ -206,7 +206,7 @@ fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<D
 async fn acknowledge(shard: u32, router: Arc<Router>, ids: Vec<u64>, applied_at: i64) -> Vec<u64> {
     router.directory.catch_up_with(shard, applied_at).await;
     let op = Op { kind: Some(op::Kind::AckOutbox(AckOutbox { ids: ids.clone() })) };
-    match router.propose_locally(shard, op).await {
+    match router.propose_locally(shard, &op).await {
         Ok(_) => Vec::new(),
         Err(error) => {
             tracing::debug!(shard, %error, "cannot remove delivered messages; retrying");

@@ -32,7 +32,7 @@ pub(super) async fn make_postings(shard: u32, router: Arc<Router>) {
             continue;
         }
         let op = Op { kind: Some(op::Kind::MakePostings(MakePostings { max: PAGE_ROWS })) };
-        match router.propose_locally(shard, op).await.map(|committed| committed.answer.kind) {
+        match router.propose_locally(shard, &op).await.map(|committed| committed.answer.kind) {
             Ok(Some(answer::Kind::Sweep(page))) => {
                 rows += u64::from(page.changed);
                 if page.next.is_empty() {

@@ -95,9 +95,7 @@ impl TaskProposer {
             let until = Instant::now() + RETURN_TIMEOUT;
             let op = Op { kind: Some(op::Kind::ReturnTask(ReturnTask { task: Some(task) })) };
             // Repeating the op is safe: it names the task attempt that it returns.
-            while let Err(error) =
-                router.propose(Target::Shard(shard), op.clone(), Instant::now() + PROPOSE_TIMEOUT).await
-            {
+            while let Err(error) = router.propose(Target::Shard(shard), &op, Instant::now() + PROPOSE_TIMEOUT).await {
                 if Instant::now() > until {
                     tracing::warn!(%error, "cannot return a task whose poller left; it will time out");
                     return;

@@ -35,7 +35,7 @@ pub(crate) async fn switch_format(router: Arc<Router>) {
             continue;
         }
         let op = Op { kind: Some(Kind::SwitchFormat(SwitchFormat { format: format.number() })) };
-        match router.propose_locally(SYSTEM_SHARD, op).await.map(|done| done.answer.kind) {
+        match router.propose_locally(SYSTEM_SHARD, &op).await.map(|done| done.answer.kind) {
             Ok(Some(answer::Kind::Reject(reject))) => {
                 tracing::warn!(why = reject.message, "switching to a newer data format was refused");
             }

@@ -124,12 +124,12 @@ async fn step(router: &Arc<Router>) -> Result<bool, String> {
     let rows = router.read(Target::System, deadline).await.map_err(|error| error.to_string())?;
     let rows = Rows::read(&rows).map_err(|fault| fault.to_string())?;
     let Some(kind) = next(router, &rows) else { return Ok(false) };
-    let op = Op { kind: Some(kind.clone()) };
-    let committed = router.propose_locally(SYSTEM_SHARD, op).await.map_err(|error| error.to_string())?;
+    let op = Op { kind: Some(kind) };
+    let committed = router.propose_locally(SYSTEM_SHARD, &op).await.map_err(|error| error.to_string())?;
     match committed.answer.kind {
         Some(answer::Kind::Reject(reject)) => Err(reject.message),
         _ => {
-            log_op(&kind);
+            op.kind.iter().for_each(log_op);
             Ok(true)
         }
     }

@@ -178,9 +178,9 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
 /// proposal keeps a temporary loss of quorum from repeating the request. Returns whether the shard has accepted it,
 /// or an error if the result has too many parts for the log.
 pub(super) async fn commit(shard: u32, router: &Router, result: op::Kind) -> Result<bool, Reject> {
+    let op = Op { kind: Some(result) };
     loop {
-        let op = Op { kind: Some(result.clone()) };
-        match router.propose(Target::Shard(shard), op, Instant::now() + PROPOSE_TIMEOUT).await {
+        match router.propose(Target::Shard(shard), &op, Instant::now() + PROPOSE_TIMEOUT).await {
             Ok(committed) => {
                 let Some(answer::Kind::Reject(reject)) = committed.answer.kind else { return Ok(true) };
                 let reject = Reject::from(reject);
