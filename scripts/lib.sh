@@ -23,6 +23,12 @@ die() {
   exit 1
 }
 
+# Scripts change their folder, so a binary that the user has named needs its whole path.
+if [ -n "${EVERSTEP:-}" ]; then
+  command -v "$EVERSTEP" >/dev/null || die "EVERSTEP names no program: $EVERSTEP"
+  EVERSTEP=$(realpath -s "$(command -v "$EVERSTEP")")
+fi
+
 # Runs a command as root: directly, or through sudo.
 as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
@@ -47,18 +53,22 @@ rust_environment() {
     export ROCKSDB_LIB_DIR
   fi
   export ROCKSDB_STATIC=1
-  outdate_builds_of_other_checkout
+  claim_builds
 }
 
 # All checkouts share the builds, and Cargo compares only the times of files. It would run the programs of the checkout that built last.
-outdate_builds_of_other_checkout() {
+# So the builds belong to one checkout until its scripts have ended, and the next one makes its sources newer.
+claim_builds() {
   local stamp=$CARGO_TARGET_DIR/checkout
-  if [ -f "$stamp" ]; then
-    [ "$(cat "$stamp")" != "$ROOT" ] || return 0
-    find "$ROOT"/{benches,build.rs,crates,proto,src,tests} -name '*.rs' -exec touch {} +
-  fi
   mkdir -p "$CARGO_TARGET_DIR"
-  printf '%s\n' "$ROOT" >"$stamp"
+  exec 8>>"$stamp"
+  flock --shared 8
+  [ "$(cat "$stamp")" != "$ROOT" ] || return 0
+  flock --nonblock 8 || die "the checkout $(cat "$stamp") is using $CARGO_TARGET_DIR: wait for it, or set CARGO_TARGET_DIR"
+  [ ! -s "$stamp" ] || find "$ROOT"/{benches,build.rs,crates,proto,src,tests} -name '*.rs' -exec touch {} +
+  rm -f "$CARGO_TARGET_DIR"/*/{everstep,tests.json}
+  say "$ROOT" >"$stamp"
+  flock --shared 8
 }
 
 folder_of_profile() {

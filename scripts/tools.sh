@@ -63,7 +63,7 @@ unpack_promtool() {
 # check_tools STEP…: says what will be installed, and fails if something is lacking that cannot be installed.
 check_tools() {
   local step commit debian conda=() lacking=()
-  debian=$(missing_debian_packages "$@" | xargs)
+  debian=$(missing_debian_packages "$@" | sort -u | xargs)
   for step in "$@"; do has_conda_packages "$step" || conda+=("${CONDA_PACKAGES[$step]}"); done
   if [ -n "$debian" ]; then
     say "To install on this machine, with apt-get as root: $debian"

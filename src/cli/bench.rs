@@ -1,5 +1,5 @@
-//! `everstep bench raft`: measures replication and storage alone. Nodes in this process commit proposals that carry data but change
-//! nothing: heartbeats of an activity that does not exist.
+//! `everstep bench`. Its subcommand `raft` measures replication and storage alone: nodes in this process commit proposals that carry
+//! data but change nothing, heartbeats of an activity that does not exist.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
