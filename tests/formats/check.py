@@ -151,7 +151,9 @@ async def check(program: str, archive: Path) -> list[str]:
     expected = json.loads(archive.with_name(archive.name.replace(".tar.xz", ".json")).read_text())
     with tempfile.TemporaryDirectory() as folder:
         with tarfile.open(archive) as stored:
-            stored.extractall(folder, filter="data")
+            # Debian 12's Python has no filters. The archives are this repository's own.
+            stored.extraction_filter = getattr(tarfile, "data_filter", None)
+            stored.extractall(folder)
             written = max(entry.mtime for entry in stored)
         environment = clock_set_to(written + DOWNTIME_SECONDS, Path(folder))
         with served(program, Path(folder) / "data", environment) as address:
