@@ -57,7 +57,7 @@ async fn node(directory: &std::path::Path) -> (Node, Client) {
 }
 
 async fn entries(node: &Node) -> u64 {
-    node.router().status().await.shards.iter().filter(|shard| shard.shard > 0).map(|shard| shard.committed).sum()
+    node.server().status().await.shards.iter().filter(|shard| shard.shard > 0).map(|shard| shard.committed).sum()
 }
 
 async fn next_task(mut client: Client, namespace: String) -> PollWorkflowTaskQueueResponse {

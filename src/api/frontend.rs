@@ -11,7 +11,7 @@ use everstep_base::config::Config;
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_base::token::{bad_task_token, TokenKind, Tokens};
-use everstep_cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Target};
+use everstep_cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Server, Target};
 use everstep_effects::{Watch, Watchers};
 use everstep_matching::Matching;
 use everstep_raft::ReadView;
@@ -46,6 +46,7 @@ const RECHECK_AFTER: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct ApiParts {
     pub router: Arc<Router>,
+    pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
     pub watchers: Arc<Watchers>,
@@ -59,6 +60,7 @@ pub struct ApiParts {
 
 pub struct Frontend {
     pub router: Arc<Router>,
+    pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
     pub watchers: Arc<Watchers>,
@@ -78,10 +80,11 @@ pub type Namespace = Arc<state::Namespace>;
 
 impl Frontend {
     pub fn new(parts: ApiParts) -> Self {
-        let ApiParts { router, namespaces, matching, watchers, config, memory, authenticator, audit } = parts;
+        let ApiParts { router, server, namespaces, matching, watchers, config, memory, authenticator, audit } = parts;
         let quotas = Quotas::new(&config.frontend);
         Self {
             router,
+            server,
             namespaces,
             matching,
             watchers,

@@ -91,13 +91,13 @@ pub async fn serve(
 /// Keeps `healthy` up to date: a node is healthy while it serves requests and reaches the leader of every shard. Never
 /// returns.
 async fn update_health(parts: &ApiParts, mut serving: watch::Receiver<bool>, healthy: &watch::Sender<bool>) {
-    let mut troubles = parts.router.troubles();
+    let mut alarms = parts.server.alarms();
     loop {
-        let now = *serving.borrow_and_update() && troubles.borrow_and_update().leaderless_shards().is_empty();
+        let now = *serving.borrow_and_update() && alarms.borrow_and_update().leaderless_shards().is_empty();
         healthy.send_if_modified(|before| std::mem::replace(before, now) != now);
         let changed = tokio::select! {
             changed = serving.changed() => changed,
-            changed = troubles.changed() => changed,
+            changed = alarms.changed() => changed,
         };
         if changed.is_err() {
             healthy.send_replace(false);

@@ -8,10 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::boxed;
 use everstep_base::config::Backup;
-use everstep_base::periodic;
-use everstep_cluster::{Router, Standstill, SYSTEM_SHARD};
+use everstep_base::{boxed, periodic};
+use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
@@ -46,7 +45,7 @@ struct Archiver {
     settings: Backup,
     storage: Arc<Storage>,
     source: Source,
-    router: Arc<Router>,
+    server: Arc<Server>,
     /// For each failing `Part`: its latest error, and when its failure was last logged.
     failures: Mutex<[Option<(String, Instant)>; 3]>,
     needs_snapshots: Notify,
@@ -57,14 +56,14 @@ struct Archiver {
 
 /// Runs the continuous backup whenever this node leads the system shard. Never returns.
 #[boxed]
-pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, router: Arc<Router>) {
+pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, server: Arc<Server>) {
     metrics::gauge!("everstep_backup_time").set(0);
     let (failures, needs_snapshots) = Default::default();
     let next_listing = tokio::sync::Mutex::new(Instant::now());
-    let archiver = Archiver { settings, storage, source, router, failures, needs_snapshots, next_listing };
-    let directory = &archiver.router.directory;
+    let archiver = Archiver { settings, storage, source, server, failures, needs_snapshots, next_listing };
+    let directory = &archiver.server.directory;
     let is_in_charge =
-        || directory.leads(SYSTEM_SHARD) && matches!(directory.standstill(), None | Some(Standstill::Sealed));
+        || directory.leads(SYSTEM_SHARD) && matches!(directory.read_only(), None | Some(ReadOnly::Sealed));
     let until = async |wanted: bool| {
         while is_in_charge() != wanted {
             periodic::wait(CHECK_INTERVAL).await;
@@ -105,7 +104,7 @@ impl Archiver {
 
     async fn watch_for_successor(&self) {
         loop {
-            if let Err(error) = seal_if_succeeded(&self.storage, &self.router).await {
+            if let Err(error) = seal_if_succeeded(&self.storage, &self.server).await {
                 // The copies report a storage that fails.
                 tracing::debug!(error = format!("{error:#}"), "cannot look for a promoted standby");
             }
@@ -125,7 +124,7 @@ impl Archiver {
 
     async fn keep_logs(&self, copies: &Copies) {
         loop {
-            let seal_number = self.router.directory.access().seal_number;
+            let seal_number = self.server.directory.access().seal_number;
             let (begun, copied) = (Instant::now(), self.copy_logs(copies).await);
             let has_failed = copied.is_err();
             self.report(Some(copies), Part::Logs, copied);
@@ -136,9 +135,9 @@ impl Archiver {
             while let Some(left) = self.settings.log_every.checked_sub(begun.elapsed()) {
                 sleep(left.min(CHECK_INTERVAL)).await;
                 // A planned switch waits for the seal. A shard whose clock is behind needs further rounds to reach it.
-                let access = self.router.directory.access();
-                let is_switching = access.is_sealed() && self.router.successor().is_none();
-                if self.router.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
+                let access = self.server.directory.access();
+                let is_switching = access.is_sealed() && self.server.successor().is_none();
+                if self.server.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
                     break;
                 }
             }
@@ -224,7 +223,7 @@ impl Archiver {
                 stored.shards.iter().map(|shard| shard.stretches().last().map_or(0, |log| log.last)).collect();
             metrics::gauge!("everstep_backup_time").set((status.time / SECOND) as f64);
         }
-        self.router.note_backup(status);
+        self.server.note_backup(status);
     }
 
     /// Counts and logs a failure of `part`, or logs its recovery. Returns the first failing part's error message, which

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   nodes ── snapshots, log entries ─► Copies ─► Storage ─► restore ─► data directory of a new cluster
-//!            (`cluster::CopyService`)               ├─► standby ─► the log of a standby cluster
+//!            (`cluster::BackupSource`)               ├─► standby ─► the log of a standby cluster
 //!                                                   └─► list, verify, prune
 //! ```
 //!

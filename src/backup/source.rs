@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::tls::{self, Connector};
-use everstep_cluster::succession;
+use everstep_cluster::failover;
 use everstep_raft::Origin;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
@@ -91,7 +91,7 @@ impl Source {
         ensure!(greeting.node_id != 0, "it runs version 0.1.0, which has no backups");
         let uuid = Origin::parse(&greeting.origin).uuid.context("it does not belong to a cluster yet")?;
         ensure!(!status.frozen && !status.awaits_nodes, "it was restored, and only answers reads");
-        ensure!(succession::following(&status).is_none(), "it is a standby: back up its primary");
+        ensure!(failover::following(&status).is_none(), "it is a standby: back up its primary");
         let slots: u32 = status.shards.iter().map(|shard| shard.slots).sum();
         ensure!(slots == u32::from(statemachine::slot::SLOTS), "it is still starting");
         Ok((uuid, status))

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use everstep_backup::{self as backup, format_time, RestoreOptions, Storage};
 use everstep_base::config::Config;
 use everstep_base::output::Output;
-use everstep_cluster::{succession, Standstill};
+use everstep_cluster::{failover, ReadOnly};
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
 use serde_json::{json, Value};
 use statemachine::standby::Stage;
@@ -80,7 +80,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
             let status = nodes.status().await?;
             ensure!(!status.cluster_id.is_empty(), "node {} is still starting; try again", status.answered_by);
             output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
-            if status.awaits_nodes || succession::standby_error(&status).is_some() {
+            if status.awaits_nodes || failover::standby_error(&status).is_some() {
                 return Ok(ExitCode::from(UNHEALTHY));
             }
         }
@@ -107,7 +107,7 @@ impl Create {
 impl Promote {
     async fn run(self, output: Output) -> anyhow::Result<()> {
         let (mut client, status) = self.nodes.first().await?;
-        if self.force && succession::following(&status).is_some() {
+        if self.force && failover::following(&status).is_some() {
             let state = to_text(&status).unwrap_or_default();
             self.confirm.ask(&format!(
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n"
@@ -148,13 +148,13 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
         Stage::Cut => format!("Promoted: in progress, with the writes up to {moment}\n"),
         Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
     };
-    if standby.is_primary_sealed && row.stage() == Stage::Following && succession::standby_error(status).is_none() {
+    if standby.is_primary_sealed && row.stage() == Stage::Following && failover::standby_error(status).is_none() {
         text += "Sealed:   the primary was sealed at that moment\n";
     }
     if status.awaits_nodes {
-        text += &format!("Waits:    {}\n", Standstill::AwaitsNodes.explain());
+        text += &format!("Waits:    {}\n", ReadOnly::AwaitsNodes.explain());
     }
-    text.extend(succession::standby_error(status).map(|error| format!("FAILS:    {error}\n")));
+    text.extend(failover::standby_error(status).map(|error| format!("FAILS:    {error}\n")));
     Some(text)
 }
 
@@ -172,6 +172,6 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
         "primary_sealed": standby.is_primary_sealed,
         "promoted": (row.stage() == Stage::Promoted).then(|| format_time(row.promoted)),
         "fenced": row.is_fenced,
-        "error": succession::standby_error(status),
+        "error": failover::standby_error(status),
     })
 }

@@ -11,27 +11,28 @@ use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::cluster_server::Cluster;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::leader::EncodedOp;
-use super::peers::Caller;
-use super::sessions::{Session, Sessions};
-use super::{proposal_server, Buffered, Committed, Router};
+use crate::routing::leader::EncodedOp;
+use crate::routing::peers::Caller;
+use crate::routing::proposal_server;
+use crate::routing::sessions::{Session, Sessions};
+use crate::{Buffered, Committed, Server};
 
 /// Serves the proposals, read barriers and queries that other nodes forward to the shards that this node leads.
 pub struct ClusterService {
-    router: Arc<Router>,
+    server: Arc<Server>,
     sessions: Arc<Sessions>,
 }
 
 impl ClusterService {
-    pub fn new(router: Arc<Router>) -> Self {
-        Self { router, sessions: Arc::default() }
+    pub fn new(server: Arc<Server>) -> Self {
+        Self { server, sessions: Arc::default() }
     }
 }
 
 /// Commits a proposal from another node if this node leads the shard.
-async fn propose(router: &Router, request: peer::ProposeRequest) -> peer::ProposeResponse {
+async fn propose(server: &Server, request: peer::ProposeRequest) -> peer::ProposeResponse {
     use peer::propose_response as response;
-    let outcome = match commit(router, request).await {
+    let outcome = match commit(server, request).await {
         Ok(committed) => response::Outcome::Committed(response::Committed {
             index: committed.index,
             time: committed.time,
@@ -45,18 +46,18 @@ async fn propose(router: &Router, request: peer::ProposeRequest) -> peer::Propos
     peer::ProposeResponse { outcome: Some(outcome) }
 }
 
-async fn commit(router: &Router, mut request: peer::ProposeRequest) -> Result<Committed, ProposeError> {
+async fn commit(server: &Server, mut request: peer::ProposeRequest) -> Result<Committed, ProposeError> {
     let trace_parent = std::mem::take(&mut request.trace_parent);
-    let group = router.groups.group(request.shard).ok_or(ProposeError::NotLeader { leader: None })?;
+    let group = server.groups.group(request.shard).ok_or(ProposeError::NotLeader { leader: None })?;
     let term = (request.term > 0).then_some(request.term);
-    let call = EncodedOp::from_peer(request, router.directory.format());
-    traces::continued(trace_parent, router.proposer.propose(&group, &call, term)).await
+    let call = EncodedOp::from_peer(request, server.directory.format());
+    traces::continued(trace_parent, server.router.proposer.propose(&group, &call, term)).await
 }
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
-        Ok(Response::new(propose(&self.router, request.into_inner()).await))
+        Ok(Response::new(propose(&self.server, request.into_inner()).await))
     }
 
     async fn proposals(
@@ -65,16 +66,16 @@ impl Cluster for ClusterService {
     ) -> Result<Response<BoxStream<'static, Result<peer::OutcomeFrame, Status>>>, Status> {
         let caller = request.extensions().get::<Caller>();
         let Caller(from) = *caller.ok_or_else(|| Status::failed_precondition("missing caller node id"))?;
-        let (router, sessions) = (Arc::downgrade(&self.router), self.sessions.clone());
+        let (server, sessions) = (Arc::downgrade(&self.server), self.sessions.clone());
         // Nodes of earlier versions send no session.
         let session = Session::of(request.metadata());
         if let Some(session) = session {
             sessions.open(from, session)?;
         }
         let commit = move |request| {
-            let router = router.upgrade().filter(|router| !router.directory.peers.test_partition.is_cut(from))?;
+            let server = server.upgrade().filter(|server| !server.directory.peers.test_partition.is_cut(from))?;
             let is_newest = session.is_none_or(|session| sessions.is_newest(from, session));
-            is_newest.then_some(async move { propose(&router, request).await })
+            is_newest.then_some(async move { propose(&server, request).await })
         };
         Ok(Response::new(proposal_server::serve(request.into_inner(), commit).boxed()))
     }
@@ -85,10 +86,10 @@ impl Cluster for ClusterService {
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         use peer::read_index_response::Outcome;
 
-        use super::router::Attempt;
-        let outcome = match self.router.groups.group(request.into_inner().shard) {
+        use crate::routing::router::Attempt;
+        let outcome = match self.server.groups.group(request.into_inner().shard) {
             None => Outcome::NotLeader(not_leader(None)),
-            Some(group) => match self.router.read_index_here(&group).await {
+            Some(group) => match self.server.router.read_index_here(&group).await {
                 Attempt::Done(index) => Outcome::Index(index),
                 Attempt::NotLeader(leader) => Outcome::NotLeader(not_leader(leader)),
                 Attempt::Unknown(why) => Outcome::Unavailable(why),
@@ -106,11 +107,11 @@ impl Cluster for ClusterService {
         let peer::BufferQueryRequest { shard, run: Some(run), query: Some(query) } = request.into_inner() else {
             return Err(Status::invalid_argument("missing run or query"));
         };
-        let outcome = match self.router.proposer.hooks.buffer_query(shard, run, query).await {
+        let outcome = match self.server.router.proposer.hooks.buffer_query(shard, run, query).await {
             Some(Buffered::Answered(result)) => response::Outcome::Result(result),
             Some(Buffered::Dispatch) => response::Outcome::Dispatch(response::Dispatch {}),
             Some(Buffered::Full) => response::Outcome::Full(response::Full {}),
-            None => response::Outcome::NotLeader(not_leader(self.router.directory.leader_of(shard))),
+            None => response::Outcome::NotLeader(not_leader(self.server.directory.leader_of(shard))),
         };
         Ok(Response::new(peer::BufferQueryResponse { outcome: Some(outcome) }))
     }
@@ -119,14 +120,14 @@ impl Cluster for ClusterService {
         &self,
         request: Request<peer::ExamineEntryRequest>,
     ) -> Result<Response<peer::EntryState>, Status> {
-        Ok(Response::new(peer::EntryState { state: Some(self.router.examine_entry(request.into_inner()).await?) }))
+        Ok(Response::new(peer::EntryState { state: Some(self.server.examine_entry(request.into_inner()).await?) }))
     }
 
     async fn node_status(
         &self,
         _request: Request<peer::NodeStatusRequest>,
     ) -> Result<Response<admin::NodeStatus>, Status> {
-        Ok(Response::new(self.router.node_status()))
+        Ok(Response::new(self.server.node_status()))
     }
 }
 

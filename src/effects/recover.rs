@@ -165,7 +165,7 @@ impl LedShard {
             self.start(&stop, &tasks, &context);
             tokio::select! {
                 () = offer_ready_tasks(self.shard, &context, &mut self.ready) => return,
-                () = directory.until_standstill() => stop.cancel(),
+                () = directory.until_read_only() => stop.cancel(),
             }
         }
     }

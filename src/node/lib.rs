@@ -24,18 +24,17 @@ use everstep_api::{self as api, ApiParts};
 use everstep_auth::LoginProvider;
 use everstep_backup::{self as backup, Source, Storage, Switch};
 use everstep_base::audit::AuditLog;
-use everstep_base::boxed;
 use everstep_base::config::{Config, NamespaceSeed};
 use everstep_base::listener::Listener;
-use everstep_base::telemetry;
 use everstep_base::telemetry::traces;
 use everstep_base::tls::Connector;
+use everstep_base::{boxed, telemetry};
 use everstep_batches::Batches;
 use everstep_cluster::lifecycle::Phase;
 use everstep_cluster::tasks::Tasks;
 use everstep_cluster::{
     balance, bootstrap, drain, says_removed, AdminService, Bootstrap, Directory, Namespaces, NodeMetadata, Peers,
-    Router, RouterOptions,
+    Router, RouterOptions, Server,
 };
 use everstep_effects::{
     count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
@@ -129,8 +128,8 @@ impl Node {
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
-        let switch = Switch::new(backend.router.clone(), backup.clone());
-        let admin = Arc::new(AdminService::new(backend.router.clone(), audit.clone(), switch));
+        let switch = Switch::new(backend.server.clone(), backup.clone());
+        let admin = Arc::new(AdminService::new(backend.server.clone(), audit.clone(), switch));
         let peer_server = PeerServer::start(&backend, listeners.peer, &admin, audit.clone(), phase.subscribe());
 
         let namespaces = Arc::new(Namespaces::new(backend.router.clone()));
@@ -138,6 +137,7 @@ impl Node {
         let stop_api = CancellationToken::new();
         let parts = ApiParts {
             router: backend.router.clone(),
+            server: backend.server.clone(),
             namespaces: namespaces.clone(),
             matching: backend.matching.clone(),
             watchers: backend.dispatcher.watchers().clone(),
@@ -159,7 +159,7 @@ impl Node {
         ));
 
         let started = tokio::select! {
-            started = bootstrap(&backend.router, &plan) => started.map_err(anyhow::Error::from),
+            started = bootstrap(&backend.server, &plan) => started.map_err(anyhow::Error::from),
             why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
@@ -173,7 +173,7 @@ impl Node {
         namespaces.open();
         backend.dispatcher.configure_all();
         backend.homes.follow(&backend.tasks, &backend.matching);
-        backend.tasks.spawn("balance", balance(backend.router.clone()));
+        backend.tasks.spawn("balance", balance(backend.server.clone()));
         if config.listen.metrics.is_some() {
             backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone()));
         }
@@ -185,6 +185,10 @@ impl Node {
 
     pub fn router(&self) -> &Arc<Router> {
         &self.backend.router
+    }
+
+    pub fn server(&self) -> &Arc<Server> {
+        &self.backend.server
     }
 
     pub fn namespaces(&self) -> &Arc<Namespaces> {
@@ -218,7 +222,7 @@ impl Node {
         tracing::info!("stopping");
         self.phase.send_replace(Phase::Stopping);
         self.serving.send_replace(false);
-        tokio::join!(self.backend.matching.drain(), drain(&self.backend.router, DRAIN_TIMEOUT));
+        tokio::join!(self.backend.matching.drain(), drain(&self.backend.server, DRAIN_TIMEOUT));
         self.stop_api.cancel();
         if self.api.await.is_err() {
             tracing::warn!("the API server panicked during shutdown");
@@ -303,6 +307,7 @@ struct Backend {
     groups: Arc<Groups>,
     peers: Arc<Peers>,
     router: Arc<Router>,
+    server: Arc<Server>,
     matching: Matching,
     dispatcher: Arc<EffectDispatcher>,
     homes: Arc<QueueHomes>,
@@ -340,17 +345,18 @@ impl Backend {
             .await
             .inspect_err(|_| matching.stop())
             .with_context(|| format!("data_dir: cannot open {}", config.data_dir.display()))?;
-        let router = Router::new(RouterOptions {
+        let options = RouterOptions {
             groups: groups.clone(),
             tasks: tasks.clone(),
             limits: config.core_limits(),
             hooks: queries,
             reservations: PollerReservations::new(directory.clone(), matching.clone()),
             directory,
-            metadata,
-        });
+        };
+        let server = Server::new(options, metadata);
+        let router = server.router.clone();
         let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
-        router.hold_logs(everstep_raft::LogHoldOptions { bytes_max, is_continuous });
+        server.hold_logs(everstep_raft::LogHoldOptions { bytes_max, is_continuous });
         tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
         tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
         let processed = Batches::new(router.clone(), config.batches.clone());
@@ -361,7 +367,7 @@ impl Backend {
         let context =
             LeaderContext { router: router.clone(), matching: matching.clone(), callbacks, nexus, batches, config };
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
-        Ok(Self { groups, peers, router, matching, dispatcher, homes, tasks })
+        Ok(Self { groups, peers, router, server, matching, dispatcher, homes, tasks })
     }
 
     /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.
@@ -380,14 +386,14 @@ impl Backend {
     /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
     /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
     async fn back_up(&self, config: &Config, storage: Option<Arc<Storage>>, connector: Connector) {
-        self.tasks.spawn("standby", backup::follow(self.router.clone()));
+        self.tasks.spawn("standby", backup::follow(self.server.clone()));
         let Some(storage) = storage else { return };
-        if let Err(error) = backup::seal_if_succeeded(&storage, &self.router).await {
+        if let Err(error) = backup::seal_if_succeeded(&storage, &self.server).await {
             tracing::warn!(error = format!("{error:#}"), "cannot find out whether a standby was promoted");
         }
         let own = self.peers.node(config.node_id).unwrap_or_default();
         let source = Source::new(connector, vec![own.peer_address]);
-        self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.router.clone()));
+        self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.server.clone()));
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use everstep_api::call::Call;
 use everstep_api::workflow_service::inspect;
 use everstep_api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
-use everstep_cluster::{AdminService, Standstill};
+use everstep_cluster::{AdminService, ReadOnly};
 use everstep_reads::attention::Attention;
 use everstep_reads::pending::Pending;
 use everstep_reads::trend::Trend;
@@ -40,7 +40,7 @@ struct Inspector {
 #[tonic::async_trait]
 impl Inspect for Inspector {
     fn read_only(&self) -> Option<&'static str> {
-        self.frontend.router.directory.standstill().map(Standstill::explain)
+        self.frontend.router.directory.read_only().map(ReadOnly::explain)
     }
 
     async fn pending(&self, request: Request<service::DescribeWorkflowExecutionRequest>) -> Result<Pending, Status> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use everstep_base::audit::AuditLog;
 use everstep_base::listener::Listener;
 use everstep_cluster::lifecycle::{LifecycleService, Phase};
-use everstep_cluster::{AdminService, ClusterService, CopyService};
+use everstep_cluster::{AdminService, BackupSource, ClusterService};
 use everstep_matching::{self as matching, PeerService};
 use proto::everstep::admin::v1::admin_server::AdminServer;
 use proto::everstep::backup::v1::source_server::SourceServer;
@@ -46,7 +46,7 @@ impl PeerServer {
         phase: watch::Receiver<Phase>,
     ) -> Self {
         let guard = backend.peers.guard();
-        let cluster = ClusterServer::new(ClusterService::new(backend.router.clone()))
+        let cluster = ClusterServer::new(ClusterService::new(backend.server.clone()))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let matching = MatchingServer::new(PeerService::new(backend.matching.clone()))
@@ -64,7 +64,7 @@ impl PeerServer {
             .add_service(LifecycleService::server(phase, None))
             .add_service(AdminServer::from_arc(admin.clone()))
             .add_service(
-                SourceServer::new(CopyService::new(backend.router.clone(), audit))
+                SourceServer::new(BackupSource::new(backend.server.clone(), audit))
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
             );
         let (stop, cut) = (CancellationToken::new(), CancellationToken::new());

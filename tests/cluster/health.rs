@@ -29,7 +29,7 @@ async fn a_node_without_a_quorum_reports_no_leader_and_does_not_serve() {
 
     join_all(nodes.into_iter().map(Node::shutdown)).await;
     assert_eq!(timeout(TIMEOUT, next()).await.expect("it is told"), ServingStatus::NotServing);
-    let status = left.router().status().await;
+    let status = left.server().status().await;
     assert!(status.shards.iter().all(|shard| shard.leader == 0), "{:?}", status.shards);
     assert!(problems(&status).contains(&"node 1 is down".to_owned()), "{:?}", problems(&status));
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: "order" };

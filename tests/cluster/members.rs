@@ -45,7 +45,7 @@ pub(super) async fn until(
     what: &str,
     wanted: impl Fn(&ClusterStatusResponse) -> bool,
 ) -> ClusterStatusResponse {
-    testkit::until_seen(what, Duration::from_secs(40), async || node.router().status().await, wanted).await
+    testkit::until_seen(what, Duration::from_secs(40), async || node.server().status().await, wanted).await
 }
 
 /// Waits until every node has stored the identity of every other node's data directory.
@@ -124,7 +124,7 @@ async fn refusals(node: &Node, peer: SocketAddr) {
     let note =
         client.drain_node(DrainNodeRequest { node_id: 4, undo: false }).await.expect("drained").into_inner().note;
     assert_eq!(note, "");
-    let status = node.router().status().await;
+    let status = node.server().status().await;
     assert!(status.shards.iter().all(|shard| shard.leader != 4), "{status:#?}");
     let refused = client.transfer_leader(transfer).await.expect_err("refused");
     assert_eq!(refused.message(), "node 4 is drained or leaves: leaderships are kept away from it");
@@ -225,14 +225,14 @@ async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_no
         let is_gone = |now: &ClusterStatusResponse| now.nodes.iter().all(|node| node.node_id != node_id);
         until(&nodes[0], "the node is gone", |now| is_gone(now) && is_settled(now)).await;
     }
-    let term = nodes[0].router().status().await.shards.iter().map(|shard| shard.term).max().expect("there are shards");
+    let term = nodes[0].server().status().await.shards.iter().map(|shard| shard.term).max().expect("there are shards");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 
     // Each restart begins a new Raft term. Restart the removed nodes until their term is higher than the real
     // cluster's.
     let mut removed = start(&copies).await.expect("nobody contradicts them");
     for _ in 0..=term {
-        if removed[0].router().status().await.shards[0].term > term + 1 {
+        if removed[0].server().status().await.shards[0].term > term + 1 {
             break;
         }
         join_all(removed.into_iter().map(Node::shutdown)).await;
@@ -245,7 +245,7 @@ async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_no
         node.shutdown().await;
     };
     join_all(removed.into_iter().map(stop)).await;
-    let status = member.router().status().await;
+    let status = member.server().status().await;
     assert!(status.shards.iter().all(|shard| shard.voters == [1] && shard.leader == 1), "{status:#?}");
     member.shutdown().await;
 }

@@ -80,7 +80,7 @@ pub async fn get(
             // missed.
             None => watch = Some(frontend.watch(&namespace.id, &request.workflow_id, &run_id)),
             Some(watch) => {
-                let draining = frontend.router.draining();
+                let draining = frontend.server.draining();
                 let over = tokio::select! {
                     waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
                     // This node is shutting down: end the long poll, so that the client retries on another node.

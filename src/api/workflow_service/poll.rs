@@ -249,11 +249,11 @@ pub(super) async fn wait<T: Answer>(
 /// the poll's time is over first.
 async fn is_unsealed(frontend: &Frontend, deadline: Instant) -> bool {
     let router = &frontend.router;
-    if router.directory.standstill() != Some(everstep_cluster::Standstill::Sealed) {
+    if router.directory.read_only() != Some(everstep_cluster::ReadOnly::Sealed) {
         return true;
     }
     let waiting = async {
-        let draining = router.draining();
+        let draining = frontend.server.draining();
         tokio::select! {
             () = router.directory.until_running() => true,
             () = draining.wait() => false,
@@ -302,7 +302,7 @@ fn scaling(waited: Duration, more_pollers: bool) -> Option<PollerScalingDecision
 /// Returns an empty poll response. On a node that is shutting down, polls end immediately, so the response is delayed a
 /// little. Otherwise a worker would poll again over the same connection in a tight loop.
 async fn empty<T: Default>(frontend: &Frontend, begun: Instant) -> T {
-    if frontend.router.draining().is_set() && begun.elapsed() < DRAINING_POLL_MIN {
+    if frontend.server.draining().is_set() && begun.elapsed() < DRAINING_POLL_MIN {
         tokio::time::sleep(DRAINING_POLL_MIN).await;
     }
     T::default()

@@ -245,7 +245,7 @@ pub(super) async fn wait<T, M>(
             return Ok(Some(done));
         }
         drop(rows);
-        let draining = frontend.router.draining();
+        let draining = frontend.server.draining();
         let over = tokio::select! {
             waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
             // This node is shutting down: end the long poll, so that the client retries on another node.

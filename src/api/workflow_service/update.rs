@@ -210,7 +210,7 @@ async fn wait(
             // missed.
             None => watch = Some(frontend.watch(wanted.namespace_id, wanted.workflow_id, run_id)),
             Some(watch) => {
-                let draining = frontend.router.draining();
+                let draining = frontend.server.draining();
                 let over = tokio::select! {
                     waited = timeout_at(wanted.end.at, watch.changed()) => waited.is_err() || wanted.end.has_passed(),
                     // This node is shutting down: end the long poll, so that the client retries on another node.

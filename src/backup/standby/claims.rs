@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::boxed;
-use everstep_cluster::Router;
+use everstep_cluster::Server;
 use statemachine::op::SealShard;
 use tokio::time::{timeout, Instant};
 
@@ -184,18 +184,18 @@ impl Claims<'_> {
 
 /// Seals this cluster if its backup storage names a promoted standby, and records that standby.
 #[boxed]
-pub async fn seal_if_succeeded(storage: &Storage, router: &Arc<Router>) -> anyhow::Result<()> {
-    if router.successor().is_some() {
+pub async fn seal_if_succeeded(storage: &Storage, server: &Arc<Server>) -> anyhow::Result<()> {
+    if server.successor().is_some() {
         return Ok(());
     }
-    let (access, primary) = (router.directory.access(), router.directory.uuid().context("the cluster has no UUID")?);
+    let (access, primary) = (server.directory.access(), server.directory.uuid().context("the cluster has no UUID")?);
     let found = timeout(CHECK_TIMEOUT, Claims { storage, primary: &primary }.successor()).await;
     let Some(successor) = found.context("the backup storage does not answer")?? else { return Ok(()) };
     if !access.is_sealed() {
         tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
     }
     let seal = SealShard { number: access.seal_number | 1, successor };
-    let sealed = router.set_seal(seal, Instant::now() + CLAIM_TIMEOUT).await;
+    let sealed = server.set_seal(seal, Instant::now() + CLAIM_TIMEOUT).await;
     sealed.map_err(|status| anyhow!("cannot seal the cluster: {}", status.message()))
 }
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
-use everstep_base::boxed;
-use everstep_base::periodic;
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_base::{boxed, periodic};
+use everstep_cluster::{Server, Target, SYSTEM_SHARD};
 use futures::future::{join_all, try_join_all};
 use statemachine::op::{answer, op, Op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
@@ -38,59 +37,59 @@ struct NotApplied(u32, u64);
 /// Follows the primary, and completes an interrupted promotion, whenever this node leads the system shard. Returns once
 /// the cluster has nothing more to do as a standby.
 #[boxed]
-pub async fn follow(router: Arc<Router>) {
+pub async fn follow(server: Arc<Server>) {
     let (mut failures, mut logged) = (0, String::new());
-    while router.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
-        if !router.directory.leads(SYSTEM_SHARD) {
-            router.note_standby_error(String::new());
+    while server.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
+        if !server.directory.leads(SYSTEM_SHARD) {
+            server.note_standby_error(String::new());
             periodic::wait(CHECK_INTERVAL).await;
             continue;
         }
-        let before = router.standby().map(|row| row.reached);
-        let Err(error) = work(&router).await else { continue };
-        if router.standby().is_some_and(|row| row.stage() == Stage::Cut) {
+        let before = server.standby().map(|row| row.reached);
+        let Err(error) = work(&server).await else { continue };
+        if server.standby().is_some_and(|row| row.stage() == Stage::Cut) {
             // A promotion ends the round that it interrupts.
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        failures = if router.standby().map(|row| row.reached) == before { failures + 1 } else { 0 };
+        failures = if server.standby().map(|row| row.reached) == before { failures + 1 } else { 0 };
         let text = format!("{error:#}");
         if text != logged {
             tracing::error!(error = text, "the standby's work with the primary's backup failed");
             logged.clone_from(&text);
         }
-        router.note_standby_error(text);
+        server.note_standby_error(text);
         if error.is::<NotApplied>() {
             // The same binary would fail again, and each failure makes the replicas agree on a refusal.
-            while router.standby().is_some_and(|row| row.stage() == Stage::Following) {
+            while server.standby().is_some_and(|row| row.stage() == Stage::Following) {
                 periodic::wait(CHECK_INTERVAL).await;
             }
         }
         sleep((POLL_INTERVAL * 2_u32.pow(u32::min(failures, 8))).min(RETRY_DELAY_MAX)).await;
     }
-    router.note_standby_error(String::new());
+    server.note_standby_error(String::new());
 }
 
-async fn work(router: &Arc<Router>) -> anyhow::Result<()> {
-    let row = read_row(router, SYSTEM_SHARD).await?;
+async fn work(server: &Arc<Server>) -> anyhow::Result<()> {
+    let row = read_row(server, SYSTEM_SHARD).await?;
     match row.stage() {
-        Stage::Following => replay_while_leading(router, row).await,
-        Stage::Cut => switch::open_shards(router, &row).await,
-        Stage::Promoted => switch::fence_late(router, &row).await,
+        Stage::Following => replay_while_leading(server, row).await,
+        Stage::Cut => switch::open_shards(server, &row).await,
+        Stage::Promoted => switch::fence_late(server, &row).await,
     }
 }
 
-async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Result<()> {
+async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Result<()> {
     let (primary, mut reached) = (row.primary.unwrap_or_default(), row.reached);
     let (storage, mut readers) = (Storage::open_existing(&primary.storage)?, Vec::new());
-    for shard in router.shards() {
-        readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(router, shard).await?)?);
+    for shard in server.shards() {
+        readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
-    let is_following = || router.standby().is_some_and(|row| row.stage() == Stage::Following);
-    let (claims, own) = (Claims { storage: &storage, primary: &primary.uuid }, switch::own_claim(router)?);
+    let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
+    let (claims, own) = (Claims { storage: &storage, primary: &primary.uuid }, switch::own_claim(server)?);
     let (mut rival, mut next_check) = (None, Instant::now());
-    while router.directory.leads(SYSTEM_SHARD) && is_following() {
-        let (progress, format) = (read_progress(&storage, &primary).await?, router.directory.format());
+    while server.directory.leads(SYSTEM_SHARD) && is_following() {
+        let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
         ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
         let storage = &storage;
         let reads = readers.iter_mut().zip(progress).enumerate().map(|(shard, (reader, progress))| async move {
@@ -98,7 +97,7 @@ async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Res
         });
         let moment = try_join_all(reads).await?.into_iter().min().unwrap_or_default();
         if moment > reached {
-            replay_up_to(router, &mut readers, moment).await?;
+            replay_up_to(server, &mut readers, moment).await?;
             reached = moment;
         } else {
             sleep(POLL_INTERVAL).await;
@@ -106,25 +105,25 @@ async fn replay_while_leading(router: &Arc<Router>, row: Standby) -> anyhow::Res
         if next_check <= Instant::now() {
             (rival, next_check) = (claims.rival(Some(&own)).await?, Instant::now() + RIVAL_CHECK_INTERVAL);
         }
-        router.note_standby_error(rival.as_ref().map(ToString::to_string).unwrap_or_default());
+        server.note_standby_error(rival.as_ref().map(ToString::to_string).unwrap_or_default());
     }
     Ok(())
 }
 
-async fn replay_up_to(router: &Router, readers: &mut [LogReader], moment: i64) -> anyhow::Result<()> {
+async fn replay_up_to(server: &Server, readers: &mut [LogReader], moment: i64) -> anyhow::Result<()> {
     if readers.iter().any(|reader| reader.replay(moment).is_some()) {
-        commit(router, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: 0 })).await?;
+        commit(server, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: 0 })).await?;
     }
     let shards = readers.iter_mut().zip(0..).map(|(reader, shard)| async move {
         while let Some(replay) = reader.replay(moment) {
-            commit(router, shard, Kind::Replay(replay)).await?;
-            let row = router.directory.local(shard).map(|rows| tables::standby(&rows)).transpose()?.flatten();
+            commit(server, shard, Kind::Replay(replay)).await?;
+            let row = server.directory.local(shard).map(|rows| tables::standby(&rows)).transpose()?.flatten();
             reader.applied(row.context("the standby is promoted")?.next)?;
         }
         anyhow::Ok(())
     });
     join_all(shards).await.into_iter().collect::<anyhow::Result<()>>()?;
-    commit(router, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: moment })).await
+    commit(server, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: moment })).await
 }
 
 /// Returns how far the primary has copied each shard.
@@ -138,18 +137,18 @@ pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyho
     Ok(progress)
 }
 
-async fn read_row(router: &Arc<Router>, shard: u32) -> anyhow::Result<Standby> {
-    let rows = router.read(Target::Shard(shard), Instant::now() + TIMEOUT).await?;
+async fn read_row(server: &Arc<Server>, shard: u32) -> anyhow::Result<Standby> {
+    let rows = server.router.read(Target::Shard(shard), Instant::now() + TIMEOUT).await?;
     tables::standby(&rows)?.ok_or_else(|| anyhow!("shard {shard} is no standby"))
 }
 
 /// Commits a standby's op, and waits until this node has applied it.
-pub(super) async fn commit(router: &Router, shard: u32, kind: Kind) -> anyhow::Result<()> {
+pub(super) async fn commit(server: &Server, shard: u32, kind: Kind) -> anyhow::Result<()> {
     let first = if let Kind::Replay(replay) = &kind { replay.first } else { 0 };
     let op = Op { kind: Some(op::Kind::Standby(standby::Op { kind: Some(kind) })) };
     let deadline = Instant::now() + TIMEOUT;
-    let committed = router.propose(Target::Shard(shard), op, deadline).await?;
-    router.wait_applied(shard, committed.index, deadline).await?;
+    let committed = server.router.propose(Target::Shard(shard), op, deadline).await?;
+    server.router.wait_applied(shard, committed.index, deadline).await?;
     match committed.answer.kind {
         _ if committed.answer.entry_refused => bail!(NotApplied(shard, first)),
         Some(answer::Kind::Reject(reject)) => bail!(reject.message),

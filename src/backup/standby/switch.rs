@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
-use everstep_cluster::{RouteError, Router, Standstill, Succession, Target, SYSTEM_SHARD};
+use everstep_cluster::{Failover, ReadOnly, RouteError, Server, Target, SYSTEM_SHARD};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::PromoteStandbyResponse;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
@@ -32,34 +32,34 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves the operators' requests for a switch between a primary and its standby.
 pub struct Switch {
-    router: Arc<Router>,
+    server: Arc<Server>,
     /// This cluster's own continuous backup.
     backup: Option<Arc<Storage>>,
 }
 
 impl Switch {
-    pub fn new(router: Arc<Router>, backup: Option<Arc<Storage>>) -> Arc<Self> {
-        Arc::new(Self { router, backup })
+    pub fn new(server: Arc<Server>, backup: Option<Arc<Storage>>) -> Arc<Self> {
+        Arc::new(Self { server, backup })
     }
 
     fn row(&self) -> anyhow::Result<Standby> {
-        self.router.standby().context("this cluster is no standby")
+        self.server.standby().context("this cluster is no standby")
     }
 
     /// Returns this cluster's backup storage, and its UUID.
     fn own_backup(&self) -> anyhow::Result<(&Storage, String)> {
         let storage = self.backup.as_deref().context("this node has no `backup.storage`")?;
-        Ok((storage, self.router.directory.uuid().context("the cluster has no UUID")?))
+        Ok((storage, self.server.directory.uuid().context("the cluster has no UUID")?))
     }
 
     async fn run_promotion(&self, force: bool) -> anyhow::Result<PromoteStandbyResponse> {
-        self.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?;
+        self.server.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?;
         let row = self.row()?;
         if row.stage() == Stage::Promoted {
             bail!("this standby was promoted already, at {}", format_time(row.promoted));
         }
-        if self.router.directory.standstill() == Some(Standstill::AwaitsNodes) {
-            bail!(Standstill::AwaitsNodes.explain());
+        if self.server.directory.read_only() == Some(ReadOnly::AwaitsNodes) {
+            bail!(ReadOnly::AwaitsNodes.explain());
         }
         let mut claimed = None;
         if row.stage() == Stage::Following {
@@ -69,10 +69,10 @@ impl Switch {
         }
         let row = self.row()?;
         let is_resynced = row.aim != row.reached;
-        let is_complete = claimed.is_some() && (!force || claimed == self.router.primary_seal());
+        let is_complete = claimed.is_some() && (!force || claimed == self.server.primary_seal());
         // A primary finds the claim in any format, but it needs a format with seals to act on it.
         let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
-        open_shards(&self.router, &row).await?;
+        open_shards(&self.server, &row).await?;
         tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
         Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced })
     }
@@ -80,7 +80,7 @@ impl Switch {
     /// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number, and the moment
     /// that the shards have to reach.
     async fn claim_seal(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
-        let (backup, own) = (PrimaryBackup::open(row)?, own_claim(&self.router)?);
+        let (backup, own) = (PrimaryBackup::open(row)?, own_claim(&self.server)?);
         let (claims, deadline) = (backup.claims(), Instant::now() + SEAL_TIMEOUT);
         // Without this, the second standby of a lost primary would be told to seal it.
         if let Some(rival) =
@@ -92,7 +92,7 @@ impl Switch {
         loop {
             // A standby that is behind the storage may have a seal that the primary has undone since.
             let is_current = self.row()?.reached >= copied;
-            if let Some(number) = self.router.primary_seal().filter(|_| is_current) {
+            if let Some(number) = self.server.primary_seal().filter(|_| is_current) {
                 let taken = timeout(SEAL_TIMEOUT, claims.take(number, &own)).await;
                 if taken.context("the storage is silent")?? {
                     return Ok((Some(number), 0));
@@ -112,7 +112,7 @@ impl Switch {
     async fn claim_by_force(&self, row: &Standby) -> anyhow::Result<(Option<u32>, i64)> {
         let Ok(backup) = PrimaryBackup::open(row) else { return Ok((None, 0)) };
         let (claimed, copied) = tokio::join!(
-            timeout(STORAGE_TIMEOUT, backup.fence(&self.router, row)),
+            timeout(STORAGE_TIMEOUT, backup.fence(&self.server, row)),
             timeout(STORAGE_TIMEOUT, backup.copied_until())
         );
         let claimed = match claimed {
@@ -124,7 +124,7 @@ impl Switch {
 
     /// Claims this cluster's own seal in order to undo it. Returns the UUID of a standby that was promoted instead.
     async fn claim_unsealed(&self, number: u32, force: bool) -> anyhow::Result<Option<String>> {
-        if let Some(known) = self.router.successor().filter(|_| !force) {
+        if let Some(known) = self.server.successor().filter(|_| !force) {
             return Ok(Some(known));
         }
         let (storage, primary) = self.own_backup()?;
@@ -144,18 +144,18 @@ impl Switch {
             let at_one_moment = Kind::Cut(Cut { force: false, ..cut });
             if row.aim == row.reached
                 && row.reached >= until
-                && commit(&self.router, SYSTEM_SHARD, at_one_moment).await.is_ok()
+                && commit(&self.server, SYSTEM_SHARD, at_one_moment).await.is_ok()
             {
                 return Ok(());
             }
             sleep(CHECK_INTERVAL).await;
         }
-        commit(&self.router, SYSTEM_SHARD, Kind::Cut(cut)).await
+        commit(&self.server, SYSTEM_SHARD, Kind::Cut(cut)).await
     }
 }
 
-pub(super) fn own_claim(router: &Router) -> anyhow::Result<Claim> {
-    Ok(Claim::Successor(router.directory.uuid().context("the cluster has no UUID")?))
+pub(super) fn own_claim(server: &Server) -> anyhow::Result<Claim> {
+    Ok(Claim::Successor(server.directory.uuid().context("the cluster has no UUID")?))
 }
 
 /// The backup that a standby follows.
@@ -181,23 +181,23 @@ impl PrimaryBackup {
     }
 
     /// Claims the primary's first seal that was not undone. Returns its number.
-    async fn fence(&self, router: &Router, row: &Standby) -> anyhow::Result<u32> {
-        self.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own_claim(router)?).await
+    async fn fence(&self, server: &Server, row: &Standby) -> anyhow::Result<u32> {
+        self.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own_claim(server)?).await
     }
 }
 
 /// Makes the claim that a forced promotion could not make, so that a primary that comes back seals itself.
-pub(super) async fn fence_late(router: &Router, row: &Standby) -> anyhow::Result<()> {
-    let fenced = async { PrimaryBackup::open(row)?.fence(router, row).await };
+pub(super) async fn fence_late(server: &Server, row: &Standby) -> anyhow::Result<()> {
+    let fenced = async { PrimaryBackup::open(row)?.fence(server, row).await };
     fenced.await.context("the old primary cannot be told of the promotion")?;
-    commit(router, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await
+    commit(server, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await
 }
 
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
-pub(super) async fn open_shards(router: &Router, row: &Standby) -> anyhow::Result<()> {
+pub(super) async fn open_shards(server: &Server, row: &Standby) -> anyhow::Result<()> {
     let end = End { resync: row.aim != row.reached, may_lack_entries: row.may_lack_entries };
-    let end = |shard| commit(router, shard, Kind::End(end));
-    try_join_all(router.directory.data_shards().into_iter().map(end)).await?;
+    let end = |shard| commit(server, shard, Kind::End(end));
+    try_join_all(server.directory.data_shards().into_iter().map(end)).await?;
     end(SYSTEM_SHARD).await
 }
 
@@ -209,7 +209,7 @@ fn status(error: &anyhow::Error) -> Status {
 }
 
 #[tonic::async_trait]
-impl Succession for Switch {
+impl Failover for Switch {
     async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status> {
         self.run_promotion(force).await.map_err(|error| status(&error))
     }

@@ -11,6 +11,8 @@ use tracing_subscriber::fmt::MakeWriter;
 const PUBLIC: &str = "everstep::";
 /// What a target can begin with instead, the longer prefix first.
 const INTERNAL: [&str; 2] = ["everstep_base::", "everstep_"];
+/// A filter may name a module of `cluster` without its folder, as released versions did.
+const CLUSTER_FOLDERS: [&str; 5] = ["admin", "health", "membership", "quarantine", "routing"];
 
 /// Returns a filter that has each directive for a public target also for the internal ones.
 pub(super) fn translate_filter(filter: &str) -> String {
@@ -18,7 +20,9 @@ pub(super) fn translate_filter(filter: &str) -> String {
         return filter.to_owned();
     }
     let [base, package] = INTERNAL.map(|internal| filter.replace(PUBLIC, internal));
-    format!("{filter},{base},{package}")
+    let in_folder = |folder| package.replace("cluster::", &format!("cluster::{folder}::"));
+    let (moved, members) = (CLUSTER_FOLDERS.map(in_folder).join(","), package.replace("::members::", "::membership::"));
+    format!("{filter},{base},{package},{moved},{members}")
 }
 
 /// Writes log lines with public targets.

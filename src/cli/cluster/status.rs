@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everstep_backup::format_time;
 use everstep_base::version;
-use everstep_cluster::{now, problems, succession, survival, NodeState};
+use everstep_cluster::{failover, now, problems, survival, NodeState};
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
 use serde_json::{json, Value};
 use statemachine::time::SECOND;
@@ -134,7 +134,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         format(status),
         table(&nodes),
         table(&shards),
-        succession::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
+        failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
         backup(status),
         quarantined(status),
         problem_list(&problems(status))
@@ -161,7 +161,7 @@ fn backup(status: &ClusterStatusResponse) -> String {
             false => "No continuous backup.".into(),
         };
     };
-    if succession::following(status).is_some() {
+    if failover::following(status).is_some() {
         return "The backup of this cluster begins at its promotion.".into();
     }
     let state = match age(backup) {

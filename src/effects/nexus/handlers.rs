@@ -42,8 +42,8 @@ pub async fn dispatch(
     mut request: Request,
     deadline: Instant,
 ) -> Result<Reply, Failure> {
-    if let Some(standstill) = router.directory.standstill() {
-        return Err(unavailable(standstill.explain()));
+    if let Some(read_only) = router.directory.read_only() {
+        return Err(unavailable(read_only.explain()));
     }
     let version = {
         let rows = router.directory.local(SYSTEM_SHARD).ok_or_else(|| unavailable("this node is starting"))?;

@@ -66,12 +66,12 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     let neighbours = Neighbours::new(&config, node.backend.peers.connector().clone());
     let dispensable = async {
         stop.cancelled().await;
-        lifecycle::wait_until_dispensable(node.router(), &neighbours, &node.phase, options.quorum_wait).await;
+        lifecycle::wait_until_dispensable(node.server(), &neighbours, &node.phase, options.quorum_wait).await;
     };
     let failure = tokio::select! {
         () = dispensable => None,
         why = node.failed() => Some(why),
-        () = probe::follow(node.router(), &readiness, voters_min) => None,
+        () = probe::follow(node.server(), &readiness, voters_min) => None,
     };
     readiness.send_replace(Readiness::NoMember);
     node.shutdown().await;

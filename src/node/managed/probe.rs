@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::exporter;
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Server, Target, SYSTEM_SHARD};
 use futures::future::select_ok;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, Instant};
@@ -64,28 +64,28 @@ fn metrics_page(readiness: Readiness) -> Response {
 /// The node first becomes ready when every shard has `voters_min` voters. It then stays ready as long as it reaches the
 /// leader of at least one shard. Requiring all leaders would be worse: a Kubernetes Service without ready pods refuses
 /// all requests, including those for healthy shards.
-pub(super) async fn follow(router: &Arc<Router>, readiness: &watch::Sender<Readiness>, voters_min: usize) {
-    while router.node_status().replicas.iter().any(|replica| replica.voters.len() < voters_min) {
+pub(super) async fn follow(server: &Arc<Server>, readiness: &watch::Sender<Readiness>, voters_min: usize) {
+    while server.node_status().replicas.iter().any(|replica| replica.voters.len() < voters_min) {
         sleep(VOTERS_INTERVAL).await;
     }
-    until_a_leader_answers(router).await;
-    let mut troubles = router.troubles();
+    until_a_leader_answers(server).await;
+    let mut alarms = server.alarms();
     loop {
-        let leaderless = troubles.borrow_and_update().leaderless_shards().len();
-        let is_ready = leaderless <= router.directory.data_shards().len();
+        let leaderless = alarms.borrow_and_update().leaderless_shards().len();
+        let is_ready = leaderless <= server.directory.data_shards().len();
         readiness.send_replace(if is_ready { Readiness::Ready } else { Readiness::Unready });
         // Cannot fail: the router holds the watch channel's sender.
-        let _changed = troubles.changed().await;
+        let _changed = alarms.changed().await;
     }
 }
 
-/// Waits until a read barrier passes on any shard. `Troubles` cannot tell this for a node that has just started,
+/// Waits until a read barrier passes on any shard. `Alarms` cannot tell this for a node that has just started,
 /// because it reports a shard as leaderless only after several seconds.
-async fn until_a_leader_answers(router: &Arc<Router>) {
+async fn until_a_leader_answers(server: &Arc<Server>) {
     loop {
         let deadline = Instant::now() + READ_TIMEOUT;
-        let shards = router.directory.data_shards().into_iter().chain([SYSTEM_SHARD]);
-        if select_ok(shards.map(|shard| Box::pin(router.read(Target::Shard(shard), deadline)))).await.is_ok() {
+        let shards = server.directory.data_shards().into_iter().chain([SYSTEM_SHARD]);
+        if select_ok(shards.map(|shard| Box::pin(server.router.read(Target::Shard(shard), deadline)))).await.is_ok() {
             return;
         }
         sleep_until(deadline).await;

@@ -4,7 +4,7 @@
 use axum::response::Response;
 use axum::Extension;
 use everstep_base::version;
-use everstep_cluster::{problems, succession, survival, NodeState};
+use everstep_cluster::{failover, problems, survival, NodeState};
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::everstep::admin::v1::{DrainNodeRequest, NodeStatus, ShardReplica, ShardStatus, TransferLeaderRequest};
@@ -27,7 +27,7 @@ pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
     let body = html! {
         h1 { "Cluster " (status.cluster_id) }
         @if problems.is_empty() { p { (label("green", "Healthy")) " as node " (status.answered_by) " sees it." } }
-        @for problem in succession::role(&status).iter().chain(&problems) { p.note { (problem) } }
+        @for problem in failover::role(&status).iter().chain(&problems) { p.note { (problem) } }
         p #survival { (survival::summary(&status)) }
         (super::quarantine::table(&status))
         h2 { "Nodes" }

@@ -29,11 +29,11 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 fn status(site: &Site) -> BackupStatus {
-    site.node.router().node_status().backup.expect("it is configured")
+    site.node.server().node_status().backup.expect("it is configured")
 }
 
 fn data_shard(site: &Site) -> ReplicaStatus {
-    site.node.router().node_status().replicas.remove(1)
+    site.node.server().node_status().replicas.remove(1)
 }
 
 /// Asserts that the time which the node reports as backed up can be restored. Reads the status first, because the next

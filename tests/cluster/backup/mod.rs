@@ -68,7 +68,7 @@ impl Site {
     fn backup_in(&self, storage: &Path, words: &[&str]) -> Printed {
         let mut command = Command::new(env!("CARGO_BIN_EXE_everstep"));
         command.arg("backup").args(words).env("EVERSTEP_BACKUP", storage);
-        command.env("EVERSTEP_PEER_ADDRESS", self.node.router().node_status().peer_address);
+        command.env("EVERSTEP_PEER_ADDRESS", self.node.server().node_status().peer_address);
         let output = tokio::task::block_in_place(|| command.output()).expect("the command runs");
         Printed {
             is_ok: output.status.success(),

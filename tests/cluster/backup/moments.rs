@@ -9,7 +9,8 @@ use everstep::cluster::Target;
 use everstep::node::Node;
 use everstep::tls::Connector;
 use futures::future::{join_all, try_join_all};
-use statemachine::op::{op::Kind, Deliver, Op, Tick};
+use statemachine::op::op::Kind;
+use statemachine::op::{Deliver, Op, Tick};
 use statemachine::time::MILLISECOND;
 use tokio_util::sync::CancellationToken;
 
@@ -113,7 +114,7 @@ async fn a_frozen_cluster_serves_reads_and_refuses_writes_and_ticks() {
     let config = site.write_config("frozen");
     assert!(site.backup(&["restore", "--frozen", "--config", &config.1]).is_ok);
     let frozen = Node::start(config.0).await.expect("it starts");
-    assert!(exists(&frozen, &site.namespace.id, "order-0").await && frozen.router().status().await.frozen);
+    assert!(exists(&frozen, &site.namespace.id, "order-0").await && frozen.server().status().await.frozen);
     for op in [start(&site.namespace, "order-0"), Op { kind: Some(Kind::Tick(Tick { max: 1 })) }] {
         let refused = frozen.router().propose(target, op, soon()).await.expect("it is answered");
         assert!(refused.index == 0 && format!("{:?}", refused.answer).contains("--frozen"), "{refused:?}");

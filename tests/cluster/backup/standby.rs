@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use everstep::backup::{claim_for_recovery, restore, RestoreOptions, Storage, Succeeded};
-use everstep::cluster::{Standstill, Target};
+use everstep::cluster::{ReadOnly, Target};
 use everstep::config::{Config, NamespaceSeed};
 use everstep::node::Node;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ fn site(directory: &Path, name: &str) -> Config {
 
 fn everstep(node: &Node, line: &str) -> Printed {
     let mut command = Command::new(env!("CARGO_BIN_EXE_everstep"));
-    command.args(line.split(' ')).env("EVERSTEP_PEER_ADDRESS", node.router().node_status().peer_address);
+    command.args(line.split(' ')).env("EVERSTEP_PEER_ADDRESS", node.server().node_status().peer_address);
     let output = tokio::task::block_in_place(|| command.output()).expect("the command runs");
     Printed {
         is_ok: output.status.success(),
@@ -137,7 +137,7 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     })
     .await;
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
-    assert_eq!(primary.router().directory.standstill(), Some(Standstill::Sealed));
+    assert_eq!(primary.router().directory.read_only(), Some(ReadOnly::Sealed));
     futures::future::join_all([primary, standby].map(Node::shutdown)).await;
 }
 
@@ -199,7 +199,7 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
 
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
-    assert_eq!(primary.router().directory.standstill(), Some(Standstill::Sealed), "the claim is back");
+    assert_eq!(primary.router().directory.read_only(), Some(ReadOnly::Sealed), "the claim is back");
     expect(&primary, "cluster unseal --force", true, "standby was promoted, and runs the same workflows");
     primary.shutdown().await;
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");

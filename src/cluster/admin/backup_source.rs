@@ -1,0 +1,163 @@
+//! The `Source` gRPC service, which streams shard snapshots and log entries to backups. It runs on the peer port, like
+//! `Admin`.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use everstep_base::audit::AuditLog;
+use everstep_base::listener::Client;
+use everstep_raft::Group;
+use everstep_storage::{blocking, SnapshotReader};
+use futures::stream::BoxStream;
+use futures::StreamExt;
+use proto::everstep::backup::v1::source_server::Source;
+use proto::everstep::backup::v1::{
+    copy_snapshot_request, snapshot_part, CopyLogRequest, CopySnapshotRequest, LogPart, SnapshotPart, SnapshotStart,
+};
+use statemachine::op::{answer, op, Op, Tick};
+use statemachine::tables;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use crate::{Server, Target};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const CHUNK_BYTES: usize = 1 << 20;
+const LOG_PART_BYTES: usize = 4 << 20;
+/// Maximum number of snapshot or log parts buffered per response stream.
+const QUEUE_MAX: usize = 4;
+
+type Parts<T> = BoxStream<'static, Result<T, Status>>;
+
+pub struct BackupSource {
+    server: Arc<Server>,
+    audit: Option<Arc<AuditLog>>,
+}
+
+impl BackupSource {
+    pub fn new(server: Arc<Server>, audit: Option<Arc<AuditLog>>) -> Self {
+        Self { server, audit }
+    }
+
+    fn group(&self, shard: u32) -> Result<Arc<Group>, Status> {
+        let group = self.server.groups.group(shard);
+        group.ok_or_else(|| Status::failed_precondition(format!("shard {shard} is not on this node")))
+    }
+}
+
+#[tonic::async_trait]
+impl Source for BackupSource {
+    async fn copy_snapshot(
+        &self,
+        request: Request<Streaming<CopySnapshotRequest>>,
+    ) -> Result<Response<Parts<SnapshotPart>>, Status> {
+        let client = request.extensions().get::<Client>().cloned();
+        let mut requests = request.into_inner();
+        let Some(first) = requests.message().await? else { return Err(Status::invalid_argument("an empty request")) };
+        let record = self.audit.as_ref().map(|log| log.begin(&first, "", client.as_ref()));
+        let Some(copy_snapshot_request::Kind::Shard(shard)) = first.kind else {
+            return Err(Status::invalid_argument("the first message must name the shard"));
+        };
+        let group = self.group(shard)?;
+        self.server
+            .router
+            .wait_applied(shard, first.at_least, Instant::now() + REQUEST_TIMEOUT)
+            .await
+            .map_err(unavailable)?;
+        let checkpoint = group.snapshot_with(first.at_least).await.map_err(internal)?;
+        let time = tables::shard_time(&group.read_view()).map_err(internal)?;
+        let start = SnapshotStart { manifest: Some(checkpoint.manifest().clone()), time };
+        if let Some(record) = record {
+            record.end(Code::Ok);
+        }
+        let (parts, queue) = mpsc::channel(QUEUE_MAX);
+        tokio::spawn(async move {
+            if parts.send(Ok(SnapshotPart { kind: Some(snapshot_part::Kind::Start(start)) })).await.is_err() {
+                return;
+            }
+            let Ok(Some(second)) = requests.message().await else { return };
+            let Some(copy_snapshot_request::Kind::Files(files)) = second.kind else { return };
+            if let Err(status) = send_files(SnapshotReader::of_files(checkpoint, &files.names), &parts).await {
+                parts.send(Err(status)).await.ok();
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(queue).boxed()))
+    }
+
+    async fn copy_log(&self, request: Request<CopyLogRequest>) -> Result<Response<Parts<LogPart>>, Status> {
+        let CopyLogRequest { shard, from } = request.into_inner();
+        let group = self.group(shard)?;
+        // Commit a Tick to advance the shard's time, so that every entry committed after this copy has a later time.
+        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        group.log_hold().lease(from.saturating_sub(1));
+        let ticked = self.server.router.propose(Target::Shard(shard), tick, deadline).await.map_err(unavailable)?;
+        let fired = match ticked.answer.kind {
+            Some(answer::Kind::Tick(tick)) => tick.fired > 0 || tick.more,
+            Some(answer::Kind::Reject(reject)) if ticked.index == 0 => {
+                return Err(Status::failed_precondition(reject.message))
+            }
+            _ => true,
+        };
+        self.server.router.wait_applied(shard, ticked.index, deadline).await.map_err(unavailable)?;
+        let rows = group.read_view();
+        let (last, time) = (rows.applied().map_err(internal)?, tables::shard_time(&rows).map_err(internal)?);
+        let end = last.map_or(0, |last| last.index) + 1;
+        let is_idle = !fired && from == ticked.index && end == from + 1;
+        let (parts, queue) = mpsc::channel(QUEUE_MAX);
+        tokio::spawn(async move {
+            if let Err(status) =
+                send_log(&group, from..end, LogPart { entries: Vec::new(), time, is_idle }, &parts).await
+            {
+                parts.send(Err(status)).await.ok();
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(queue).boxed()))
+    }
+}
+
+fn unavailable(error: crate::RouteError) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+/// Streams the snapshot's files. Stops early if the client disconnects.
+async fn send_files(
+    mut files: SnapshotReader,
+    parts: &mpsc::Sender<Result<SnapshotPart, Status>>,
+) -> Result<(), Status> {
+    loop {
+        let (read, rest) = blocking::spawn(move || (files.read(CHUNK_BYTES), files)).await.map_err(internal)?;
+        files = rest;
+        let Some(data) = read.map_err(internal)? else { return Ok(()) };
+        if parts.send(Ok(SnapshotPart { kind: Some(snapshot_part::Kind::Data(data.into())) })).await.is_err() {
+            return Ok(());
+        }
+    }
+}
+
+/// Streams the log entries in the range `left`, and stops early if the client disconnects. `last` supplies the final
+/// part's fields other than its entries.
+async fn send_log(
+    group: &Group,
+    mut left: Range<u64>,
+    last: LogPart,
+    parts: &mpsc::Sender<Result<LogPart, Status>>,
+) -> Result<(), Status> {
+    while !left.is_empty() {
+        let entries = group.log_entries(left.start, left.end, LOG_PART_BYTES).await.map_err(internal)?;
+        let entries = entries.ok_or_else(|| Status::out_of_range("the log begins later"))?;
+        left.start += entries.len() as u64;
+        let rest = if left.is_empty() { last.clone() } else { LogPart::default() };
+        if parts.send(Ok(LogPart { entries, ..rest })).await.is_err() {
+            return Ok(());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! Shares the continuous backup's progress between nodes. The node that runs the backup publishes the progress in its
+//! node status, and every node retains the log entries that have not been backed up yet.
+
+use everstep_raft::LogHoldOptions;
+use proto::everstep::admin::v1::BackupStatus;
+
+use crate::Server;
+
+impl Server {
+    /// Makes this node retain log entries for backups. Must be called before the node's shards start.
+    pub fn hold_logs(&self, options: LogHoldOptions) {
+        self.groups.hold_logs(options);
+        *self.backup.lock() = options.is_continuous.then(BackupStatus::default);
+    }
+
+    /// Publishes the backup's progress, and lets this node purge the log entries that are backed up.
+    pub fn note_backup(&self, status: BackupStatus) {
+        self.release_logs(&status);
+        *self.backup.lock() = Some(status);
+    }
+
+    /// Returns whether a shard's log should be backed up ahead of schedule, because its entries would not be retained
+    /// until the next regular copy.
+    pub fn has_much_log_to_copy(&self) -> bool {
+        self.groups.has_much_log_to_copy()
+    }
+
+    pub(crate) fn backup_status(&self) -> Option<BackupStatus> {
+        self.backup.lock().clone()
+    }
+
+    /// Allows each shard to purge the log entries that the backup already has.
+    pub(crate) fn release_logs(&self, status: &BackupStatus) {
+        for (shard, &index) in (0..).zip(&status.copied) {
+            if let Some(group) = self.groups.group(shard) {
+                group.log_hold().note_copied(index);
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The RPCs that change a cluster's nodes, leaders, survival goal and format.
+
+use std::time::Duration;
+
+use everstep_raft::Origin;
+use proto::everstep::admin::v1 as admin;
+use statemachine::op::op::Kind;
+use statemachine::op::{DrainNode, JoinNode, PreferLeader, RemoveNode, SetSurvival, SwitchFormat};
+use statemachine::{state, Rule};
+use tokio::time::{sleep, Instant};
+use tonic::Status;
+
+use super::service::{refused, AdminService, REQUEST_TIMEOUT};
+use crate::membership::{self, Objection, Rows};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long to recheck nodes that seem to be down before refusing an operator's request because of them. Such a node
+/// may only be slow or starting, or its connection may have broken.
+const DOWN_AFTER: Duration = Duration::from_secs(5);
+
+impl AdminService {
+    pub(super) async fn greet(&self, request: admin::GreetRequest) -> Result<admin::GreetResponse, Status> {
+        let node = request.node_id;
+        let rows = self.server.directory.rows();
+        let member = rows.members.get(&node);
+        let origin = self.server.directory.peers.identity().origin();
+        let is_member = rows.nodes.contains(&node)
+            && member.is_some_and(|member| member.incarnation == request.incarnation)
+            && origin.agrees(&Origin::parse(&request.origin));
+        if is_member && !request.peer_address.is_empty() {
+            self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
+        }
+        let cluster = self.server.directory.cluster();
+        Ok(admin::GreetResponse {
+            opening: cluster.is_none() && self.server.is_opening(),
+            cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
+            known: rows.nodes.contains(&node),
+            state: membership::name(member).into(),
+            incarnation: member.map(|member| member.incarnation.clone()).unwrap_or_default(),
+            time: everstep_base::clock::wall(),
+            node_id: self.server.directory.this_node(),
+            started: self.server.metadata.started,
+            origin: origin.to_string(),
+        })
+    }
+
+    pub(super) async fn join_node(&self, request: admin::JoinNodeRequest) -> Result<admin::JoinNodeResponse, Status> {
+        let cluster = self.server.directory.cluster();
+        let cluster = cluster.ok_or_else(|| Status::unavailable("this node does not belong to a cluster yet"))?;
+        if cluster.cluster_id != request.cluster_id {
+            return Err(refused(format!(
+                "this node belongs to the cluster `{}`, not to `{}`",
+                cluster.cluster_id, request.cluster_id
+            )));
+        }
+        if request.format.max(1) < cluster.feature_level {
+            return Err(refused(format!(
+                "the Everstep version of node {} is too old for the cluster's data format {}: start it with a newer \
+                 version",
+                request.node_id, cluster.feature_level
+            )));
+        }
+        let node = state::Node {
+            node_id: request.node_id,
+            peer_address: request.peer_address,
+            api_address: request.api_address,
+            web_address: request.web_address,
+            location: request.location,
+        };
+        self.commit(Kind::JoinNode(JoinNode { node: Some(node), incarnation: request.incarnation })).await?;
+        self.server.directory.update_peers();
+        let nodes = self.server.directory.peers.nodes().into_iter();
+        let nodes = nodes.map(|node| admin::JoinedNode { node_id: node.node_id, peer_address: node.peer_address });
+        let origin = self.server.directory.peers.identity().origin().to_string();
+        Ok(admin::JoinNodeResponse { nodes: nodes.collect(), origin })
+    }
+
+    pub(super) async fn remove_node(&self, request: admin::RemoveNodeRequest) -> Result<admin::ChangeResponse, Status> {
+        self.remove(request.node_id, None, request.ignore_goal).await
+    }
+
+    pub(super) async fn replace_node(
+        &self,
+        request: admin::ReplaceNodeRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        self.remove(request.node_id, Some(request.replaced_by), false).await
+    }
+
+    pub(super) async fn drain_node(&self, request: admin::DrainNodeRequest) -> Result<admin::ChangeResponse, Status> {
+        let admin::DrainNodeRequest { node_id, undo } = request;
+        if undo {
+            self.commit(Kind::DrainNode(DrainNode { node_id, draining: false })).await?;
+            return Ok(admin::ChangeResponse::default());
+        }
+        self.checked(|rows, status| membership::draining(rows, status, node_id)).await?;
+        self.commit(Kind::DrainNode(DrainNode { node_id, draining: true })).await?;
+        let shards: Vec<u32> = self.server.shards().collect();
+        let leads_none = || {
+            shards.iter().all(|&shard| self.server.directory.leader_of(shard).is_some_and(|leader| leader != node_id))
+        };
+        let later = "the node still leads some shards; their leaderships will move once other nodes have caught up";
+        Ok(self.wait(leads_none, later).await)
+    }
+
+    pub(super) async fn transfer_leader(
+        &self,
+        request: admin::TransferLeaderRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        let admin::TransferLeaderRequest { shard, node_id } = request;
+        if node_id != 0 {
+            self.checked(|rows, status| membership::transfer(rows, status, shard, node_id)).await?;
+        }
+        self.commit(Kind::PreferLeader(PreferLeader { shard, node_id })).await?;
+        let leads = || node_id == 0 || self.server.directory.leader_of(shard) == Some(node_id);
+        Ok(self.wait(leads, "the node does not lead the shard yet; it will once it has caught up").await)
+    }
+
+    pub(super) async fn set_survival(
+        &self,
+        request: admin::SetSurvivalRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        self.require("survival goals", Rule::Locations).await?;
+        let (rows, mut survival) = (self.rows().await?, request.survival.unwrap_or_default());
+        state::Loss::try_from(survival.goal)
+            .map_err(|_| Status::invalid_argument("this node does not know that goal"))?;
+        if request.keep_leader_regions {
+            survival.leader_regions.clone_from(&rows.survival.leader_regions);
+        }
+        membership::survival(&rows, &survival).map_err(|objection| refused(objection.why()))?;
+        self.commit(Kind::SetSurvival(SetSurvival { survival: Some(survival) })).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    pub(super) async fn switch_format(
+        &self,
+        _request: admin::SwitchFormatRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        let status = self.server.status().await;
+        let format = membership::newest_of_all(&status).map_err(refused)?;
+        if format <= self.server.directory.format() {
+            let newest = status.nodes.iter().map(|node| node.format).max().unwrap_or_default();
+            if let Some(old) = status.nodes.iter().find(|node| node.format < newest) {
+                let (node, version) = (old.node_id, &old.version);
+                return Err(refused(format!(
+                    "node {node} runs version {version}, which does not know data format {newest}"
+                )));
+            }
+            let note = format!(
+                "the cluster already uses data format {}, the newest that all nodes support",
+                self.server.directory.format().number()
+            );
+            return Ok(admin::ChangeResponse { note });
+        }
+        self.commit(Kind::SwitchFormat(SwitchFormat { format: format.number() })).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    /// Runs `check` on the membership rows and the cluster's status. If `check` refuses because nodes seem to be down,
+    /// retries for up to `DOWN_AFTER`.
+    async fn checked<T>(
+        &self,
+        check: impl Fn(&Rows, &admin::ClusterStatusResponse) -> Result<T, Objection>,
+    ) -> Result<T, Status> {
+        let end = Instant::now() + DOWN_AFTER;
+        loop {
+            // The status is read last: reading the rows may wait for an election, and more nodes may be up afterwards.
+            let rows = self.rows().await?;
+            match check(&rows, &self.server.status().await) {
+                Ok(checked) => return Ok(checked),
+                Err(Objection::WhileDown(_)) if Instant::now() < end => sleep(CHECK_INTERVAL).await,
+                Err(refusal) => return Err(refused(refusal.why())),
+            }
+        }
+    }
+
+    async fn remove(
+        &self,
+        node_id: u64,
+        replaced_by: Option<u64>,
+        ignore_goal: bool,
+    ) -> Result<admin::ChangeResponse, Status> {
+        let check = |rows: &Rows, status: &admin::ClusterStatusResponse| {
+            let note = membership::removal(rows, status, node_id, replaced_by)?;
+            if !ignore_goal {
+                membership::goal_without(rows, status, node_id)?;
+            }
+            Ok(note)
+        };
+        let note = self.checked(check).await?;
+        self.commit(Kind::RemoveNode(RemoveNode { node_id, replaced_by: replaced_by.unwrap_or_default() })).await?;
+        Ok(admin::ChangeResponse { note })
+    }
+
+    /// Waits until `done` returns true. On timeout the response is still a success, and carries `later` as a note for
+    /// the operator.
+    async fn wait(&self, done: impl Fn() -> bool, later: &str) -> admin::ChangeResponse {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while !done() {
+            if Instant::now() >= deadline {
+                return admin::ChangeResponse { note: later.into() };
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        admin::ChangeResponse::default()
+    }
+}

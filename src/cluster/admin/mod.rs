@@ -1,0 +1,12 @@
+//! Serves operators and backups on the peer port, and carries what they have decided to every shard.
+
+pub(crate) mod access;
+pub(crate) mod backup_source;
+mod backup_status;
+mod digests;
+pub mod failover;
+mod faults;
+mod members;
+mod permissions;
+pub(crate) mod service;
+pub(crate) mod time_zones;

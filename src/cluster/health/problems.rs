@@ -1,0 +1,292 @@
+//! Summarizes a cluster's status for operators: the state of each node in a word, and a list of problems.
+
+use std::time::Duration;
+
+use proto::everstep::admin::v1::{ClusterStatusResponse, FollowerStatus, NodeStatus, ReplicaStatus, ShardStatus};
+use statemachine::quarantine::describe;
+
+use super::{round_trips, survival};
+use crate::ReadOnly;
+
+/// Minimum number of voters with which a shard survives the loss of one voter.
+pub const VOTERS_MIN: usize = 3;
+/// Within these limits a follower counts as up to date: it could stand in for another voter within about a second.
+const UNSENT_ENTRIES_MAX: u64 = 2_000;
+const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;
+const SILENCE_MILLIS_MAX: i64 = 2_000;
+
+/// A node's state as shown to operators. If several states apply, the first in this list wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeState {
+    Down,
+    DiskFull,
+    Stopping,
+    Joining,
+    Leaving,
+    /// An operator has drained the node: it leads no shard.
+    Drained,
+    Up,
+}
+
+impl NodeState {
+    pub fn of(node: &NodeStatus) -> Self {
+        match node {
+            NodeStatus { up: false, .. } => Self::Down,
+            NodeStatus { disk_full: true, .. } => Self::DiskFull,
+            NodeStatus { draining: true, .. } => Self::Stopping,
+            NodeStatus { member, .. } if member == "joining" => Self::Joining,
+            NodeStatus { member, .. } if member == "leaving" => Self::Leaving,
+            NodeStatus { kept_drained: true, .. } => Self::Drained,
+            NodeStatus { .. } => Self::Up,
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::DiskFull => "disk full",
+            Self::Stopping => "stopping",
+            Self::Joining => "joining",
+            Self::Leaving => "leaving",
+            Self::Drained => "drained",
+            Self::Up => "up",
+        }
+    }
+}
+
+/// Returns the cluster's problems, one line each. An empty list means that any one node can be stopped safely, or that
+/// the cluster is configured as a single node.
+///
+/// A drained node is not a problem, because an operator asked for it. Nor is a quarantine, which must not block the
+/// upgrade that fixes its cause.
+pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in &status.nodes {
+        let (id, state) = (node.node_id, NodeState::of(node));
+        match state {
+            NodeState::Down | NodeState::Stopping => problems.push(format!("node {id} is {}", state.name())),
+            NodeState::DiskFull => problems.push(format!("the disk of node {id} is full")),
+            NodeState::Joining | NodeState::Leaving | NodeState::Drained | NodeState::Up => {}
+        }
+        let stopped = node.replicas.iter().filter(|replica| !replica.stopped.is_empty());
+        problems.extend(stopped.map(|replica| {
+            let why = &replica.stopped;
+            format!("the replica of {} on node {id} has stopped: {why}", shard_name(replica.shard))
+        }));
+        problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
+    }
+    problems.extend(long_round_trips(status));
+    let leaderless = status.shards.iter().filter(|shard| shard.leader == 0);
+    problems.extend(leaderless.map(|shard| format!("{} has no leader", shard_name(shard.shard))));
+    if status.cluster_id.is_empty() {
+        problems.push("the cluster is not bootstrapped yet".into());
+    }
+    if status.awaits_nodes {
+        problems.push(ReadOnly::AwaitsNodes.explain().into());
+    }
+    // Check redundancy only if nothing else is wrong. A node that is down would otherwise be reported again for every
+    // shard.
+    if problems.is_empty() {
+        problems = lacking_redundancy(status);
+        problems.extend(missing_link(status));
+    }
+    let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
+    problems.extend(
+        missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
+    );
+    problems
+}
+
+/// Returns why the loss of some node would stop a shard, although all nodes are up.
+fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
+    match status.nodes.as_slice() {
+        [NodeStatus { node_id, configured_nodes: nodes @ 2.., .. }] => vec![format!(
+            "node {node_id} has the only copy, but its configuration names {nodes} nodes: add nodes, or remove the others from `peers` or `join`"
+        )],
+        [_] => Vec::new(),
+        [_, _] => vec!["the cluster has two nodes, and needs both: add a third".into()],
+        _ => status.shards.iter().filter_map(|shard| weak_shard(status, shard)).collect(),
+    }
+}
+
+/// Finds two nodes that cannot reach each other although a third node reaches both. Uses the round trips measured by
+/// the node that started later, because the other node's measurements may stem from before that restart. Versions
+/// before 0.3.0, which report no commit, measure no round trips and are skipped.
+fn missing_link(status: &ClusterStatusResponse) -> Option<String> {
+    let members = || status.nodes.iter().filter(|node| node.member == "active");
+    let pairs = members().filter(|node| !node.commit.is_empty()).flat_map(|from| members().map(move |to| (from, to)));
+    let mut later_first = pairs.filter(|(from, to)| from.started > to.started);
+    let (from, to) = later_first.find(|(from, to)| from.round_trips.iter().all(|known| known.node_id != to.node_id))?;
+    Some(format!("node {} does not reach node {}", from.node_id, to.node_id))
+}
+
+fn weak_shard(status: &ClusterStatusResponse, shard: &ShardStatus) -> Option<String> {
+    let name = shard_name(shard.shard);
+    if !shard.settled {
+        return Some(format!("the voters of {name} are being changed"));
+    }
+    if shard.voters.len() < VOTERS_MIN {
+        return Some(format!("{name} has only {} of {VOTERS_MIN} voters yet", shard.voters.len()));
+    }
+    let of_leader = status.nodes.iter().filter(|node| node.node_id == shard.leader).flat_map(|node| &node.replicas);
+    let leader = of_leader.into_iter().find(|replica| replica.shard == shard.shard)?;
+    let is_current = |node: u64| {
+        let has_log = |follower: &FollowerStatus| {
+            follower.matching > 0
+                && !follower.is_late
+                && leader.committed.saturating_sub(follower.matching) <= UNSENT_ENTRIES_MAX
+                && (0..=SILENCE_MILLIS_MAX).contains(&follower.silent_millis)
+        };
+        let has_rows =
+            shard.replicas.iter().any(|replica| replica.node_id == node && replica.lag <= UNAPPLIED_ENTRIES_MAX);
+        node == shard.leader
+            || has_rows && leader.followers.iter().any(|follower| follower.node_id == node && has_log(follower))
+    };
+    let behind: Vec<String> = shard.voters.iter().filter(|node| !is_current(**node)).map(u64::to_string).collect();
+    let has_spare = (shard.voters.len() - behind.len()).saturating_sub(1) * 2 > shard.voters.len();
+    (!has_spare).then(|| format!("{name} is still catching up on node {}", behind.join(" and ")))
+}
+
+fn failed_entry(node: u64, replica: &ReplicaStatus) -> Option<String> {
+    let failed = replica.failed.as_ref()?;
+    let about = failed.subject.as_ref().map(|subject| format!(" of {}", describe(subject))).unwrap_or_default();
+    Some(format!(
+        "{} waits on node {node} at entry {} ({}{about}, {:?}): {}; see `everstep cluster refuse --help`",
+        shard_name(replica.shard),
+        failed.index,
+        failed.op,
+        failed.reason,
+        replica.waits_for
+    ))
+}
+
+/// Reports the longest round trip that exceeds what a node's heartbeat interval allows, with the Raft settings that
+/// would fit it.
+fn long_round_trips(status: &ClusterStatusResponse) -> Option<String> {
+    let is_up = |id: u64| status.nodes.iter().any(|node| node.node_id == id && node.up);
+    let all = status
+        .nodes
+        .iter()
+        .flat_map(|from| from.round_trips.iter().map(move |to| (Duration::from_micros(to.micros), from, to.node_id)));
+    let too_long = all.filter(|(time, from, to)| {
+        is_up(*to) && round_trips::is_too_long(*time, Duration::from_micros(from.heartbeat_micros))
+    });
+    let (time, from, to) = too_long.max_by_key(|(time, ..)| *time)?;
+    let (millis, settings) = (time.as_millis(), round_trips::settings_for(time));
+    Some(format!(
+        "a round trip between the nodes {} and {to} takes {millis} ms; that needs {settings} on all nodes",
+        from.node_id
+    ))
+}
+
+pub(crate) fn shard_name(shard: u32) -> String {
+    match shard {
+        0 => "the system shard".into(),
+        _ => format!("shard {shard}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::everstep::admin::v1::{RoundTrip, ShardReplica};
+
+    use super::*;
+
+    fn node(node_id: u64) -> NodeStatus {
+        NodeStatus { node_id, up: true, member: "active".into(), ..Default::default() }
+    }
+
+    /// Returns a healthy cluster with one shard: node 1 leads, and all nodes are up-to-date voters.
+    fn healthy(nodes: u64) -> ClusterStatusResponse {
+        let follower = |node_id| FollowerStatus { node_id, matching: 9000, ..Default::default() };
+        let led =
+            ReplicaStatus { committed: 9000, followers: (2..=nodes).map(follower).collect(), ..Default::default() };
+        let replicas = (1..=nodes).map(|node_id| ShardReplica { node_id, ..Default::default() }).collect();
+        let shard =
+            ShardStatus { leader: 1, settled: true, voters: (1..=nodes).collect(), replicas, ..Default::default() };
+        let mut nodes: Vec<_> = (1..=nodes).map(node).collect();
+        nodes[0].replicas.push(led);
+        ClusterStatusResponse { cluster_id: "c".into(), nodes, shards: vec![shard], ..Default::default() }
+    }
+
+    #[test]
+    fn joining_and_drained_nodes_are_not_problems() {
+        let mut status = healthy(3);
+        (status.nodes[1].member, status.nodes[2].kept_drained) = ("joining".into(), true);
+        let states: Vec<_> = status.nodes.iter().map(|node| NodeState::of(node).name()).collect();
+        assert_eq!(states, ["up", "joining", "drained"]);
+        assert_eq!([problems(&status), problems(&healthy(1))], [[""; 0]; 2]);
+    }
+
+    #[test]
+    fn a_cluster_that_needs_every_node_has_a_problem() {
+        let after = |nodes, change: fn(&mut ClusterStatusResponse)| {
+            let mut status = healthy(nodes);
+            change(&mut status);
+            problems(&status).join("; ")
+        };
+        let behind: [fn(&mut ClusterStatusResponse); 4] = [
+            |status| status.nodes[0].replicas[0].followers[1].is_late = true,
+            |status| status.nodes[0].replicas[0].followers[1].matching = 100,
+            |status| status.nodes[0].replicas[0].followers[1].silent_millis = -1,
+            |status| status.shards[0].replicas[2].lag = 50_000,
+        ];
+        for change in behind {
+            assert_eq!(after(3, change), "the system shard is still catching up on node 3");
+            assert_eq!(after(5, change), "", "three of the four others are a majority");
+        }
+        assert_eq!(after(3, |status| status.shards[0].voters = vec![1]), "the system shard has only 1 of 3 voters yet");
+        assert_eq!(
+            after(3, |status| status.shards[0].settled = false),
+            "the voters of the system shard are being changed"
+        );
+        assert!(after(2, |_| {}).starts_with("the cluster has two nodes"));
+        assert!(after(1, |status| status.nodes[0].configured_nodes = 3).starts_with("node 1 has the only copy"));
+    }
+
+    #[test]
+    fn two_followers_that_do_not_reach_each_other_are_a_problem() {
+        let mut status = healthy(3);
+        let to = |node_id| RoundTrip { node_id, micros: 100 };
+        let restarted = NodeStatus { commit: "abc".into(), started: 1, heartbeat_micros: 180_000, ..node(2) };
+        status.nodes[1] = NodeStatus { round_trips: vec![to(1)], ..restarted };
+        assert_eq!(problems(&status), ["node 2 does not reach node 3"]);
+        status.nodes[1].round_trips.push(to(3));
+        assert_eq!(problems(&status), [""; 0]);
+    }
+
+    #[test]
+    fn a_round_trip_that_is_too_long_comes_with_its_settings() {
+        let problems_at = |micros| {
+            let round_trips = vec![RoundTrip { node_id: 2, micros }];
+            let nodes = vec![NodeStatus { round_trips, heartbeat_micros: 180_000, ..node(1) }, node(2), node(3)];
+            problems(&ClusterStatusResponse { cluster_id: "c".into(), nodes, ..Default::default() })
+        };
+        assert_eq!(problems_at(155_000), [""; 0]);
+        let settings = r#"raft.round_trip = "210ms""#;
+        let problem =
+            format!("a round trip between the nodes 1 and 2 takes 203 ms; that needs {settings} on all nodes");
+        assert_eq!(problems_at(203_000), [problem]);
+    }
+
+    #[test]
+    fn down_nodes_full_disks_and_leaderless_shards_are_reported() {
+        let down = NodeStatus { up: false, ..node(1) };
+        let full = NodeStatus { disk_full: true, ..node(2) };
+        let replica = ReplicaStatus { shard: 2, stopped: "EIO".into(), ..Default::default() };
+        let stopped = NodeStatus { replicas: vec![replica], ..node(3) };
+        let status = ClusterStatusResponse {
+            nodes: vec![down, full, stopped],
+            shards: vec![ShardStatus::default(), ShardStatus { shard: 1, leader: 2, ..Default::default() }],
+            ..Default::default()
+        };
+        let expected = [
+            "node 1 is down",
+            "the disk of node 2 is full",
+            "the replica of shard 2 on node 3 has stopped: EIO",
+            "the system shard has no leader",
+            "the cluster is not bootstrapped yet",
+        ];
+        assert_eq!(problems(&status), expected);
+    }
+}

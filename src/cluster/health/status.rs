@@ -1,0 +1,277 @@
+//! Status of this node, and of the whole cluster as merged from all nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use everstep_base::{boxed, version};
+use everstep_raft::Group;
+use everstep_storage::DiskState;
+use futures::future::join_all;
+use proto::everstep::admin::v1 as admin;
+use proto::everstep::peer::v1::NodeStatusRequest;
+use statemachine::{state, tables, Format};
+
+use crate::membership::{self, Rows};
+use crate::quarantine::failed_entries::Undecided;
+use crate::{ReadOnly, Server};
+
+/// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of quarantined subjects listed in a cluster status.
+const QUARANTINED_MAX: usize = 20;
+
+/// Metadata about this node that does not change while it runs.
+#[derive(Debug, Clone, Default)]
+pub struct NodeMetadata {
+    /// The data directory's random id. It lets the cluster detect that a node was restarted with a different directory.
+    pub incarnation: Bytes,
+    /// Allows tests to inject faults.
+    pub chaos: bool,
+    /// Start time in nanoseconds since the epoch.
+    pub started: i64,
+    /// Number of nodes that the configuration names: this one and its `peers`.
+    pub configured_nodes: u32,
+    pub node: state::Node,
+    pub placement: everstep_base::config::Placement,
+}
+
+impl Server {
+    /// Returns the status of this node and its replicas.
+    pub fn node_status(&self) -> admin::NodeStatus {
+        let metadata = &self.metadata;
+        let round_trip = |state::Node { node_id, .. }| {
+            Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
+        };
+        admin::NodeStatus {
+            node_id: metadata.node.node_id,
+            peer_address: metadata.node.peer_address.clone(),
+            api_address: metadata.node.api_address.clone(),
+            web_address: metadata.node.web_address.clone(),
+            up: true,
+            version: version::VERSION.into(),
+            commit: version::commit().into(),
+            started: metadata.started,
+            replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
+            draining: self.draining.is_set(),
+            disk_full: self.groups.disk() != DiskState::Enough,
+            member: String::new(),
+            kept_drained: false,
+            pid: std::process::id(),
+            chaos: metadata.chaos,
+            format: Format::NEWEST.number(),
+            disk_free_bytes: self.groups.disk_free_bytes(),
+            log_sync_micros: micros(self.groups.log_sync_time()),
+            round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
+            backup: self.backup_status(),
+            location: metadata.node.location.clone(),
+            standby_error: self.standby_error.lock().clone(),
+            configured_nodes: metadata.configured_nodes,
+            heartbeat_micros: micros(self.groups.config().heartbeat),
+        }
+    }
+
+    /// Returns the status of the whole cluster, by asking all nodes at once.
+    #[boxed]
+    pub async fn status(self: &Arc<Self>) -> admin::ClusterStatusResponse {
+        let rows = self.directory.rows();
+        let mut nodes = join_all(self.directory.peers.nodes().into_iter().map(|node| self.status_of(node))).await;
+        for node in &mut nodes {
+            let member = rows.members.get(&node.node_id);
+            node.member = membership::name(member).into();
+            node.kept_drained = member.is_some_and(|member| member.draining);
+        }
+        let mut slots: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
+        for range in self.directory.slot_ranges() {
+            let entry = slots.entry(range.shard).or_insert((range.first_slot, 0));
+            entry.1 += range.last_slot - range.first_slot + 1;
+        }
+        let (quarantined_count, quarantined) = self.directory.quarantined_here(QUARANTINED_MAX);
+        admin::ClusterStatusResponse {
+            quarantined,
+            quarantined_count,
+            frozen: self.directory.read_only() == Some(ReadOnly::Frozen),
+            awaits_nodes: self.directory.read_only() == Some(ReadOnly::AwaitsNodes),
+            sealed: self.directory.read_only() == Some(ReadOnly::Sealed),
+            successor: self.successor().unwrap_or_default(),
+            standby: self.standby_status(),
+            survival: Some(rows.survival.clone()),
+            cluster_id: self.directory.cluster().map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
+            shards: shards(&nodes, &slots, &rows),
+            nodes,
+            answered_by: self.directory.this_node(),
+            format: self.directory.format().number(),
+        }
+    }
+
+    /// Returns the timeout for a small RPC to a node, after which the node counts as down.
+    pub(crate) fn answer_timeout(&self, node: u64) -> Duration {
+        let measured = self.round_trips.to(node).unwrap_or_default().min(ANSWER_TIMEOUT);
+        ANSWER_TIMEOUT + measured.max(self.groups.config().round_trip)
+    }
+
+    pub(crate) async fn status_of(&self, node: state::Node) -> admin::NodeStatus {
+        if node.node_id == self.directory.this_node() {
+            return self.node_status();
+        }
+        let answer = async {
+            let response = self.directory.peers.client(node.node_id)?.node_status(NodeStatusRequest {}).await?;
+            Ok::<_, tonic::Status>(response.into_inner())
+        };
+        let asked = tokio::time::Instant::now();
+        match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
+            Ok(Ok(status)) => {
+                self.round_trips.note(node.node_id, asked.elapsed());
+                admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
+            }
+            Ok(Err(_)) | Err(_) => admin::NodeStatus {
+                node_id: node.node_id,
+                peer_address: node.peer_address,
+                api_address: node.api_address,
+                web_address: node.web_address,
+                location: node.location,
+                ..Default::default()
+            },
+        }
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
+    let (status, totals) = (group.status(), tables::quarantine_totals(&group.read_view()).unwrap_or_default());
+    admin::ReplicaStatus {
+        refused_entries: totals.refused_entries,
+        last_refused: totals.last_refused,
+        waits_for: status.failed_entry.as_ref().map(|_| undecided.reason(status.shard)).unwrap_or_default(),
+        failed: status.failed_entry.map(|failed| failed.failure),
+        shard: status.shard,
+        term: status.term,
+        leader: status.leader.unwrap_or_default(),
+        last_log: status.last_log.unwrap_or_default(),
+        committed: status.committed.unwrap_or_default(),
+        applied: status.applied.unwrap_or_default(),
+        flushed: status.flushed.unwrap_or_default(),
+        snapshot: status.snapshot.unwrap_or_default(),
+        purged: status.purged.unwrap_or_default(),
+        voters: status.voters.into_iter().collect(),
+        learners: status.learners.into_iter().collect(),
+        followers: status.followers.into_iter().map(follower).collect(),
+        stopped: status.stopped.unwrap_or_default(),
+    }
+}
+
+fn follower(status: everstep_raft::FollowerStatus) -> admin::FollowerStatus {
+    admin::FollowerStatus {
+        node_id: status.node,
+        matching: status.matching.unwrap_or_default(),
+        lag: status.lag,
+        silent_millis: status.silent_millis.and_then(|millis| i64::try_from(millis).ok()).unwrap_or(-1),
+        is_late: status.is_late,
+    }
+}
+
+/// Returns the status of each shard as seen by its leader or, without one, by the replica with the highest term.
+fn shards(nodes: &[admin::NodeStatus], slots: &BTreeMap<u32, (u32, u32)>, rows: &Rows) -> Vec<admin::ShardStatus> {
+    let mut views: BTreeMap<u32, Vec<(u64, &admin::ReplicaStatus)>> = BTreeMap::new();
+    for node in nodes {
+        for replica in &node.replicas {
+            views.entry(replica.shard).or_default().push((node.node_id, replica));
+        }
+    }
+    let statuses = views.into_iter().map(|(shard, replicas)| shard_status(shard, &replicas, nodes, slots));
+    statuses.map(|shard| with_place(shard, rows)).collect()
+}
+
+fn with_place(mut shard: admin::ShardStatus, rows: &Rows) -> admin::ShardStatus {
+    match rows.placements.get(&shard.shard) {
+        Some(place) => {
+            shard.settled = place.settled == place.version;
+            shard.target.clone_from(&place.voters);
+            shard.preferred_leader = place.preferred_leader;
+        }
+        None => shard.settled = true,
+    }
+    shard
+}
+
+fn shard_status(
+    shard: u32,
+    replicas: &[(u64, &admin::ReplicaStatus)],
+    nodes: &[admin::NodeStatus],
+    slots: &BTreeMap<u32, (u32, u32)>,
+) -> admin::ShardStatus {
+    let committed = replicas.iter().map(|(_, replica)| replica.committed).max().unwrap_or_default();
+    // Believe only a node that calls itself the leader: followers may still name a leader that has died or lost its
+    // quorum.
+    let leads = |(node, replica): &(u64, &admin::ReplicaStatus)| replica.leader == *node;
+    let best = replicas.iter().max_by_key(|replica| (leads(replica), replica.1.term));
+    let leader = best.filter(|replica| leads(replica)).map(|(node, _)| *node);
+    let best = best.map(|(_, replica)| (*replica).clone()).unwrap_or_default();
+    let (first_slot, slot_count) = slots.get(&shard).copied().unwrap_or_default();
+    let up = |node: u64| nodes.iter().any(|status| status.node_id == node && status.up);
+    let members = best.voters.iter().chain(&best.learners).map(|&node| {
+        let applied = replicas.iter().find(|(other, _)| *other == node).map(|(_, replica)| replica.applied);
+        let applied = applied.unwrap_or_default();
+        let learner = !best.voters.contains(&node);
+        admin::ShardReplica { node_id: node, applied, lag: committed.saturating_sub(applied), up: up(node), learner }
+    });
+    admin::ShardStatus {
+        shard,
+        leader: leader.unwrap_or_default(),
+        term: best.term,
+        committed,
+        replicas: members.collect(),
+        voters: best.voters.clone(),
+        first_slot,
+        slots: slot_count,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(node_id: u64, term: u64, leader: u64, applied: u64) -> admin::NodeStatus {
+        let replica = admin::ReplicaStatus {
+            shard: 1,
+            term,
+            leader,
+            committed: applied,
+            applied,
+            voters: vec![1, 2, 3],
+            ..Default::default()
+        };
+        admin::NodeStatus { node_id, up: true, replicas: vec![replica], ..Default::default() }
+    }
+
+    #[test]
+    fn shard_status_uses_the_highest_term_and_commit_index() {
+        let down = admin::NodeStatus { node_id: 3, ..Default::default() };
+        let nodes = [node(1, 4, 3, 80), node(2, 5, 2, 100), down];
+        let shards = shards(&nodes, &BTreeMap::from([(1, (0, 4096))]), &Rows::default());
+        assert_eq!(shards.len(), 1);
+        assert_eq!((shards[0].leader, shards[0].term, shards[0].committed), (2, 5, 100));
+        let lags: Vec<_> =
+            shards[0].replicas.iter().map(|replica| (replica.node_id, replica.lag, replica.up)).collect();
+        assert_eq!(lags, [(1, 20, true), (2, 0, true), (3, 100, false)]);
+    }
+
+    #[test]
+    fn a_leader_that_is_down_is_not_reported() {
+        let down = admin::NodeStatus { node_id: 3, ..Default::default() };
+        let nodes = [node(1, 4, 3, 80), node(2, 4, 3, 80), down];
+        assert_eq!(shards(&nodes, &BTreeMap::new(), &Rows::default())[0].leader, 0);
+    }
+
+    #[test]
+    fn only_a_node_that_claims_leadership_is_reported_as_leader() {
+        let leader = |nodes: &[admin::NodeStatus]| shards(nodes, &BTreeMap::new(), &Rows::default())[0].leader;
+        assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 3, 80)]), 3);
+        assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 0, 80)]), 0, "no quorum follows it");
+    }
+}

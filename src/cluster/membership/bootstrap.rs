@@ -1,0 +1,446 @@
+//! Starts this node's shards, and creates the cluster if it does not exist yet.
+//!
+//! A node first asks the other nodes whether it may take part (`membership::greet`), because a node that was removed or
+//! has lost its data must not vote. A new cluster is then created in three steps: the system shard, the cluster record,
+//! and the data shards. A node that joins an existing cluster asks for admission and reads the rest from the system
+//! shard.
+//!
+//! Every step is idempotent and may be run by any node. A restart, even after a crash in the middle of bootstrap,
+//! simply runs the same steps again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use everstep_base::boxed;
+use everstep_raft::{Group, OpenError, Origin};
+use everstep_storage::StoreError;
+use futures::future::try_join_all;
+use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
+use rand::RngCore;
+use statemachine::{op, state, tables, Format, Rule};
+use tokio::time::{sleep, timeout, Instant};
+
+use super::{origin, Admission};
+use crate::admin::{access, time_zones};
+use crate::health::monitor;
+use crate::{RouteError, Server, SlotMap, Target, SYSTEM_SHARD};
+
+/// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
+const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
+/// Timeout of one bootstrap proposal. A proposal that times out is retried.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the other founding nodes before writing the cluster record.
+const FIRST_NODES_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The configuration that a starting node needs to create, join or rejoin a cluster.
+#[derive(Debug, Clone)]
+pub struct Bootstrap {
+    pub cluster_id: String,
+    pub data_dir: PathBuf,
+    /// Number of data shards of a new cluster. An existing cluster keeps its number.
+    pub data_shards: u32,
+    /// The founding nodes of a new cluster. Empty when joining an existing cluster.
+    pub voters: BTreeSet<u64>,
+    /// Peer addresses of an existing cluster to join.
+    pub join: Vec<String>,
+    /// Namespaces to create if they are missing.
+    pub namespaces: Vec<RegisterNamespaceRequest>,
+    /// Custom search attributes to create in each of `namespaces`, as a map from name to `IndexedValueType`.
+    pub search_attributes: BTreeMap<String, i32>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("the data directory belongs to the cluster `{found}`, not to `{configured}`")]
+    OtherCluster { found: String, configured: String },
+    #[error("{0}")]
+    Refused(String),
+    #[error("the system shard cannot be read")]
+    Read(#[from] statemachine::Fault),
+}
+
+/// Returns when this node has a replica of every shard, every shard has a leader, and the first namespaces exist.
+#[boxed]
+pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let earlier = origin::load(server, plan).await?;
+    // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
+    // because a joining node may lead a shard before it serves.
+    super::keep_members(server);
+    server.tasks.spawn("health", monitor::watch_health(server.clone()));
+    // The admission check must finish before any local replica can vote.
+    let plan = &check_admission(server, plan, earlier).await?;
+    if !plan.join.is_empty() && !origin::has_joined(server).await? {
+        let joined = super::join(server, &plan.cluster_id, &plan.join).await.map_err(BootstrapError::Refused)?;
+        origin::store(server, plan, joined).await?;
+    }
+    let system = server.start_shard(SYSTEM_SHARD).await?;
+    server.directory.row_versions.cluster_changed();
+    if let Some(cluster) = stored(server)? {
+        check(&cluster, plan)?;
+        // The stored record names the data shards, so all shards can elect their leaders at the same time.
+        start_data_shards(server, cluster.data_shards, plan).await?;
+    }
+    let mut found = pin!(async {
+        wait_for_leader(server, &system, plan).await?;
+        wait_for_cluster(server, &system, plan).await
+    });
+    let cluster = tokio::select! {
+        cluster = &mut found => cluster?,
+        admitted = wait_for_admission(server, plan), if server.directory.peers.identity().origin().uuid.is_none() => {
+            origin::store(server, plan, admitted?).await?;
+            found.await?
+        }
+    };
+    check(&cluster, plan)?;
+    origin::learn_uuid(server, plan, &cluster).await?;
+    start_data_shards(server, cluster.data_shards, plan).await?;
+    put_node(server, plan).await?;
+    for group in server.groups.groups() {
+        wait_for_leader(server, &group, plan).await?;
+    }
+    // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
+    tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(server)).await.ok();
+    server.tasks.spawn("time zones", time_zones::keep_up_to_date(server.clone()));
+    tokio::time::timeout(PROPOSE_TIMEOUT, access::update_led_shards(server)).await.ok();
+    server.tasks.spawn("slots and seals", access::keep_up_to_date(server.clone()));
+    server.tasks.spawn("location", store_location(server.clone(), plan.clone()));
+    server.tasks.spawn("check for another cluster", super::superseded::stop_if_superseded(server.clone()));
+    if server.directory.read_only().is_none() {
+        return create_namespaces(server, plan).await;
+    }
+    let (later, plan) = (server.clone(), plan.clone());
+    server.tasks.spawn("first namespaces", async move {
+        later.directory.until_running().await;
+        if let Err(error) = create_namespaces(&later, &plan).await {
+            tracing::error!(%error, "cannot create the configured namespaces");
+        }
+    });
+    Ok(())
+}
+
+/// Asks the other nodes whether this node may take part with its configuration and data directory. `earlier` is the
+/// address at which it listened when it last ran.
+async fn check_admission(
+    server: &Server,
+    plan: &Bootstrap,
+    earlier: Option<String>,
+) -> Result<Bootstrap, BootstrapError> {
+    let is_new = !server.groups.has_data(SYSTEM_SHARD);
+    // Also greet this node's previous address: if the data directory was copied, the original may still run there.
+    let earlier = earlier.filter(|address| *address != server.metadata.node.peer_address);
+    let addresses: Vec<String> = other_addresses(server, plan).into_iter().chain(earlier).collect();
+    let greet = || super::greet(server, &plan.cluster_id, &addresses);
+    // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
+    let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
+    while is_new && admission == Admission::Opening {
+        tracing::info!("waiting for another node to open its data, to learn whether a cluster exists");
+        sleep(RETRY_DELAY).await;
+        admission = greet().await;
+    }
+    let known = server.directory.peers.identity().origin();
+    let is_welcome = matches!(admission, Admission::Member(_));
+    match admission {
+        Admission::Refused(why) => return Err(BootstrapError::Refused(why)),
+        Admission::NotAMember if known.uuid.is_none() && plan.join.is_empty() => {
+            return Err(BootstrapError::Refused(format!(
+                "node {} is not a member of the cluster `{}`: to make it one, start it with `join` instead of `peers`",
+                server.directory.this_node(),
+                plan.cluster_id
+            )));
+        }
+        Admission::Member(origin) if known.uuid.is_none() => origin::store(server, plan, origin).await?,
+        Admission::Member(_) | Admission::NoCluster | Admission::Opening | Admission::NotAMember => {
+            origin::store(server, plan, Origin::clone(&known)).await?;
+        }
+    }
+    let voters = if is_new && is_welcome { BTreeSet::new() } else { plan.voters.clone() };
+    Ok(Bootstrap { voters, ..plan.clone() })
+}
+
+/// Returns every address at which another node may be listening.
+fn other_addresses(server: &Server, plan: &Bootstrap) -> Vec<String> {
+    let all: BTreeSet<String> =
+        server.directory.peers.addresses().all().into_iter().chain(plan.join.iter().cloned()).collect();
+    all.into_iter().collect()
+}
+
+/// Repeats the admission check while bootstrap waits. The node may have been removed meanwhile or may belong to another
+/// cluster, and would then wait forever.
+async fn check_admission_again(server: &Server, plan: &Bootstrap) -> Result<Admission, BootstrapError> {
+    server.directory.update_peers();
+    match super::greet(server, &plan.cluster_id, &other_addresses(server, plan)).await {
+        Admission::Refused(why) => Err(BootstrapError::Refused(why)),
+        admission => Ok(admission),
+    }
+}
+
+/// Greets the other nodes until a member returns the cluster's UUID. Until it knows the UUID, this node refuses RPCs
+/// from an existing cluster.
+async fn wait_for_admission(server: &Server, plan: &Bootstrap) -> Result<Origin, BootstrapError> {
+    loop {
+        sleep(RETRY_DELAY).await;
+        match check_admission_again(server, plan).await? {
+            Admission::Member(origin) if origin.uuid.is_some() => return Ok(origin),
+            _ => {}
+        }
+    }
+}
+
+fn stored(server: &Server) -> Result<Option<Arc<state::Cluster>>, BootstrapError> {
+    let Some(rows) = server.directory.local(SYSTEM_SHARD) else { return Ok(None) };
+    Ok(tables::cluster(&rows)?.map(Arc::new))
+}
+
+fn check(cluster: &state::Cluster, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    if cluster.cluster_id == plan.cluster_id {
+        return Ok(());
+    }
+    Err(BootstrapError::OtherCluster { found: cluster.cluster_id.clone(), configured: plan.cluster_id.clone() })
+}
+
+async fn start_data_shards(server: &Arc<Server>, data_shards: u32, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    server.groups.set_shard_count(data_shards + 1);
+    try_join_all((1..=data_shards).map(|shard| async move {
+        server.start_shard(shard).await?;
+        if first_voter(shard, plan) == Some(server.directory.this_node()) {
+            server.groups.initialize(shard, plan.voters.clone()).await?;
+        }
+        Ok::<_, BootstrapError>(())
+    }))
+    .await?;
+    Ok(())
+}
+
+/// Returns the node that initializes a group and so becomes its first leader. Groups are spread over all voters.
+fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
+    let turn = (shard as usize).checked_rem(plan.voters.len())?;
+    plan.voters.iter().nth(turn).copied()
+}
+
+/// Waits until the Raft group has a leader. Initializes the group if this node is its designated first voter, or if no
+/// leader appears within `INITIALIZE_AFTER`.
+async fn wait_for_leader(server: &Arc<Server>, group: &Arc<Group>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let shard = group.shard();
+    if first_voter(shard, plan) == Some(server.directory.this_node()) {
+        server.groups.initialize(shard, plan.voters.clone()).await?;
+    }
+    let mut leadership = group.leadership();
+    loop {
+        let led = leadership.wait_for(|now| now.leader.is_some());
+        if timeout(INITIALIZE_AFTER, led).await.is_ok() {
+            return Ok(());
+        }
+        if plan.voters.contains(&server.directory.this_node()) {
+            server.groups.initialize(shard, plan.voters.clone()).await?;
+        }
+        tracing::debug!(shard, "waiting for a leader");
+        check_admission_again(server, plan).await?;
+    }
+}
+
+async fn wait_for_cluster(
+    server: &Arc<Server>,
+    system: &Arc<Group>,
+    plan: &Bootstrap,
+) -> Result<Arc<state::Cluster>, BootstrapError> {
+    let mut changed = server.directory.row_versions.watch_cluster();
+    loop {
+        changed.mark_unchanged();
+        if let Some(cluster) = stored(server)? {
+            server.directory.row_versions.cluster_changed();
+            return Ok(cluster);
+        }
+        if system.is_leader() {
+            let format = first_format(server).await;
+            let init = init_cluster(server, plan, format);
+            match server.router.propose(Target::System, init, Instant::now() + PROPOSE_TIMEOUT).await {
+                Ok(_) => continue,
+                Err(error) => tracing::warn!(%error, "cannot write the cluster record yet; retrying"),
+            }
+        }
+        tokio::select! {
+            _ = changed.changed() => {}
+            () = sleep(Duration::from_millis(100)) => {}
+        }
+    }
+}
+
+/// Returns the data format for a new cluster: the newest that all founding nodes support. If a founder does not start
+/// in time, returns the oldest format, because that node may run an earlier version.
+async fn first_format(server: &Arc<Server>) -> Format {
+    let until = Instant::now() + FIRST_NODES_TIMEOUT;
+    loop {
+        match super::newest_of_all(&server.status().await) {
+            Ok(format) => return format,
+            Err(_) if Instant::now() < until => sleep(Duration::from_millis(50)).await,
+            Err(_) => return Format::OLDEST,
+        }
+    }
+}
+
+fn init_cluster(server: &Server, plan: &Bootstrap, format: Format) -> op::Op {
+    let mut token_key = vec![0; 32];
+    rand::rng().fill_bytes(&mut token_key);
+    let cluster = state::Cluster {
+        cluster_id: plan.cluster_id.clone(),
+        token_key: Bytes::from(token_key),
+        data_shards: plan.data_shards,
+        feature_level: format.number(),
+        created: crate::now(),
+        first_format: Format::NEWEST.number(),
+        ..Default::default()
+    };
+    let own = server.metadata.node.clone();
+    let others = server.directory.peers.nodes().into_iter().filter(|node| node.node_id != own.node_id);
+    let nodes = std::iter::once(own.clone()).chain(others).collect();
+    let slots = SlotMap::even_ranges(plan.data_shards);
+    let namespaces = first_namespaces(plan);
+    let init = op::InitCluster { cluster: Some(cluster), slots, nodes, namespaces };
+    op::Op { kind: Some(op::op::Kind::InitCluster(init)) }
+}
+
+/// Returns the namespaces to create together with the cluster. If none are configured, this is `default`, which clients
+/// use when they name no namespace. A deleted `default` is not created again.
+fn first_namespaces(plan: &Bootstrap) -> Vec<RegisterNamespaceRequest> {
+    match plan.namespaces.as_slice() {
+        [] => vec![RegisterNamespaceRequest { namespace: "default".into(), ..Default::default() }],
+        configured => configured.to_vec(),
+    }
+}
+
+/// Stores this node's location once the cluster's format has locations.
+async fn store_location(server: Arc<Server>, plan: Bootstrap) {
+    server.directory.until_format_has(Rule::Locations).await;
+    if let Err(error) = put_node(&server, &plan).await {
+        tracing::error!(%error, "cannot store the location of this node");
+    }
+}
+
+/// Stores this node's addresses and location in the system shard if they have changed.
+async fn put_node(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let own = &server.metadata.node;
+    loop {
+        let rows = server.directory.local(SYSTEM_SHARD).expect("the system shard was started above");
+        let member = tables::member(&rows, own.node_id)?.unwrap_or_default();
+        if !member.incarnation.is_empty() && member.incarnation != server.metadata.incarnation {
+            return Err(BootstrapError::Refused(super::other_directory(own.node_id)));
+        }
+        let location =
+            if server.directory.format().has(Rule::Locations) { own.location.clone() } else { String::new() };
+        if tables::nodes(&rows)?.contains(&state::Node { location, ..own.clone() }) && !member.incarnation.is_empty() {
+            return Ok(());
+        }
+        let put = op::PutNode { node: Some(own.clone()), incarnation: server.metadata.incarnation.clone() };
+        commit(server, op::Op { kind: Some(op::op::Kind::PutNode(put)) }).await;
+        check_admission_again(server, plan).await?;
+    }
+}
+
+async fn create_namespaces(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    for request in &plan.namespaces {
+        let mut accepted = true;
+        while let Some(op) = missing(server, request, &plan.search_attributes)? {
+            if !accepted {
+                tracing::error!(
+                    namespace = request.namespace,
+                    "cannot create the namespace as configured; skipping it"
+                );
+                break;
+            }
+            // A Reject may only mean that another node created the namespace first. The next iteration finds out.
+            accepted = commit(server, op).await;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the next op needed to create or complete the namespace as configured.
+fn missing(
+    server: &Server,
+    request: &RegisterNamespaceRequest,
+    search_attributes: &BTreeMap<String, i32>,
+) -> Result<Option<op::Op>, BootstrapError> {
+    let rows = server.directory.local(SYSTEM_SHARD).expect("the system shard was started above");
+    let Some(found) = tables::namespace_by_name(&rows, &request.namespace)? else {
+        let register = op::RegisterNamespace { request: Some(request.clone()) };
+        return Ok(Some(op::Op { kind: Some(op::op::Kind::RegisterNamespace(register)) }));
+    };
+    let mut add = search_attributes.clone();
+    add.retain(|name, _| !found.search_attributes.contains_key(name));
+    if add.is_empty() {
+        return Ok(None);
+    }
+    let change = op::ChangeSearchAttributes { namespace: request.namespace.clone(), add, remove: Vec::new() };
+    Ok(Some(op::Op { kind: Some(op::op::Kind::ChangeSearchAttributes(change)) }))
+}
+
+/// Commits a system shard op and waits until this node has applied it. Returns false if the op was rejected, either
+/// because another node did the same first or because the op is invalid. A routing error returns true: the caller
+/// checks whether the op is still needed and retries.
+async fn commit(server: &Arc<Server>, op: op::Op) -> bool {
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
+    let outcome: Result<_, RouteError> = async {
+        let committed = server.router.propose(Target::System, op, deadline).await?;
+        server.router.wait_applied(committed.shard, committed.index, deadline).await?;
+        Ok(committed.answer)
+    }
+    .await;
+    match outcome {
+        Ok(op::Answer { kind: Some(op::answer::Kind::Reject(reject)), .. }) => {
+            tracing::info!(message = reject.message, "a startup operation was rejected");
+            sleep(Duration::from_millis(50)).await;
+            false
+        }
+        Ok(_) => true,
+        Err(error) => {
+            tracing::warn!(%error, "a startup operation failed; retrying");
+            sleep(RETRY_DELAY).await;
+            true
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(voters: &[u64]) -> Bootstrap {
+        Bootstrap {
+            cluster_id: "blue".into(),
+            data_dir: PathBuf::new(),
+            data_shards: 3,
+            voters: voters.iter().copied().collect(),
+            join: Vec::new(),
+            namespaces: Vec::new(),
+            search_attributes: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_has_a_namespace() {
+        let names = |plan: &Bootstrap| -> Vec<String> {
+            first_namespaces(plan).into_iter().map(|request| request.namespace).collect()
+        };
+        let mut plan = plan(&[1]);
+        assert_eq!(names(&plan), ["default"]);
+        plan.namespaces.push(RegisterNamespaceRequest { namespace: "orders".into(), ..Default::default() });
+        assert_eq!(names(&plan), ["orders"]);
+    }
+
+    #[test]
+    fn the_first_leaders_are_spread_over_the_voters() {
+        let three = plan(&[1, 2, 5]);
+        assert_eq!([0, 1, 2, 3].map(|shard| first_voter(shard, &three)), [Some(1), Some(2), Some(5), Some(1)]);
+        assert_eq!(first_voter(3, &plan(&[7])), Some(7));
+        assert_eq!(first_voter(3, &plan(&[])), None);
+    }
+}

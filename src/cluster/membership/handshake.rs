@@ -1,0 +1,144 @@
+//! The `Greet` RPC's client side. A starting node greets the other nodes to ask whether it may take part, and they
+//! learn its address from the greeting.
+//!
+//! A node must not vote if it was removed, if it has lost its data directory, if it is running twice, or if its peers
+//! belong to another cluster; `admission` decides. A leaving node keeps greeting, to learn when its removal is complete
+//! and it may stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use everstep_base::periodic;
+use everstep_raft::Origin;
+use futures::future::join_all;
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
+use statemachine::state::MemberState;
+use tokio::time::timeout;
+use tonic::transport::Endpoint;
+
+use super::admission::{self, decide, Admission, ThisNode};
+use crate::tasks::Tasks;
+use crate::{Server, SYSTEM_SHARD};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.
+const GREETINGS_MAX: usize = 4;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a leader after which a node asks whether it was removed. Leaders send heartbeats several times a
+/// second.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Greets all addresses concurrently, and decides from the responses whether this node may take part. Unreachable nodes
+/// are ignored, and silent nodes are ignored after `GREETINGS_MAX` attempts.
+pub(crate) async fn greet(server: &Server, cluster_id: &str, addresses: &[String]) -> Admission {
+    greet_and(server, cluster_id, addresses, decide).await
+}
+
+/// Greets the addresses, and returns why this running node must stop if another cluster with the same name has
+/// outnumbered or replaced its own.
+pub(crate) async fn outnumbered(server: &Server, addresses: &[String]) -> Option<String> {
+    let cluster_id = server.directory.cluster()?.cluster_id.clone();
+    greet_and(server, &cluster_id, addresses, admission::outnumbered).await
+}
+
+async fn greet_and<T>(
+    server: &Server,
+    cluster_id: &str,
+    addresses: &[String],
+    decide: impl FnOnce(&ThisNode<'_>, &[GreetResponse]) -> T,
+) -> T {
+    let answers = join_all(addresses.iter().map(|address| ask_again(address, server))).await;
+    let answers: Vec<_> = answers.into_iter().flatten().collect();
+    let own = ThisNode {
+        node_id: server.directory.this_node(),
+        cluster_id,
+        incarnation: &server.metadata.incarnation,
+        started: server.metadata.started,
+        origin: &server.directory.peers.identity().origin(),
+        nodes: server.directory.peers.addresses().count() + 1,
+    };
+    decide(&own, &answers)
+}
+
+/// Result of a greeting.
+pub(super) enum Answer {
+    Greeting(GreetResponse),
+    /// No node listens at the address.
+    Nobody,
+    /// The connection was accepted, but no response came. A node behind a network partition looks like this.
+    Silence,
+}
+
+async fn ask_again(address: &str, server: &Server) -> Option<GreetResponse> {
+    for _ in 0..GREETINGS_MAX {
+        match greet_address(address, server).await {
+            Answer::Greeting(answer) => return Some(answer),
+            Answer::Nobody => return None,
+            Answer::Silence => {}
+        }
+    }
+    None
+}
+
+/// Returns the timeout of a greeting. With TLS, a call on a new connection takes four round trips.
+pub(super) fn answer_timeout(server: &Server) -> Duration {
+    ANSWER_TIMEOUT + server.groups.config().round_trip * 4
+}
+
+pub(super) async fn ask(address: &str, server: &Server) -> Option<GreetResponse> {
+    match timeout(answer_timeout(server), greet_address(address, server)).await {
+        Ok(Answer::Greeting(answer)) => Some(answer),
+        Ok(Answer::Nobody | Answer::Silence) | Err(_) => None,
+    }
+}
+
+pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
+    let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return Answer::Nobody };
+    let Ok(Ok(channel)) = timeout(answer_timeout(server), server.directory.peers.connector().connect(&endpoint)).await
+    else {
+        return Answer::Nobody;
+    };
+    let request = GreetRequest {
+        node_id: server.directory.this_node(),
+        peer_address: server.metadata.node.peer_address.clone(),
+        incarnation: server.metadata.incarnation.clone(),
+        origin: server.directory.peers.identity().origin().to_string(),
+    };
+    match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
+        Ok(Ok(answer)) => Answer::Greeting(answer.into_inner()),
+        Ok(Err(_)) => Answer::Nobody,
+        Err(_) => Answer::Silence,
+    }
+}
+
+/// Stops this node once it was removed from the cluster. Runs until dropped.
+pub(crate) async fn stop_if_removed(server: Arc<Server>, tasks: Tasks) {
+    let node = server.directory.this_node();
+    loop {
+        periodic::wait(CHECK_INTERVAL).await;
+        let removed = match server.directory.rows().state(node) {
+            MemberState::Removed => true,
+            MemberState::Leaving => is_removed(&server).await,
+            // The removal may not have reached the local replica, or its disk was too full to store it.
+            _ if server.directory.has_lost_leader(SYSTEM_SHARD, LEADER_SILENCE_MAX) => is_removed(&server).await,
+            // Removed nodes that were restarted from copies of their disks can elect a leader among themselves, but no
+            // real member follows that leader.
+            _ if server.directory.has_lost_follower(SYSTEM_SHARD, LEADER_SILENCE_MAX) => is_removed(&server).await,
+            _ => false,
+        };
+        if removed {
+            tasks.fail(format!("node {node} was removed from the cluster and stops"));
+            return;
+        }
+    }
+}
+
+async fn is_removed(server: &Server) -> bool {
+    let others =
+        server.directory.peers.nodes().into_iter().filter(|other| other.node_id != server.directory.this_node());
+    let asked = join_all(others.map(|other| async move { ask(&other.peer_address, server).await }));
+    let own = server.directory.peers.identity().origin();
+    let is_ours = |answer: &GreetResponse| answer.origin.is_empty() || own.agrees(&Origin::parse(&answer.origin));
+    asked.await.into_iter().flatten().any(|answer| is_ours(&answer) && answer.state == "removed")
+}

@@ -1,0 +1,74 @@
+//! Membership changes: adds, removes and replaces nodes while the cluster keeps serving. A shard's *placement* is the
+//! row in the system shard that lists the voters that the shard should have.
+//!
+//! ```text
+//!   operator ─► admin RPC ─► checks ─► JoinNode, RemoveNode, DrainNode  (requests, stored in the system shard)
+//!                                              │
+//!   planner, on the system shard's leader:     └─► chooses the voters of each shard ─► PlaceShard … FinishNode
+//!   driver, on each shard's leader:  PlaceShard ─► add learner, catch up, make voter, drop old voter ─► SettleShard
+//! ```
+//!
+//! Every step is computed from stored rows and the state of the Raft group, never from memory. So any node may die at
+//! any point, and the next leader continues. A step that would leave a shard without a quorum waits.
+
+mod admission;
+pub(crate) mod balance;
+pub(crate) mod bootstrap;
+mod clocks;
+pub(crate) mod drain;
+mod driver;
+mod find;
+mod format;
+mod goal;
+mod handshake;
+mod join;
+pub mod lifecycle;
+mod origin;
+mod plan;
+mod planner;
+pub(crate) mod recover;
+mod request_checks;
+mod superseded;
+
+use std::sync::Arc;
+
+pub(crate) use admission::{list, other_directory, Admission};
+pub(crate) use clocks::compare_clocks;
+pub(crate) use format::newest_of_all;
+pub use goal::has_planned_voters;
+pub(crate) use handshake::{greet, outnumbered};
+pub(crate) use join::join;
+pub(crate) use planner::Rows;
+pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
+use statemachine::state::{Member, MemberState};
+
+use super::Server;
+
+/// Starts this node's background tasks for membership.
+pub(crate) fn keep_members(server: &Arc<Server>) {
+    let tasks = &server.tasks;
+    tasks.spawn("planner of members", planner::plan_members(server.clone()));
+    tasks.spawn("driver of members", driver::drive(server.clone()));
+    tasks.spawn("format", format::switch_format(server.clone()));
+    tasks.spawn("finder of nodes", find::find_nodes(server.clone()));
+    tasks.spawn("clocks", clocks::watch_clock(server.clone()));
+    tasks.spawn("check for removal", handshake::stop_if_removed(server.clone(), tasks.clone()));
+}
+
+/// Returns true if the error message `why` says that this node was removed. A node learns of its removal from its own
+/// rows, from a greeting response or from a Reject of the system shard, and all three messages begin with "node N was
+/// removed".
+pub fn says_removed(why: &str) -> bool {
+    let rest = why.strip_prefix("node ").map(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_digit()));
+    rest.is_some_and(|rest| rest.starts_with(" was removed"))
+}
+
+/// Returns the member's state as shown to operators.
+pub(crate) fn name(member: Option<&Member>) -> &'static str {
+    match member.map_or(MemberState::Active, Member::state) {
+        MemberState::Unspecified | MemberState::Active => "active",
+        MemberState::Joining => "joining",
+        MemberState::Leaving => "leaving",
+        MemberState::Removed => "removed",
+    }
+}

@@ -1,0 +1,265 @@
+//! This node's view of the cluster: the nodes, the slot map, the shard leaders and the local replicas' rows.
+//!
+//! The directory never proposes anything. It can therefore be built before the router, and given to the components that
+//! the router itself depends on.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use everstep_raft::{Group, Leadership, ReadView, Reader};
+use parking_lot::RwLock;
+use statemachine::tables::Access;
+use statemachine::{slot_of, state, tables, Format, Kv, Rule};
+use tokio::sync::watch;
+
+use crate::membership::Rows;
+use crate::{Peer, Peers, ReadOnly, RowVersions, SlotMap, Target, Traffic, SYSTEM_SHARD};
+
+/// Maximum wait for one shard's time to catch up with another's. Nodes keep their clocks closer together than this
+/// (docs/internals/adr/0007-clocks.md).
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+
+pub struct Directory {
+    pub(crate) peers: Arc<Peers>,
+    /// Incremented by `effects` when rows of the system shard change.
+    pub row_versions: RowVersions,
+    /// The Raft groups started on this node. `raft::Groups` owns them; weak references keep no stopped group alive.
+    groups: RwLock<BTreeMap<u32, Weak<Group>>>,
+    map: RwLock<Arc<ClusterMap>>,
+    /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
+    /// barrier.
+    system_reader: OnceLock<Reader>,
+}
+
+/// Rows of the system shard, as last read by this node.
+#[derive(Default)]
+struct ClusterMap {
+    version: u64,
+    cluster: Option<Arc<state::Cluster>>,
+    slots: Option<SlotMap>,
+    ranges: Vec<state::SlotRange>,
+    rows: Arc<Rows>,
+    access: Access,
+    read_only: Option<ReadOnly>,
+}
+
+impl ClusterMap {
+    fn format(&self) -> Format {
+        let number = self.cluster.as_ref().map_or(0, |cluster| cluster.feature_level);
+        Format::from_number(number).unwrap_or(Format::NEWEST)
+    }
+}
+
+impl Directory {
+    pub fn new(peers: Arc<Peers>) -> Arc<Self> {
+        Arc::new(Self {
+            peers,
+            row_versions: RowVersions::new(),
+            groups: RwLock::default(),
+            map: RwLock::default(),
+            system_reader: OnceLock::new(),
+        })
+    }
+
+    /// Adds a group that was started on this node. Returns false if it was already there.
+    pub(crate) fn add(&self, group: &Arc<Group>) -> bool {
+        if group.shard() == SYSTEM_SHARD {
+            self.system_reader.get_or_init(|| group.add_reader());
+        }
+        self.groups.write().insert(group.shard(), Arc::downgrade(group)).is_none()
+    }
+
+    fn group(&self, shard: u32) -> Option<Arc<Group>> {
+        self.groups.read().get(&shard)?.upgrade()
+    }
+
+    pub fn this_node(&self) -> u64 {
+        self.peers.this_node()
+    }
+
+    /// Returns the cluster record; `None` until the cluster is bootstrapped.
+    pub fn cluster(&self) -> Option<Arc<state::Cluster>> {
+        self.map().cluster.clone()
+    }
+
+    /// Returns the cluster's current format. Features of newer formats are not available yet.
+    pub fn format(&self) -> Format {
+        self.map().format()
+    }
+
+    pub async fn until_format_has(&self, rule: Rule) {
+        let mut changed = self.row_versions.watch_cluster();
+        while !self.format().has(rule) && changed.changed().await.is_ok() {}
+    }
+
+    /// Returns why the cluster is read-only, or `None` if it accepts writes.
+    pub fn read_only(&self) -> Option<ReadOnly> {
+        self.map().read_only
+    }
+
+    /// Returns which ops the system shard accepts. The data shards follow it.
+    pub fn access(&self) -> Access {
+        self.map().access
+    }
+
+    /// Returns the UUID that tells this cluster from all others, once this node knows it.
+    pub fn uuid(&self) -> Option<String> {
+        self.peers.identity().origin().uuid.clone()
+    }
+
+    /// Waits until this shard's time has reached `time`, which comes from another shard.
+    ///
+    /// Call this before proposing an op that records something that happened on the other shard. The op is then not
+    /// dated earlier than its cause, so a point-in-time restore never contains the record without the cause.
+    pub async fn catch_up_with(&self, shard: u32, time: i64) {
+        if let behind @ 1.. = time.saturating_sub(self.time(shard)) {
+            tokio::time::sleep(Duration::from_nanos(behind.unsigned_abs()).min(CATCH_UP_MAX)).await;
+        }
+    }
+
+    /// Fails with a message for the user if the cluster's data format lacks `rule`. `feature` names the feature in the
+    /// plural, such as "API keys".
+    pub fn require(&self, feature: &str, rule: Rule) -> Result<(), String> {
+        if self.format().has(rule) {
+            return Ok(());
+        }
+        let format = rule.since().number();
+        Err(format!("{feature} are available once the cluster has switched to data format {format}: see `everstep cluster upgrade`"))
+    }
+
+    /// Returns the data shards; none until the cluster is bootstrapped.
+    pub fn data_shards(&self) -> Vec<u32> {
+        self.cluster().map(|cluster| (1..=cluster.data_shards).collect()).unwrap_or_default()
+    }
+
+    pub(crate) fn has_slot_map(&self) -> bool {
+        self.map().slots.is_some()
+    }
+
+    pub(crate) fn slot_ranges(&self) -> Vec<state::SlotRange> {
+        self.map().ranges.clone()
+    }
+
+    /// Returns the shard of a target. Without a slot map, workflows map to the system shard.
+    pub fn shard_of(&self, target: Target<'_>) -> u32 {
+        match target {
+            Target::System => SYSTEM_SHARD,
+            Target::Shard(shard) => shard,
+            Target::Workflow { namespace_id, workflow_id } => self.owner_of(slot_of(namespace_id, workflow_id)),
+        }
+    }
+
+    /// Returns the shard that owns a slot according to this node's slot map.
+    pub fn owner_of(&self, slot: u16) -> u32 {
+        self.map().slots.as_ref().map_or(SYSTEM_SHARD, |slots| slots.owner_of(slot))
+    }
+
+    /// Returns members and placements, as last read by this node.
+    pub(crate) fn rows(&self) -> Arc<Rows> {
+        self.map().rows.clone()
+    }
+
+    /// Brings the list of peers up to date with the system shard.
+    pub(crate) fn update_peers(&self) {
+        self.map();
+    }
+
+    /// Returns the members that are not known to be down, including this node.
+    pub fn alive_nodes(&self) -> Vec<u64> {
+        self.update_peers();
+        let nodes = self.peers.nodes().into_iter().map(|node| node.node_id);
+        nodes.filter(|&node| node == self.this_node() || !self.peers.is_suspect(node)).collect()
+    }
+
+    /// Records whether an RPC to the node got a response; see [`Directory::alive_nodes`].
+    pub fn note_answer(&self, node: u64, answered: bool) {
+        self.peers.note_answer(node, answered);
+    }
+
+    pub fn connection(&self, node: u64, traffic: Traffic) -> Result<Peer, tonic::Status> {
+        self.peers.connection(node, traffic)
+    }
+
+    /// Returns the leadership of each shard that has a replica on this node.
+    pub fn leaderships(&self) -> Vec<watch::Receiver<Leadership>> {
+        let groups = self.groups.read();
+        groups.values().filter_map(Weak::upgrade).map(|group| group.leadership()).collect()
+    }
+
+    /// Returns the leader of the shard, as far as this node knows.
+    pub fn leader_of(&self, shard: u32) -> Option<u64> {
+        self.group(shard)?.leader()
+    }
+
+    /// Returns whether this node is a follower that has not heard from a leader for longer than `silence`.
+    pub fn has_lost_leader(&self, shard: u32, silence: Duration) -> bool {
+        self.group(shard).is_some_and(|group| !group.is_leader() && group.silence() > silence)
+    }
+
+    /// Returns whether this node leads the shard, and has not heard from a follower for longer than `silence`.
+    pub fn has_lost_follower(&self, shard: u32, silence: Duration) -> bool {
+        let followers = self.group(shard).filter(|group| group.is_leader()).map(|group| group.status().followers);
+        let is_lost = |millis: Option<u64>| millis.is_none_or(|millis| Duration::from_millis(millis) > silence);
+        followers.unwrap_or_default().iter().any(|follower| is_lost(follower.silent_millis))
+    }
+
+    pub fn leads(&self, shard: u32) -> bool {
+        self.group(shard).is_some_and(|group| group.is_leader())
+    }
+
+    /// Returns the shard's time on this node, in nanoseconds since the epoch.
+    pub fn time(&self, shard: u32) -> i64 {
+        self.group(shard).map_or_else(crate::now, |group| everstep_base::clock::in_shard(group.earliest_time()))
+    }
+
+    /// Returns the rows of the local replica without a read barrier: they may be stale.
+    pub fn local(&self, shard: u32) -> Option<ReadView> {
+        self.group(shard).map(|group| group.read_view())
+    }
+
+    /// Makes the local replica apply committed entries promptly, instead of in batches, until the `Reader` is dropped.
+    pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
+        self.group(self.shard_of(target)).map(|group| group.add_reader())
+    }
+
+    fn map(&self) -> Arc<ClusterMap> {
+        let version = self.row_versions.cluster_version();
+        let map = self.map.read().clone();
+        if map.version == version {
+            return map;
+        }
+        self.refresh(version).unwrap_or(map)
+    }
+
+    fn refresh(&self, version: u64) -> Option<Arc<ClusterMap>> {
+        let rows = self.local(SYSTEM_SHARD)?;
+        let map = Arc::new(read_map(&rows, version)?);
+        if let Ok(nodes) = tables::nodes(&rows) {
+            self.peers.update(nodes);
+        }
+        if map.format().has(Rule::OriginRequired) {
+            self.peers.identity().require_origins();
+        }
+        *self.map.write() = map.clone();
+        Some(map)
+    }
+}
+
+fn read_map(rows: &dyn Kv, version: u64) -> Option<ClusterMap> {
+    let read = || -> Result<ClusterMap, statemachine::Fault> {
+        let ranges = tables::slot_ranges(rows)?;
+        let cluster = tables::cluster(rows)?.map(Arc::new);
+        let (access, rows) = (tables::shard_row(rows)?.access, Arc::new(Rows::read(rows)?));
+        Ok(ClusterMap {
+            version,
+            read_only: cluster.as_ref().and_then(|cluster| ReadOnly::of(cluster, &rows, access)),
+            access,
+            cluster,
+            slots: SlotMap::from_ranges(&ranges),
+            ranges,
+            rows,
+        })
+    };
+    read().inspect_err(|fault| tracing::error!(%fault, "cannot read the system shard")).ok()
+}

@@ -1,0 +1,143 @@
+//! The read-only states of a cluster, in which it fires no timers, dispatches no tasks and serves only reads.
+//!
+//! A standby is read-only until it is promoted, and a sealed cluster until it is unsealed. In both, each shard's own
+//! log refuses writes too (`statemachine::access`), so a node that learns of the state late does no harm.
+//!
+//! A cluster restored with `--frozen` stays read-only forever. Any other restored cluster is read-only until a majority
+//! of its nodes has joined and every shard has a second voter.
+//!
+//! The majority rule prevents split brain. A node belongs to only one cluster, so among all clusters that were restored
+//! or founded with the same `peers` list, only one can gather a majority and accept writes. A recovered node refuses to
+//! start with that list (see `origin`).
+
+use statemachine::tables::Access;
+use statemachine::{access, op, op_metadata, state, Reject};
+
+use crate::membership::Rows;
+use crate::{Directory, RouteError};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadOnly {
+    Frozen,
+    AwaitsNodes,
+    Standby,
+    Sealed,
+}
+
+impl ReadOnly {
+    pub(crate) fn of(cluster: &state::Cluster, rows: &Rows, access: Access) -> Option<Self> {
+        let has_joined = |node: &&u64| rows.members.get(node).is_some_and(|member| !member.incarnation.is_empty());
+        let has_majority = rows.nodes.iter().filter(has_joined).count() * 2 > rows.nodes.len();
+        match cluster {
+            state::Cluster { frozen: true, .. } => Some(Self::Frozen),
+            state::Cluster { restored: true, .. } if !has_majority || has_a_single_voter(rows) => {
+                Some(Self::AwaitsNodes)
+            }
+            _ if access.is_standby => Some(Self::Standby),
+            _ => access.is_sealed().then_some(Self::Sealed),
+        }
+    }
+
+    pub fn explain(self) -> &'static str {
+        match self {
+            Self::Frozen => "the cluster was restored with --frozen, and answers only reads",
+            Self::AwaitsNodes => {
+                "the cluster was restored, and answers only reads until a majority of its `peers` has joined: start them with \
+                 empty data directories"
+            }
+            Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
+            Self::Sealed => "the cluster is sealed for a switch to its standby, and answers only reads",
+        }
+    }
+
+    /// Returns the outcome of an op in this state: a final Reject if the cluster is frozen, and else a retryable
+    /// error, so that workers keep their results.
+    pub(crate) fn refusal(self) -> Result<Reject, RouteError> {
+        match self {
+            Self::Frozen => Ok(Reject::failed_precondition(self.explain())),
+            Self::AwaitsNodes | Self::Standby | Self::Sealed => Err(RouteError::unavailable(self.explain())),
+        }
+    }
+}
+
+/// Returns true if one node alone would acknowledge the writes of some shard, although the cluster has more.
+fn has_a_single_voter(rows: &Rows) -> bool {
+    let is_single = |place: &state::Placement| match place.settled == place.version {
+        true => place.voters.len() == 1,
+        false => place.previous.len() == 1,
+    };
+    let active = rows.nodes.iter().filter(|node| rows.state(**node) == state::MemberState::Active);
+    active.count() > 1 && rows.placements.values().any(is_single)
+}
+
+impl Directory {
+    /// Returns the read-only state that blocks this op, if any. Ops that manage the cluster itself are never blocked.
+    pub(crate) fn read_only_for(&self, op: &op::Op) -> Option<ReadOnly> {
+        let (read_only, kind) = (self.read_only()?, op.kind.as_ref()?);
+        let passes = match read_only {
+            ReadOnly::Frozen | ReadOnly::AwaitsNodes => op_metadata::is_about_cluster(kind),
+            ReadOnly::Standby | ReadOnly::Sealed => access::accepts(self.access(), kind),
+        };
+        (!passes).then_some(read_only)
+    }
+
+    /// Waits until the cluster stops accepting writes.
+    pub async fn until_read_only(&self) {
+        let mut changed = self.row_versions.watch_cluster();
+        while self.read_only().is_none() && changed.changed().await.is_ok() {}
+    }
+
+    /// Waits until the cluster accepts writes.
+    pub async fn until_running(&self) {
+        let mut changed = self.row_versions.watch_cluster();
+        while self.read_only().is_some() && changed.changed().await.is_ok() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_cluster_waits_for_a_majority_of_its_nodes() {
+        let with = |nodes: u64, joined: u64, restored, frozen| {
+            let member =
+                |node_id| (node_id, state::Member { node_id, incarnation: vec![1].into(), ..Default::default() });
+            let rows =
+                Rows { nodes: (1..=nodes).collect(), members: (1..=joined).map(member).collect(), ..Rows::default() };
+            ReadOnly::of(&state::Cluster { restored, frozen, ..Default::default() }, &rows, Access::default())
+        };
+        for (nodes, joined) in [(1, 1), (3, 2), (5, 3)] {
+            assert_eq!(with(nodes, joined, true, false), None);
+            assert_eq!(with(nodes, joined - 1, true, false), Some(ReadOnly::AwaitsNodes));
+            assert_eq!(with(nodes, joined - 1, false, false), None, "its founders have voted");
+            assert_eq!(with(nodes, joined, true, true), Some(ReadOnly::Frozen));
+        }
+        assert_eq!(with(4, 2, true, false), Some(ReadOnly::AwaitsNodes));
+    }
+
+    #[test]
+    fn a_restored_cluster_waits_for_a_second_voter_but_not_for_a_node_that_joins_later() {
+        let waits = |second: state::MemberState, voters: &[u64], settled| {
+            let member = |node_id, state: state::MemberState| {
+                (
+                    node_id,
+                    state::Member { node_id, incarnation: vec![1].into(), state: state.into(), ..Default::default() },
+                )
+            };
+            let place = state::Placement {
+                voters: voters.into(),
+                previous: vec![1],
+                version: 2,
+                settled,
+                ..Default::default()
+            };
+            let members = [member(1, state::MemberState::Active), member(2, second)].into();
+            let rows = Rows { nodes: [1, 2].into(), members, placements: [(1, place)].into(), ..Rows::default() };
+            ReadOnly::of(&state::Cluster { restored: true, ..Default::default() }, &rows, Access::default()).is_some()
+        };
+        assert!(waits(state::MemberState::Active, &[1], 2) && waits(state::MemberState::Active, &[1, 2], 1));
+        assert!(!waits(state::MemberState::Active, &[1, 2], 2));
+        assert!(!waits(state::MemberState::Joining, &[1], 2) && !waits(state::MemberState::Leaving, &[1], 2));
+    }
+}

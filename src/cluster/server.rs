@@ -1,0 +1,73 @@
+//! This node's part in its cluster: the router, and the state that membership, health, quarantine and admin share.
+
+use std::sync::{Arc, Weak};
+
+use everstep_raft::{Group, Groups, OpenError};
+use parking_lot::Mutex;
+use proto::everstep::admin::v1::BackupStatus;
+use tokio::sync::watch;
+
+use crate::health::round_trips::RoundTrips;
+use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
+use crate::routing::router::Diagnosis;
+use crate::tasks::Tasks;
+use crate::{Alarms, Directory, Draining, NodeMetadata, Router, RouterOptions, SYSTEM_SHARD};
+
+pub struct Server {
+    pub router: Arc<Router>,
+    pub directory: Arc<Directory>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) tasks: Tasks,
+    pub(crate) metadata: NodeMetadata,
+    pub(crate) draining: Draining,
+    pub(crate) alarms: watch::Sender<Alarms>,
+    pub(crate) round_trips: RoundTrips,
+    pub(crate) undecided: Undecided,
+    /// The continuous backup's status. `None` if no continuous backup is configured.
+    pub(crate) backup: Mutex<Option<BackupStatus>>,
+    /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
+    pub(crate) standby_error: Mutex<String>,
+}
+
+impl Server {
+    pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Arc<Self> {
+        Arc::new_cyclic(|server: &Weak<Self>| Self {
+            directory: options.directory.clone(),
+            groups: options.groups.clone(),
+            tasks: options.tasks.clone(),
+            router: Router::new(options, Box::new(server.clone())),
+            metadata,
+            draining: Draining::default(),
+            alarms: watch::Sender::default(),
+            round_trips: RoundTrips::default(),
+            undecided: Undecided::default(),
+            backup: Mutex::default(),
+            standby_error: Mutex::default(),
+        })
+    }
+
+    /// Starts the group of a shard on this node.
+    pub(crate) async fn start_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<Group>, OpenError> {
+        let group = self.groups.start_shard(shard).await?;
+        if self.directory.add(&group) {
+            self.tasks
+                .spawn("failed entries", decide_failed_entries(self.clone(), shard, group.failed_entries().watch()));
+        }
+        Ok(group)
+    }
+
+    /// Returns whether this node has stored data that it has not opened yet, so that it may belong to a cluster.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.groups.has_data(SYSTEM_SHARD) && self.directory.local(SYSTEM_SHARD).is_none()
+    }
+}
+
+impl Diagnosis for Weak<Server> {
+    fn no_leader(&self, shard: u32) -> String {
+        self.upgrade().map_or_else(|| "this node is shutting down".into(), |server| server.no_leader(shard))
+    }
+
+    fn waits_at_entry(&self, shard: u32) -> Option<String> {
+        self.upgrade()?.waits_at_entry(shard)
+    }
+}
