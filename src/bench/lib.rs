@@ -47,6 +47,7 @@ pub async fn run(options: Options, output: Output) -> anyhow::Result<()> {
     let clients = connect::Clients::connect(&options).await?;
     connect::wait_for_namespace(&clients.starters[0], &options.namespace).await?;
     let mut report = Report::new(&options, output)?;
+    let mut empty = Vec::new();
     for load in options.loads() {
         let stop = CancellationToken::new();
         let queue = format!("bench-{}", uuid::Uuid::new_v4().simple());
@@ -60,11 +61,10 @@ pub async fn run(options: Options, output: Output) -> anyhow::Result<()> {
             let period = report::progress(&bench.recorder, &name, load, options.duration);
             windows.push(measure(&bench, period).await?.0);
         }
-        let is_empty = windows.iter().all(|window| window.counts.completed == 0);
-        report.add(Level { name: load.to_string(), windows })?;
-        if is_empty {
-            output.step(&format!("{:>14} | no workflow has completed, so these figures say nothing", "warning"))?;
+        if windows.iter().all(|window| window.counts.completed == 0) {
+            empty.push(load.to_string());
         }
+        report.add(Level { name: load.to_string(), windows })?;
         if options.batch {
             let (window, results) = measure(&bench, batch::signal_idle_workflows(&bench)).await?;
             output.step(&format!("{:>14} | {}", "batch", results?))?;
@@ -75,7 +75,13 @@ pub async fn run(options: Options, output: Output) -> anyhow::Result<()> {
         starts.await.context("the load generator failed")?;
         workers.await.context("the workers failed")?;
     }
-    report.finish(&options)
+    report.finish(&options)?;
+    anyhow::ensure!(
+        empty.is_empty(),
+        "no workflow has completed at {}, so these figures say nothing",
+        empty.join(", ")
+    );
+    Ok(())
 }
 
 /// Creates the backlog, the idle workflows and the schedules that the options ask for, and starts the workers.
