@@ -107,7 +107,7 @@ class Desk(contextlib.ExitStack):
 
     def start(self, command, online=False):
         """`online` is for builds: they keep the network of this computer, and leave the CPU to servers and workers."""
-        arguments = [*(["nice"] if online else self.enter_network), "bash", "-ec", command]
+        arguments = [*(["nice"] if online else self.enter_network), "bash", "-o", "pipefail", "-ec", command]
         terminal = Terminal(command, arguments, self.folder, self.environment)
         self.callback(terminal.close)
         return terminal

@@ -163,6 +163,8 @@ class Journey:
             address = self.machines[number].address
             assert asyncio.run(exists(address, "before")).count == 1
             assert asyncio.run(exists(address, "mistake")).count == 0
+        for number in (11, 12, 13):
+            self.machines[number].stop(kill=True)
 
     def follow(self):
         self.install()
@@ -187,7 +189,7 @@ def main():
             return journey.follow()
         finally:
             for machine in journey.machines.values():
-                machine.stop(kill=True)
+                machine.close()
 
 
 if __name__ == "__main__":

@@ -2,9 +2,9 @@
 
 import os
 import pathlib
+import signal
 import subprocess
 import sys
-import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "scripts"))
 from everstep_cluster import await_serving
@@ -78,7 +78,13 @@ class Machine:
             raise SystemExit(f"FAIL: the node does not serve:\n{(self.folder / 'log').read_text()[-2000:]}")
 
     def stop(self, kill=False):
-        if self.process and self.process.poll() is None:
+        if self.process.poll() is None:
             (self.process.kill if kill else self.process.terminate)()
+        code = self.process.wait(30)
+        if code != (-signal.SIGKILL if kill else 0):
+            raise SystemExit(f"FAIL: the node ended with {code}:\n{(self.folder / 'log').read_text()[-2000:]}")
+
+    def close(self):
+        if self.process:
+            self.process.kill()
             self.process.wait(30)
-        time.sleep(0.1)
