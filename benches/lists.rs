@@ -81,7 +81,7 @@ fn shard(store: &StateStore, shard: usize, runs: usize) -> ReadView {
         }
         tables::put_postings_made(&mut txn, &PostingsMade { all: true, ..Default::default() });
         let applied = LogId { term: 1, leader: 1, index: at as u64 + 1 };
-        store.write(txn.into_writes(), applied, None, 0).expect("rows are taken");
+        store.write(txn.into_writes(), applied, Default::default(), 0).expect("rows are taken");
     }
     store.flush().expect("the disk has room");
     store.read_view()

@@ -6,15 +6,16 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::sync::mpsc;
-use std::sync::Arc;
+use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
-use everstep::matching::{Call, Levels, Limits, Matching, PollRequest, PollResult, Reply, Task};
-use everstep::matching::{Lanes, Page, TaskSource, Topology};
-use everstep::reads::{self, visibility::PageRequest};
+use everstep::matching::{
+    Call, Lanes, Levels, Limits, Matching, Page, PollRequest, PollResult, Reply, Task, TaskSource, Topology,
+};
+use everstep::reads::visibility::PageRequest;
+use everstep::reads::{self};
 use everstep::storage::{LogEntry, LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig};
 use futures::future::BoxFuture;
 use proto::temporal::api::command::v1::{command, Command, RecordMarkerCommandAttributes};
@@ -23,7 +24,8 @@ use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest};
-use statemachine::op::{self, answer, op::Kind, Poller, TaskRef};
+use statemachine::op::op::Kind;
+use statemachine::op::{self, answer, Poller, TaskRef};
 use statemachine::tables::{List, RunKey};
 use statemachine::testing::Harness;
 use statemachine::time::{duration, MINUTE};
@@ -59,7 +61,7 @@ impl Shard {
         let outcome = apply(&mut txn, &proposal).expect("no fault");
         self.applied += 1;
         let id = LogId { term: 1, leader: 1, index: self.applied };
-        self.store.write(txn.into_writes(), id, None, ENTRY_BYTES as u64).expect("rows are taken");
+        self.store.write(txn.into_writes(), id, Default::default(), ENTRY_BYTES as u64).expect("rows are taken");
         outcome
     }
 

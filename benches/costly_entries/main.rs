@@ -18,7 +18,8 @@ use std::time::Instant;
 use everstep::storage::{LogId, Resources, StateStore, StorageConfig};
 use mimalloc as _;
 use proto::Message;
-use statemachine::op::{answer, op::Kind, Op, Proposal, Tick};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, Op, Proposal, Tick};
 use statemachine::tables::DeadlineKey;
 use statemachine::{MemoryKv, Txn};
 
@@ -72,7 +73,9 @@ fn id(index: u64) -> LogId {
 fn run(rows: &MemoryKv, proposal: &Proposal) -> String {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
-    store.write(rows.rows.iter().map(|(key, value)| (key, Some(value))), id(1), None, 0).expect("the rows are written");
+    store
+        .write(rows.rows.iter().map(|(key, value)| (key, Some(value))), id(1), Default::default(), 0)
+        .expect("the rows are written");
     store.flush().expect("the rows are flushed");
     drop(store);
     fs_err::write(directory.path().join("entry"), proposal.encode_to_vec()).expect("the entry is written");
@@ -97,7 +100,7 @@ fn measure(directory: &Path) {
         let rows = store.read_view();
         let mut txn = Txn::new(&rows);
         let outcome = statemachine::apply(&mut txn, &proposal).expect("no fault");
-        store.write(txn.into_writes(), id(entries + 1), None, 0).expect("the rows are written");
+        store.write(txn.into_writes(), id(entries + 1), Default::default(), 0).expect("the rows are written");
         millis = millis.max(began.elapsed().as_secs_f64() * 1000.0);
         megabytes = megabytes.max(peak_megabytes() - resident);
         (steps, bytes) = (steps.max(outcome.spent.steps), bytes.max(outcome.spent.bytes));

@@ -62,6 +62,21 @@ groups:
         expr: everstep_raft_disk_full == 1
         labels: { severity: page }
         annotations: { summary: "{{ $labels.instance }} refuses writes: free disk space." }
+      - alert: EverstepDiskStalled
+        expr: everstep_disk_stalled == 1
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "The disk of {{ $labels.instance }} hangs, and the node counts as down." }
+      - alert: EverstepLinkBroken
+        expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_peers_relayed) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations: { summary: "Two nodes reach each other only through a third one." }
+      - alert: EverstepFencingFails
+        expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_fencing_fails) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations: { summary: "The cluster would not notice the promotion of a standby." }
       - alert: EverstepReplicaStopped
         expr: everstep_raft_stopped_groups > 0
         labels: { severity: page }

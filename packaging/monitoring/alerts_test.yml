@@ -240,6 +240,33 @@ tests:
       - { expr: *firing, eval_time: 9m, exp_samples: [] }
       - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepDiskFull",namespace="prod"}', value: 1 }] }
 
+  - name: a disk is stalled
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_disk_stalled{job="pods",namespace="prod",instance="a"}', values: "0x9 1x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepDiskStalled",namespace="prod"}', value: 1 }] }
+
+  - name: a link is broken
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_peers_relayed{job="pods",namespace="prod",instance="a"}', values: "0x9 1x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepLinkBroken",namespace="prod"}', value: 1 }] }
+
+  - name: the check for a promoted standby fails
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_fencing_fails{job="pods",namespace="prod",instance="a"}', values: "0x9 1x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepFencingFails",namespace="prod"}', value: 1 }] }
+
   - name: a replica has stopped
     interval: 1m
     input_series:

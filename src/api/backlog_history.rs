@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use everstep_base::periodic;
+use everstep_base::{blocking, periodic};
 use everstep_cluster::{now, Router};
 use everstep_reads::trend::{Trend, PERIOD, PERIODS};
-use everstep_storage::blocking;
 use parking_lot::Mutex;
 use statemachine::tables::{id_bytes, ReadyKey};
 use statemachine::Fault;

@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use everstep_storage::blocking;
+use everstep_base::blocking;
 use flate2::write::GzEncoder;
 use flate2::Compression;
 use http::{HeaderMap, HeaderValue, Response};

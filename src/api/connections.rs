@@ -7,8 +7,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use everstep_base::listener::Listener;
+use everstep_cluster::Alarms;
 use futures::stream::{self, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
@@ -22,6 +24,7 @@ use super::gathered_writes::GatheredWrites;
 /// Temporal's frontend.keepAliveMaxConnectionAge, with the same jitter as in gRPC for Go.
 const AGE: Duration = Duration::from_secs(300);
 const AGE_SPREAD: std::ops::Range<f64> = 0.9..1.1;
+const AGE_WHILE_UNFIT: Duration = Duration::from_secs(5);
 
 /// Returns the maximum age for a new connection.
 pub(super) fn random_age() -> Duration {
@@ -30,22 +33,41 @@ pub(super) fn random_age() -> Duration {
 
 /// Serves the listener's connections. After `stop`, accepts no new connections and returns once the open ones have
 /// closed.
-pub async fn serve<S>(mut listener: Listener, server: Server, service: S, stop: CancellationToken)
-where
+pub async fn serve<S>(
+    mut listener: Listener,
+    server: Server,
+    service: S,
+    mut alarms: watch::Receiver<Alarms>,
+    stop: CancellationToken,
+) where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send,
 {
     let open = TaskTracker::new();
     let accepting = async {
         loop {
-            let (stream, _) = listener.next().await;
-            open.spawn(serve_one(server.clone(), service.clone(), stream, &stop));
+            let close = stop.child_token();
+            let mut unfit = std::pin::pin!(until_unfit(&mut alarms));
+            loop {
+                tokio::select! {
+                    (stream, _) = listener.next() => open.spawn(serve_one(server.clone(), service.clone(), stream, &close)),
+                    () = &mut unfit => break close.cancel(),
+                };
+            }
         }
     };
     stop.run_until_cancelled(accepting).await;
     drop(listener);
     open.close();
     open.wait().await;
+}
+
+/// Waits until this node cannot serve. Its clients should then connect again, so that a load balancer can move them.
+async fn until_unfit(alarms: &mut watch::Receiver<Alarms>) {
+    tokio::time::sleep(AGE_WHILE_UNFIT).await;
+    if alarms.wait_for(|alarms| !alarms.is_serving()).await.is_err() {
+        std::future::pending().await
+    }
 }
 
 /// Serves one connection until it is closed. Each connection has a tonic server of its own, because a tonic server gives all its

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout_at, Instant};
@@ -49,7 +50,7 @@ impl Searches {
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
         let long = self.long.clone();
-        let answer = tokio::task::spawn_blocking(move || {
+        let answer = blocking::spawn(move || {
             let _place = place;
             let budget = SearchBudget { until, waits, long, long_from: begun + SHORT_SEARCH, permit: OnceCell::new() };
             search(&|| budget.may_continue())

@@ -79,7 +79,7 @@ pub async fn serve(
         tokio::time::sleep(parts.config.frontend.shutdown_drain).await;
     };
     tokio::select! {
-        _ = join(connections::serve(listener, server, service, stop.clone()), serve_http) => Ok(()),
+        _ = join(connections::serve(listener, server, service, parts.server.alarms(), stop.clone()), serve_http) => Ok(()),
         () = update_health(&parts, serving, &healthy) => unreachable!("it never returns"),
         () = drained => {
             tracing::info!("dropping calls that did not finish in time");
@@ -93,7 +93,7 @@ pub async fn serve(
 async fn update_health(parts: &ApiParts, mut serving: watch::Receiver<bool>, healthy: &watch::Sender<bool>) {
     let mut alarms = parts.server.alarms();
     loop {
-        let now = *serving.borrow_and_update() && alarms.borrow_and_update().leaderless_shards().is_empty();
+        let now = *serving.borrow_and_update() && alarms.borrow_and_update().is_serving();
         healthy.send_if_modified(|before| std::mem::replace(before, now) != now);
         let changed = tokio::select! {
             changed = serving.changed() => changed,

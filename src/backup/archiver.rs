@@ -3,8 +3,9 @@
 //! Every node runs the archiver, but it is active only on the system shard's leader. Two loops run side by side: one
 //! copies new log entries every `log_every`, the other copies snapshots every `snapshot_every` and then prunes old
 //! objects. The loops fail and retry independently, so that a slow or failing snapshot upload does not delay the log
-//! copy until the nodes have purged the entries. Two further loops look for lost objects, and for a promoted standby.
+//! copy until the nodes have purged the entries. A third loop looks for lost objects.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::copies::Round;
-use super::{format_time, prune, seal_if_succeeded, Copies, Gap, Source, Storage};
+use super::log_copy::WentBack;
+use super::{format_time, prune, Copies, Gap, Source, Storage};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait before a failed log copy is retried, and shortest wait before a failed snapshot copy is.
@@ -48,6 +50,7 @@ struct Archiver {
     server: Arc<Server>,
     /// For each failing `Part`: its latest error, and when its failure was last logged.
     failures: Mutex<[Option<(String, Instant)>; 3]>,
+    went_back: AtomicBool,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -58,9 +61,9 @@ struct Archiver {
 #[boxed]
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, server: Arc<Server>) {
     metrics::gauge!("everstep_backup_time").set(0);
-    let (failures, needs_snapshots) = Default::default();
+    let (failures, went_back, needs_snapshots) = Default::default();
     let next_listing = tokio::sync::Mutex::new(Instant::now());
-    let archiver = Archiver { settings, storage, source, server, failures, needs_snapshots, next_listing };
+    let archiver = Archiver { settings, storage, source, server, failures, went_back, needs_snapshots, next_listing };
     let directory = &archiver.server.directory;
     let is_in_charge =
         || directory.leads(SYSTEM_SHARD) && matches!(directory.read_only(), None | Some(ReadOnly::Sealed));
@@ -73,7 +76,6 @@ pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, se
         until(true).await;
         tokio::select! {
             () = archiver.run() => {}
-            () = archiver.watch_for_successor() => {}
             () = until(false) => {}
         }
     }
@@ -102,16 +104,6 @@ impl Archiver {
         );
     }
 
-    async fn watch_for_successor(&self) {
-        loop {
-            if let Err(error) = seal_if_succeeded(&self.storage, &self.server).await {
-                // The copies report a storage that fails.
-                tracing::debug!(error = format!("{error:#}"), "cannot look for a promoted standby");
-            }
-            sleep(self.settings.log_every.min(RETRY_DELAY)).await;
-        }
-    }
-
     async fn keep_listing(&self, copies: &Copies) {
         loop {
             sleep(self.settings.log_every).await;
@@ -132,7 +124,7 @@ impl Archiver {
                 sleep(self.settings.log_every.min(RETRY_DELAY)).await;
                 continue;
             }
-            while let Some(left) = self.settings.log_every.checked_sub(begun.elapsed()) {
+            while let Some(left) = self.settings.log_every.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) {
                 sleep(left.min(CHECK_INTERVAL)).await;
                 // A planned switch waits for the seal. A shard whose clock is behind needs further rounds to reach it.
                 let access = self.server.directory.access();
@@ -206,7 +198,11 @@ impl Archiver {
 
     /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
-        let mut status = BackupStatus { error: self.note_outcome(part, outcome), ..BackupStatus::default() };
+        if matches!(part, Part::Logs) {
+            self.went_back.store(outcome.as_ref().is_err_and(|error| error.is::<WentBack>()), Ordering::Relaxed);
+        }
+        let went_back = self.went_back.load(Ordering::Relaxed);
+        let mut status = BackupStatus { went_back, error: self.note_outcome(part, outcome), ..BackupStatus::default() };
         if let Some(copies) = copies {
             for Gap { shard, entries } in copies.take_gaps() {
                 metrics::counter!("everstep_backup_gaps_total").increment(1);

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
-use everstep_storage::{blocking, FileHash};
+use everstep_storage::FileHash;
 use futures::TryStreamExt;
 use proto::everstep::peer::v1::{Entry, SnapshotFile, SnapshotManifest};
 use tokio::time::Instant;

@@ -46,6 +46,6 @@ pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
 pub use restore::{restore, RestoreOptions, Restored};
 pub use source::Source;
-pub use standby::{claim_for_recovery, follow, seal_if_succeeded, Succeeded, Switch};
+pub use standby::{claim_for_recovery, follow, Fence, Succeeded, Switch};
 pub use storage::Storage;
 pub use verify::{rehearse, verify, Rehearsal, Verified};

@@ -6,7 +6,7 @@
 //! Moments inside a gap cannot be restored.
 
 use anyhow::{bail, Context};
-use everstep_storage::blocking;
+use everstep_base::blocking;
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
 use tonic::{Code, Streaming};
 
@@ -19,8 +19,13 @@ use super::source::{in_time, refused, Replica};
 /// An idle shard's entries change nothing and are stored only once this many have accumulated. Each backup round adds
 /// one entry.
 const IDLE_ENTRIES_MAX: u64 = 1000;
-const WENT_BACK: &str =
-    "the cluster has gone back to earlier data, so this backup cannot be continued; use another storage";
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}: the cluster has gone back to earlier data, so this backup cannot be continued; use another storage, and keep this \
+     one, which may have the only copy of the later writes"
+)]
+pub(super) struct WentBack(String);
 
 /// The end of a shard's log in a backup, with the entries that are fetched but not stored yet.
 pub(super) struct LogCopy {
@@ -108,9 +113,10 @@ impl LogCopy {
             let first_part = async { next_part(in_time(replica.client.copy_log(request)).await?.get_mut()).await };
             match first_part.await {
                 Ok(Some(part)) if part.entries.first() == Some(&stored) => return Ok(()),
-                Ok(Some(_)) => bail!("its log entry {from} is not the stored one: {WENT_BACK}"),
+                Ok(Some(_)) => bail!(WentBack(format!("its log entry {from} is not the stored one"))),
                 // The replica has purged that entry, so there is nothing to compare.
                 Ok(None) => return Ok(()),
+                Err(error) if error.is::<WentBack>() => return Err(error),
                 Err(error) => failures.push(copies.source.failed(&replica, &error)),
             }
         }
@@ -235,7 +241,7 @@ async fn next_part(parts: &mut Streaming<LogPart>) -> anyhow::Result<Option<LogP
         Err(status) if status.code() == Code::OutOfRange => Ok(None),
         part => part
             .map_err(|status| refused(&status))?
-            .with_context(|| format!("its log ends before the stored one: {WENT_BACK}"))
+            .with_context(|| WentBack("its log ends before the stored one".into()))
             .map(Some),
     }
 }

@@ -74,6 +74,11 @@ struct ProgressFile {
 }
 
 impl Progress {
+    /// Returns the moment up to which all shards are copied.
+    pub(super) fn of_all(shards: &[Self]) -> i64 {
+        shards.iter().map(|shard| shard.until).min().unwrap_or_default()
+    }
+
     pub(super) fn encode(shards: &[Self]) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards) })
     }

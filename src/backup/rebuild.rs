@@ -1,9 +1,9 @@
 //! Rebuilds the replica of one shard from a snapshot and the log after it.
 
 use anyhow::Context;
+use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
 use everstep_raft::Rebuild;
-use everstep_storage::blocking;
 use futures::{stream, StreamExt, TryStreamExt};
 
 use super::checks::{read_file, read_segment};

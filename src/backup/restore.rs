@@ -6,10 +6,11 @@
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
-use everstep_base::boxed;
 use everstep_base::config::Config;
+use everstep_base::simulation::{self, Safeguard};
+use everstep_base::{blocking, boxed};
 use everstep_raft::{Command, Rebuild, StoppedNode};
-use everstep_storage::{blocking, RestoringDirectory, StorageConfig};
+use everstep_storage::{RestoringDirectory, StorageConfig};
 use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::standby::{self, Begin, Primary};
@@ -44,6 +45,8 @@ pub struct Restored {
     pub damaged: Vec<Problem>,
     /// The UUID of a standby that has taken the original cluster's place, or why that is unknown.
     pub successor: anyhow::Result<Option<String>>,
+    /// Whether the original cluster's standbys, if it has any, could be told of the restore.
+    pub recorded: anyhow::Result<()>,
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
@@ -59,7 +62,14 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     if !cluster.can_restore(moment) {
         return Err(cannot_restore(&cluster, &format!(" to {}", format_time(moment)), &[]));
     }
-    let successor = Claims { storage, primary: &cluster.uuid }.successor().await;
+    let standbys = Claims { storage, primary: &cluster.uuid }.standbys().await;
+    let (uuid, accepts_writes) = (uuid::Uuid::new_v4().to_string(), !options.frozen && !options.standby);
+    let resumes = accepts_writes && options.moment.is_none() && config.backup.storage == Some(storage.to_string());
+    if let (true, Ok((_, Some(successor)))) = (resumes, &standbys) {
+        bail!(
+"a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
+             from it. To run this older state beside it, name the moment with --to");
+    }
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     for shard in 0..cluster.shards.len() {
@@ -77,16 +87,21 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
             true => Some(begin_standby(storage, &cluster, shard, &replica, moment)?),
             false => unseal(&replica)?,
         };
-        for kind in role.into_iter().chain((shard == 0).then(|| new_cluster(config, options.frozen))) {
+        for kind in role.into_iter().chain((shard == 0).then(|| new_cluster(config, &uuid, options.frozen))) {
             blocking::in_place(|| replica.apply_last(command(kind, moment)))?;
         }
         blocking::in_place(|| replica.finish())?;
     }
+    let mut recorded = Ok(());
+    if accepts_writes && !matches!(standbys, Ok((false, _))) && !simulation::omits(Safeguard::RestoreRecord) {
+        recorded = Claims { storage, primary: &cluster.uuid }.record_restore(&uuid).await;
+    }
+    let successor = standbys.map(|(_, successor)| successor);
     blocking::in_place(|| {
         node.close();
         directory.finish()
     })?;
-    Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor })
+    Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })
 }
 
 /// Chooses the cluster to restore. A candidate is ruled out only if its backup is intact and does not span `moment`, so
@@ -163,7 +178,7 @@ fn cannot_restore(cluster: &StoredCluster, to: &str, damaged: &[Problem]) -> any
 }
 
 /// Returns the op that makes the restored rows a new cluster with the configured nodes.
-fn new_cluster(config: &Config, frozen: bool) -> Kind {
+fn new_cluster(config: &Config, uuid: &str, frozen: bool) -> Kind {
     let others = config.peers.iter().filter(|peer| peer.id != config.node_id);
     let own = state::Node {
         node_id: config.node_id,
@@ -177,7 +192,7 @@ fn new_cluster(config: &Config, frozen: bool) -> Kind {
     });
     Kind::RestoreCluster(op::RestoreCluster {
         cluster_id: config.cluster_id.clone(),
-        uuid: uuid::Uuid::new_v4().to_string(),
+        uuid: uuid.into(),
         node_id: config.node_id,
         nodes: std::iter::once(own).chain(others).collect(),
         frozen,

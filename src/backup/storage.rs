@@ -5,15 +5,16 @@ use std::future::Future;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
 use chrono::{DateTime, TimeDelta, Utc};
-use everstep_storage::blocking;
+use everstep_base::blocking;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -31,6 +32,13 @@ const OBJECT_BYTES_MAX: u64 = 128 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+static SIMULATED_BUCKET: OnceLock<Arc<dyn ObjectStore>> = OnceLock::new();
+
+/// The error of a request that has timed out, or met an overloaded server. It says nothing about what the storage has.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Inconclusive(pub(super) String);
 
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
@@ -104,6 +112,11 @@ impl Storage {
     pub(super) fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
         let (read_bytes, written_bytes) = Default::default();
         Self { store, location: location.into(), folder, read_bytes, written_bytes }
+    }
+
+    /// Makes every `s3://` location of this process lead to `bucket`, for the cluster simulation.
+    pub fn simulate_buckets(bucket: Arc<dyn ObjectStore>) {
+        assert!(SIMULATED_BUCKET.set(bucket).is_ok(), "a process has one simulated bucket");
     }
 
     /// Validates a backup location without creating anything. A folder that does not exist yet is valid.
@@ -259,7 +272,8 @@ impl Storage {
 
     async fn call<T>(&self, name: &str, call: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
         let answer = tokio::time::timeout(CALL_TIMEOUT, call).await;
-        let answer = answer.map_err(|_| anyhow!("no answer within {} s", CALL_TIMEOUT.as_secs()));
+        let answer =
+            answer.map_err(|_| anyhow!(Inconclusive(format!("no answer within {} s", CALL_TIMEOUT.as_secs()))));
         let answer = answer.and_then(|answer| answer.map_err(explain));
         answer.with_context(|| format!("{}/{name}", self.location.trim_end_matches('/')))
     }
@@ -284,13 +298,29 @@ impl Storage {
 
 /// Shortens a storage error to its root cause, or to the message and code in an S3 XML error response.
 fn explain(error: object_store::Error) -> anyhow::Error {
-    let cause = anyhow::Error::from(error).root_cause().to_string();
+    // "Not found" and "forbidden" have variants of their own.
+    let is_unspecific = matches!(error, object_store::Error::Generic { store: "S3", .. });
+    let error = anyhow::Error::from(error);
+    let cause = error.root_cause().to_string();
+
     let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    match (element("Message"), element("Code")) {
-        (Some(message), Some(code)) => anyhow!("{message} ({code})"),
-        (Some(text), None) | (None, Some(text)) => anyhow!("{text}"),
-        (None, None) => anyhow!("{cause}"),
+    let text = match (element("Message"), element("Code")) {
+        (Some(message), Some(code)) => format!("{message} ({code})"),
+        (message, code) => message.or(code).unwrap_or(&cause).to_owned(),
+    };
+    let is_unreachable = error
+        .chain()
+        .filter_map(|error| error.downcast_ref::<HttpError>())
+        .any(|error| error.kind() == HttpErrorKind::Connect);
+    match error.chain().any(is_timeout) || (is_unspecific && !is_unreachable) {
+        true => Inconclusive(text).into(),
+        false => anyhow!(text),
     }
+}
+
+fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.downcast_ref::<HttpError>().is_some_and(|error| error.kind() == HttpErrorKind::Timeout)
+        || error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// An object that is being written.
@@ -330,6 +360,9 @@ impl Upload<'_> {
 }
 
 fn bucket_store(bucket: &str, prefix: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    if let Some(simulated) = SIMULATED_BUCKET.get() {
+        return Ok(Arc::new(PrefixStore::new(simulated.clone(), prefix)));
+    }
     let plain = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"];
     let plain = plain.iter().any(|name| std::env::var(name).is_ok_and(|url| url.starts_with("http://")));
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
@@ -343,6 +376,17 @@ fn bucket_store(bucket: &str, prefix: &str) -> anyhow::Result<Arc<dyn ObjectStor
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_overloaded_bucket_is_not_taken_for_one_that_is_gone() {
+        assert!(explain(object_store::Error::Generic { store: "S3", source: "<Code>SlowDown</Code>".into() })
+            .is::<Inconclusive>());
+        assert!(!explain(object_store::Error::NotFound {
+            path: "a".into(),
+            source: "<Code>NoSuchBucket</Code>".into()
+        })
+        .is::<Inconclusive>());
+    }
 
     #[test]
     fn only_open_creates_a_folder_and_mistyped_buckets_are_refused() {

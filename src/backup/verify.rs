@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{bail, ensure, Context};
-use everstep_base::boxed;
+use everstep_base::{blocking, boxed};
 use everstep_raft::StoppedNode;
-use everstep_storage::{blocking, StorageConfig};
+use everstep_storage::StorageConfig;
 
 use super::checks::{read_segment, FileChecks};
 use super::objects::{ShardObjects, SnapshotName};

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+use crate::{quorum, simulation};
+
 /// The target of this file's log lines, as log filters name it.
 const TARGET: &str = "everstep::cluster::clock";
 
@@ -26,9 +28,25 @@ const TRUST_AFTER: Duration = Duration::from_secs(60);
 
 static CLOCK: Mutex<Clock> = Mutex::new(Clock::new());
 
+/// The clock of one simulated node.
+pub struct NodeClock(Mutex<Clock>);
+
+impl Default for NodeClock {
+    fn default() -> Self {
+        Self(Mutex::new(Clock::new()))
+    }
+}
+
+fn with_clock<T>(look: impl FnOnce(&mut Clock) -> T) -> T {
+    match simulation::current() {
+        Some(simulator) => look(&mut simulator.clock().0.lock()),
+        None => look(&mut CLOCK.lock()),
+    }
+}
+
 /// Returns the corrected time in nanoseconds since the epoch.
 pub fn now() -> i64 {
-    CLOCK.lock().read(wall(), moment())
+    with_clock(|clock| clock.read(wall(), moment()))
 }
 
 /// A reading of the wall clock, for comparison with other clocks.
@@ -52,13 +70,13 @@ impl Reading {
 /// Compares the wall clock with the other nodes' clocks. `ahead` has the offset of each node that responded. `nodes` is
 /// the cluster size, including this node and the nodes that did not respond.
 pub fn compare(own: Reading, ahead: &[i64], nodes: usize) {
-    CLOCK.lock().compare(own, ahead, nodes);
+    with_clock(|clock| clock.compare(own, ahead, nodes));
 }
 
 /// Returns the time that a majority of the nodes agrees on, as an offset from the local clock. `None` if no majority
 /// agrees.
 pub fn majority_time(ahead: &[i64], nodes: usize) -> Option<i64> {
-    let most = nodes / 2 + 1;
+    let most = quorum::majority_of(nodes);
     let sorted = with_own(ahead);
     let together = sorted.windows(most).find(|few| few[most - 1].saturating_sub(few[0]) <= STEP_MAX)?;
     Some(together[most / 2])
@@ -72,7 +90,10 @@ fn with_own(ahead: &[i64]) -> Vec<i64> {
 
 /// Returns the uncorrected wall clock in nanoseconds since the epoch.
 pub fn wall() -> i64 {
-    nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    match simulation::current() {
+        Some(simulator) => simulator.wall(),
+        None => nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
+    }
 }
 
 fn nanos(duration: Duration) -> i64 {
@@ -82,7 +103,7 @@ fn nanos(duration: Duration) -> i64 {
 /// Returns the monotonic time plus the time that the machine was suspended. The wall clock keeps running during a
 /// suspend, and that must not look like a jump.
 fn moment() -> Instant {
-    Instant::now() + time_asleep()
+    Instant::now() + simulation::current().map_or_else(time_asleep, |_| Duration::ZERO)
 }
 
 #[cfg(target_os = "linux")]
@@ -113,15 +134,16 @@ pub fn in_shard(known: i64) -> i64 {
 /// Returns whether this node's clock is trusted: it has been compared with a majority since startup, or `TRUST_AFTER`
 /// has passed without a comparison.
 pub fn is_trusted() -> bool {
-    CLOCK.lock().is_trusted(moment())
+    with_clock(|clock| clock.is_trusted(moment()))
 }
 
 /// Returns whether a clock comparison is due: the clock is not trusted yet, or it has jumped since the last comparison.
 pub fn needs_comparison() -> bool {
-    let mut clock = CLOCK.lock();
-    let at = moment();
-    clock.read(wall(), at);
-    clock.needs_comparison(at)
+    with_clock(|clock| {
+        let at = moment();
+        clock.read(wall(), at);
+        clock.needs_comparison(at)
+    })
 }
 
 struct Clock {
@@ -204,7 +226,7 @@ impl Clock {
             return;
         }
         let is_first = self.compared.is_none();
-        if is_first && ahead.len() < nodes / 2 {
+        if is_first && !quorum::is_majority(ahead.len() + 1, nodes) {
             return;
         }
         let most = majority_time(ahead, nodes).or_else(|| is_first.then(|| cautious_estimate(ahead)));

@@ -2,6 +2,7 @@
 //! knows of storage, Raft or the cluster.
 
 pub mod audit;
+pub mod blocking;
 pub mod client;
 pub mod clock;
 pub mod config;
@@ -13,7 +14,9 @@ pub mod output;
 pub mod panics;
 pub mod periodic;
 pub mod proto_json;
+pub mod quorum;
 pub mod rate_limit;
+pub mod simulation;
 pub mod telemetry;
 pub mod tls;
 pub mod token;

@@ -18,13 +18,15 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{mpsc, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
+use crate::simulation;
 use crate::telemetry::throttle::Throttle;
 use crate::tls::{self, ServerTls};
+use crate::transport::Io;
 
 /// Shortest time between two warnings with the same cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct Listener {
     /// Name of the listener in the configuration.
     name: &'static str,
-    tcp: TcpListener,
+    socket: Socket,
     max: usize,
     free: Arc<Semaphore>,
     warnings: Throttle,
@@ -47,12 +49,22 @@ pub struct Listener {
     handshakes: FuturesUnordered<BoxFuture<'static, (io::Result<Option<Connection>>, SocketAddr)>>,
 }
 
+enum Socket {
+    Tcp(TcpListener),
+    Simulated(SocketAddr, mpsc::Receiver<Box<dyn Io>>),
+}
+
 impl Listener {
     pub async fn bind(name: &'static str, address: SocketAddr, max: usize) -> anyhow::Result<Self> {
-        let tcp = TcpListener::bind(address).await.with_context(|| format!("{name}: cannot listen on {address}"))?;
+        let socket = match simulation::current() {
+            Some(simulator) => Socket::Simulated(address, simulator.listen(address)),
+            None => Socket::Tcp(
+                TcpListener::bind(address).await.with_context(|| format!("{name}: cannot listen on {address}"))?,
+            ),
+        };
         let free = Arc::new(Semaphore::new(max));
         let warnings = Throttle::new(WARNING_INTERVAL);
-        Ok(Self { name, tcp, max, free, warnings, cut: None, tls: None, handshakes: FuturesUnordered::new() })
+        Ok(Self { name, socket, max, free, warnings, cut: None, tls: None, handshakes: FuturesUnordered::new() })
     }
 
     /// Makes all connections fail once `cut` is cancelled. A graceful shutdown waits for clients to disconnect, so
@@ -72,14 +84,27 @@ impl Listener {
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        match &self.socket {
+            Socket::Tcp(tcp) => tcp.local_addr(),
+            Socket::Simulated(address, _) => Ok(*address),
+        }
     }
 
     /// Waits for the next connection. Also returns the client's address.
     pub async fn next(&mut self) -> (Connection, SocketAddr) {
         loop {
+            let cut = self.cut.clone().map(|cut| Box::pin(cut.cancelled_owned()));
+            let tcp = match &mut self.socket {
+                Socket::Tcp(tcp) => tcp,
+                Socket::Simulated(address, incoming) => {
+                    let Some(stream) = incoming.recv().await else { return std::future::pending().await };
+                    let Ok(permit) = self.free.clone().try_acquire_owned() else { continue };
+                    let client = Client { address: None, certificate: None };
+                    return (Connection { stream, client, cut, _permit: permit }, *address);
+                }
+            };
             let accepted = tokio::select! {
-                accepted = self.tcp.accept() => accepted,
+                accepted = tcp.accept() => accepted,
                 Some((done, from)) = self.handshakes.next() => match done {
                     Ok(Some(connection)) => return (connection, from),
                     Ok(None) => continue,
@@ -105,14 +130,16 @@ impl Listener {
                 // `set_nodelay` fails only if the client has disconnected, which the first read reports.
                 Ok(permit) => {
                     let _closed_already = stream.set_nodelay(true);
-                    let cut = self.cut.clone().map(|cut| Box::pin(cut.cancelled_owned()));
-                    let Some(tls) = self.tls.clone() else {
-                        return (Connection { stream: tls::Stream::Plain(stream), cut, _permit: permit }, from);
+
+                    let connection = move |stream: tls::Stream| {
+                        let client = Client { address: Some(from), certificate: stream.common_name() };
+                        Connection { stream: Box::new(stream), client, cut, _permit: permit }
                     };
+                    let Some(tls) = self.tls.clone() else { return (connection(tls::Stream::Plain(stream)), from) };
                     let handshake = async move {
                         let late = |_| Err(io::Error::other("the client did not finish the TLS handshake in time"));
                         let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await.unwrap_or_else(late);
-                        let connection = |stream| Connection { stream, cut, _permit: permit };
+
                         (accepted.map(|stream| stream.map(connection)), from)
                     };
                     self.handshakes.push(handshake.boxed());
@@ -152,7 +179,7 @@ impl axum::serve::Listener for Listener {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        Self::local_addr(self)
     }
 }
 
@@ -166,7 +193,8 @@ pub struct Client {
 
 /// An open connection. Dropping it frees one slot of the listener's connection limit.
 pub struct Connection {
-    stream: tls::Stream,
+    stream: Box<dyn Io>,
+    client: Client,
     cut: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     _permit: OwnedSemaphorePermit,
 }
@@ -175,7 +203,7 @@ impl Connected for Connection {
     type ConnectInfo = Client;
 
     fn connect_info(&self) -> Client {
-        Client { address: self.stream.tcp().peer_addr().ok(), certificate: self.stream.common_name() }
+        self.client.clone()
     }
 }
 

@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::simulation;
+
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -25,6 +27,9 @@ pub type Open = Arc<dyn Fn(Uri) -> BoxFuture<'static, io::Result<Box<dyn Io>>> +
 
 /// Opens connections without TLS.
 pub fn tcp() -> Open {
+    if let Some(simulator) = simulation::current() {
+        return Arc::new(|uri| simulator.connect(uri.authority().map_or("", |address| address.as_str())));
+    }
     Arc::new(|uri| async move { open_tcp(&uri).await.map(|stream| Box::new(stream) as Box<dyn Io>) }.boxed())
 }
 

@@ -18,6 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::blocking;
 use everstep_cluster::{Directory, RouteError, Target};
 use everstep_raft::ReadView;
 pub use everstep_reads::query::only_running;
@@ -279,7 +280,7 @@ impl Batches {
         let permit = self.searches.clone().acquire_owned().await.expect("it is never closed");
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
-        let found = tokio::task::spawn_blocking(move || {
+        let found = blocking::spawn(move || {
             let _permit = permit;
             search(&|| Weak::strong_count(&waits) > 0)
         });

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
 use everstep_backup::{self as backup, format_time, RestoreOptions, Storage};
-use everstep_base::config::Config;
+use everstep_base::config::{duration, Config};
 use everstep_base::output::Output;
 use everstep_cluster::{failover, ReadOnly};
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
@@ -17,6 +18,9 @@ use statemachine::standby::Stage;
 use super::backup::{with_progress, Stored};
 use super::cluster::{refusal, Nodes, UNHEALTHY};
 use super::confirm::Confirm;
+
+/// A promotion waits for as long as the standby gains on the storage.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -36,9 +40,12 @@ enum Command {
     /// Show how far a standby is behind its primary.
     ///
     /// Exit code 0: it follows the primary's backup, or was promoted. Exit code 1: no node responds, or the cluster is no
-    /// standby. Exit code 2: it cannot follow, waits for its other nodes, or could not tell the old primary of its
-    /// promotion.
+    /// standby. Exit code 2: it cannot follow, is too far behind, or waits for its other nodes; another cluster has
+    /// taken the primary's place; or it could not tell the old primary of its promotion.
     Status {
+        /// Lag above which the exit code is 2. It must be longer than the primary's `backup.log_every`.
+        #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration::parse_argument)]
+        max_lag: Duration,
         #[command(flatten)]
         nodes: Nodes,
     },
@@ -60,9 +67,17 @@ struct Create {
 
 #[derive(clap::Args)]
 struct Promote {
-    /// Promote although the primary is not sealed, because it is lost. Its latest writes are lost with it.
+    /// Promote although the primary is not sealed, because it is lost. The writes that it has not copied to the storage
+    /// are lost with it. A primary that still runs seals itself.
     #[arg(long)]
     force: bool,
+    /// With --force: do not wait for a storage that is slow or silent, or for log that the standby cannot apply. Writes
+    /// that the storage has may be lost, and another standby may have been promoted already.
+    #[arg(long, requires = "force")]
+    ignore_storage: bool,
+    /// After a promotion without the storage: stop trying to tell the primary, because it is gone for good.
+    #[arg(long, conflicts_with = "force")]
+    forget_primary: bool,
     #[command(flatten)]
     confirm: Confirm,
     #[command(flatten)]
@@ -76,11 +91,16 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
             with_progress(storage.clone(), create.run(&storage, output)).await?;
         }
         Command::Promote(promote) => promote.run(output).await?,
-        Command::Status { nodes } => {
+        Command::Status { nodes, max_lag } => {
             let status = nodes.status().await?;
             ensure!(!status.cluster_id.is_empty(), "node {} is still starting; try again", status.answered_by);
             output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
-            if status.awaits_nodes || failover::standby_error(&status).is_some() {
+            let lag = failover::following(&status).map_or(0, |standby| standby.lag);
+            let is_late = Duration::from_nanos(lag.unsigned_abs()) > max_lag;
+            if is_late {
+                eprintln!("The standby is more than {} behind (--max-lag).", duration::format(max_lag));
+            }
+            if is_late || status.awaits_nodes || failover::standby_error(&status).is_some() {
                 return Ok(ExitCode::from(UNHEALTHY));
             }
         }
@@ -106,14 +126,25 @@ impl Create {
 
 impl Promote {
     async fn run(self, output: Output) -> anyhow::Result<()> {
-        let (mut client, status) = self.nodes.first().await?;
+        let (mut client, status) = self.nodes.first_within(PROMOTION_TIMEOUT).await?;
         if self.force && failover::following(&status).is_some() {
             let state = to_text(&status).unwrap_or_default();
             self.confirm.ask(&format!(
-                "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n"
+                "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
+                 A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n"
             ))?;
         }
-        let promoted = client.promote_standby(PromoteStandbyRequest { force: self.force }).await;
+        if self.forget_primary {
+            self.confirm
+                .ask("If the primary or another of its standbys returns, it can write beside this cluster.\n")?;
+        }
+        let promoted = client
+            .promote_standby(PromoteStandbyRequest {
+                force: self.force,
+                ignore_storage: self.ignore_storage,
+                forget_primary: self.forget_primary,
+            })
+            .await;
         let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced } =
             promoted.map_err(refusal)?.into_inner();
         let moment = format_time(moment);

@@ -2,12 +2,18 @@
 
 use std::sync::{Arc, Weak};
 
+use everstep_base::blocking;
 use everstep_raft::{Group, Groups, OpenError};
+use everstep_storage::identity::Note;
+use everstep_storage::StoreError;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use tokio::sync::watch;
 
+use crate::admin::failover::FailoverState;
+use crate::health::links::Links;
 use crate::health::round_trips::RoundTrips;
+use crate::membership::Founders;
 use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
 use crate::routing::router::Diagnosis;
 use crate::tasks::Tasks;
@@ -21,17 +27,20 @@ pub struct Server {
     pub(crate) metadata: NodeMetadata,
     pub(crate) draining: Draining,
     pub(crate) alarms: watch::Sender<Alarms>,
+    pub(crate) founders: Mutex<Founders>,
+    pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
-    /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
-    pub(crate) standby_error: Mutex<String>,
+    pub(crate) failover: Mutex<FailoverState>,
 }
 
 impl Server {
-    pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Arc<Self> {
-        Arc::new_cyclic(|server: &Weak<Self>| Self {
+    pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Result<Arc<Self>, StoreError> {
+        let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
+        let failover = FailoverState::load(&metadata.data_dir)?;
+        Ok(Arc::new_cyclic(|server: &Weak<Self>| Self {
             directory: options.directory.clone(),
             groups: options.groups.clone(),
             tasks: options.tasks.clone(),
@@ -42,8 +51,16 @@ impl Server {
             round_trips: RoundTrips::default(),
             undecided: Undecided::default(),
             backup: Mutex::default(),
-            standby_error: Mutex::default(),
-        })
+            failover: Mutex::new(failover),
+            founders: Mutex::new(founders),
+            links: Links::default(),
+        }))
+    }
+
+    pub(crate) async fn write_note(&self, note: Note, text: String) -> Result<(), StoreError> {
+        let directory = self.metadata.data_dir.clone();
+        let written = blocking::spawn(move || note.write(&directory, &text)).await;
+        written.map_err(|error| StoreError::io("data directory", error))?
     }
 
     /// Starts the group of a shard on this node.

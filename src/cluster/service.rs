@@ -123,6 +123,13 @@ impl Cluster for ClusterService {
         Ok(Response::new(peer::EntryState { state: Some(self.server.examine_entry(request.into_inner()).await?) }))
     }
 
+    async fn relay(
+        &self,
+        request: Request<Streaming<peer::RelayChunk>>,
+    ) -> Result<Response<BoxStream<'static, Result<peer::RelayChunk, Status>>>, Status> {
+        self.server.directory.peers.relay(request.into_inner()).await.map(Response::new)
+    }
+
     async fn node_status(
         &self,
         _request: Request<peer::NodeStatusRequest>,

@@ -14,6 +14,16 @@ use tokio_util::task::TaskTracker;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
+/// Why a node has to stop.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Fatal {
+    /// The node was removed from its cluster. Starting it again does not help.
+    #[error("{0}")]
+    Removed(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Owns the tasks spawned through it. Clones own the same tasks.
 #[derive(Clone)]
 pub struct Tasks {
@@ -26,7 +36,7 @@ struct Inner {
     stop: CancellationToken,
     /// Cancelled when a task has failed. The node must not keep running without that task.
     failed: CancellationToken,
-    failure: Mutex<Option<String>>,
+    failure: Mutex<Option<Fatal>>,
 }
 
 impl Tasks {
@@ -68,7 +78,7 @@ impl Tasks {
                 outcome = caught => outcome,
             };
             if outcome.is_err() {
-                inner.fail(format!("the task \"{name}\" panicked"));
+                inner.fail(Fatal::Failed(format!("the task \"{name}\" panicked")));
             }
         };
         self.inner.tracker.spawn_on(watched, &self.inner.runtime);
@@ -95,13 +105,17 @@ impl Tasks {
 
     /// Reports a fatal error: the node has to stop.
     pub fn fail(&self, why: String) {
-        self.inner.fail(why);
+        self.inner.fail(Fatal::Failed(why));
+    }
+
+    pub(crate) fn end_as_removed(&self, why: String) {
+        self.inner.fail(Fatal::Removed(why));
     }
 
     /// Waits until a task has panicked or failed. Returns the reason.
-    pub async fn failed(&self) -> String {
+    pub async fn failed(&self) -> Fatal {
         self.inner.failed.cancelled().await;
-        self.inner.failure.lock().clone().unwrap_or_default()
+        self.inner.failure.lock().clone().expect("the reason is stored first")
     }
 
     /// Stops all tasks and waits for them, at most for `time_limit`.
@@ -115,7 +129,7 @@ impl Tasks {
 }
 
 impl Inner {
-    fn fail(&self, why: String) {
+    fn fail(&self, why: Fatal) {
         tracing::error!("this node ends: {why}");
         self.failure.lock().get_or_insert(why);
         self.failed.cancel();
@@ -136,7 +150,7 @@ mod tests {
     async fn a_panic_is_reported_with_the_name_of_the_task() {
         let tasks = Tasks::new();
         tasks.spawn("doomed", async { panic!("on purpose") });
-        assert!(tasks.failed().await.contains("doomed"));
+        assert!(tasks.failed().await.to_string().contains("doomed"));
     }
 
     #[tokio::test(start_paused = true)]

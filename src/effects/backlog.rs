@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::boxed;
 use everstep_base::telemetry::exporter::replace_queues;
+use everstep_base::{blocking, boxed};
 use everstep_cluster::{now, Router};
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
@@ -36,7 +36,7 @@ pub async fn report_backlogs(router: Arc<Router>) {
         sleep(REPORT_INTERVAL).await;
         let led_shards = router.directory.data_shards().into_iter().filter(|&shard| router.directory.leads(shard));
         let led_shards: Vec<_> = led_shards.filter_map(|shard| router.directory.local(shard)).collect();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::spawn(move || {
             let mut waiting = BTreeMap::new();
             led_shards.iter().try_for_each(|rows| add_shard(rows, &mut waiting)).map(|()| waiting)
         });

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_matching::Task;
-use everstep_storage::blocking;
 use proto::temporal::api::common::v1::Priority;
 use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::boxed;
+use everstep_base::{blocking, boxed};
 use everstep_cluster::{Router, Target};
 use everstep_matching::{Count, Matching};
 use everstep_raft::ReadView;
-use everstep_storage::blocking;
 use futures::future::try_join_all;
 use statemachine::activity::concurrency;
 use statemachine::{tables, Fault};

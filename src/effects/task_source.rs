@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use everstep_base::blocking;
 use everstep_cluster::Directory;
 use everstep_matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
 use everstep_raft::ReadView;
@@ -12,7 +13,8 @@ use statemachine::op::TaskRef;
 use statemachine::tables::{id_bytes, ReadyKey, RunKey};
 use statemachine::workflow::{run, task};
 use statemachine::{Fault, QueueKey};
-use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::mpsc::{self};
 
 use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;
@@ -151,7 +153,7 @@ fn first_key(queue: &QueueKey, Page { lane, from, .. }: &Page) -> Option<ReadyKe
 async fn on_blocking_thread<T: Default + Send + 'static>(
     read: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> T {
-    match tokio::task::spawn_blocking(read).await {
+    match blocking::spawn(read).await {
         Ok(Ok(read)) => read,
         Ok(Err(fault)) => {
             tracing::error!(%fault, "cannot read the ready tasks");

@@ -31,9 +31,9 @@ use everstep_base::tls::Connector;
 use everstep_base::{boxed, telemetry};
 use everstep_batches::Batches;
 use everstep_cluster::lifecycle::Phase;
-use everstep_cluster::tasks::Tasks;
+use everstep_cluster::tasks::{Fatal, Tasks};
 use everstep_cluster::{
-    balance, bootstrap, drain, says_removed, AdminService, Bootstrap, Directory, Namespaces, NodeMetadata, Peers,
+    balance, bootstrap, drain, AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata, Peers,
     Router, RouterOptions, Server,
 };
 use everstep_effects::{
@@ -45,7 +45,7 @@ use everstep_matching::{self as matching, Matching};
 use everstep_raft::{Groups, Identity, RaftOptions};
 use everstep_storage::{self as storage, StorageConfig};
 use everstep_web as web;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use statemachine::state;
 use tokio::sync::{mpsc, watch};
@@ -83,9 +83,12 @@ pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> 
 pub struct Removed(String);
 
 fn name_removal(error: anyhow::Error) -> anyhow::Error {
-    match says_removed(&error.to_string()) {
-        true => Removed(error.to_string()).into(),
-        false => error,
+    let is_removed = matches!(error.downcast_ref(), Some(Fatal::Removed(_)))
+        || matches!(error.downcast_ref(), Some(BootstrapError::Removed(_)));
+    if is_removed {
+        Removed(error.to_string()).into()
+    } else {
+        error
     }
 }
 
@@ -158,8 +161,10 @@ impl Node {
             backend.tasks.clone(),
         ));
 
+        let start = bootstrap(&backend.server, &plan)
+            .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone()).map(Ok));
         let started = tokio::select! {
-            started = bootstrap(&backend.server, &plan) => started.map_err(anyhow::Error::from),
+            started = start => started.map_err(anyhow::Error::from),
             why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
@@ -169,7 +174,7 @@ impl Node {
             return Err(error);
         }
         warn_about_data_shards(&config, &backend.router);
-        backend.back_up(&config, backup, certificates.connector.clone()).await;
+
         namespaces.open();
         backend.dispatcher.configure_all();
         backend.homes.follow(&backend.tasks, &backend.matching);
@@ -212,7 +217,7 @@ impl Node {
     }
 
     /// Waits until the node cannot continue. Returns the reason.
-    pub async fn failed(&self) -> String {
+    pub async fn failed(&self) -> Fatal {
         self.backend.tasks.failed().await
     }
 
@@ -290,7 +295,15 @@ impl Listeners {
         let others = if config.join.contains(&node.peer_address) { config.join.len() - 1 } else { others };
         let (started, configured_nodes) = (everstep_base::clock::now(), u32::try_from(others + 1).unwrap_or(u32::MAX));
         let (chaos, placement) = (config.chaos, config.placement.clone());
-        Ok(NodeMetadata { started, incarnation: incarnation.into(), chaos, configured_nodes, node, placement })
+        Ok(NodeMetadata {
+            started,
+            incarnation: incarnation.into(),
+            data_dir: config.data_dir.clone(),
+            chaos,
+            configured_nodes,
+            node,
+            placement,
+        })
     }
 }
 
@@ -327,6 +340,7 @@ impl Backend {
         let peers =
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone());
+        directory.set_unchecked(config.backup.storage.is_some());
         let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
         let homes = QueueHomes::new(directory.clone());
         let (requests, requested) = mpsc::channel(TASK_REQUESTS_MAX);
@@ -353,7 +367,7 @@ impl Backend {
             reservations: PollerReservations::new(directory.clone(), matching.clone()),
             directory,
         };
-        let server = Server::new(options, metadata);
+        let server = Server::new(options, metadata).inspect_err(|_| matching.stop())?;
         let router = server.router.clone();
         let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
         server.hold_logs(everstep_raft::LogHoldOptions { bytes_max, is_continuous });
@@ -388,9 +402,9 @@ impl Backend {
     async fn back_up(&self, config: &Config, storage: Option<Arc<Storage>>, connector: Connector) {
         self.tasks.spawn("standby", backup::follow(self.server.clone()));
         let Some(storage) = storage else { return };
-        if let Err(error) = backup::seal_if_succeeded(&storage, &self.server).await {
-            tracing::warn!(error = format!("{error:#}"), "cannot find out whether a standby was promoted");
-        }
+        let fence = backup::Fence { storage: storage.clone(), server: self.server.clone() };
+        fence.wait_until_checked().await;
+        self.tasks.spawn("fence", fence.watch(config.backup.log_every));
         let own = self.peers.node(config.node_id).unwrap_or_default();
         let source = Source::new(connector, vec![own.peer_address]);
         self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.server.clone()));

@@ -28,8 +28,8 @@ use super::failed_entry::Stage;
 use super::recent_rows::{CurrentRows, RecentRows};
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftStoredMembership, Response, TypeConfig};
-use super::{codec, failing_deadlines, metric, EffectSink};
-use crate::storage::{blocking, fatal, LogId, StateStore, StoreError};
+use super::{applied_hash, codec, failing_deadlines, metric, EffectSink};
+use crate::storage::{blocking, fatal, LogId, Meta, StateStore, StoreError};
 
 /// Maximum entries and bytes that are written to the state store in one batch.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -152,6 +152,8 @@ struct Results {
     /// One response for each applied entry, in log order.
     answers: Vec<Response>,
     effects: Vec<Effect>,
+    /// Each applied entry, with the hash of its writes.
+    hashes: Vec<(LogId, u64)>,
     membership: Option<Bytes>,
     spent: Cost,
 }
@@ -204,7 +206,12 @@ impl Context {
         let log_bytes = (batch.bytes + 64 * count) as u64;
         let writes = txn.into_writes();
         let written = writes.iter().map(|(key, value)| (key, value.as_ref()));
-        if let Err(error) = self.store.write(written, last, results.membership, log_bytes) {
+        let before = self.store.progress();
+        let meta = Meta {
+            membership: results.membership,
+            ..applied_hash::advance(before.applied, &before.meta, &results.hashes)
+        };
+        if let Err(error) = self.store.write(written, last, meta, log_bytes) {
             fatal::stop("writing a state store", error);
         }
         recent.keep(writes);
@@ -234,6 +241,7 @@ impl Context {
         for (entry, _) in entries {
             let response = self.apply_entry(txn, entry, results)?;
             results.answers.push(response);
+            results.hashes.push((codec::log_id_to_store(&entry.log_id), txn.take_hash()));
             if results.spent.exceeds(BATCH_COST_MAX) {
                 break;
             }

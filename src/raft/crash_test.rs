@@ -206,7 +206,7 @@ fn store(directory: &Path) -> StateStore {
 }
 
 fn write(store: &StateStore, name: &str, index: u64) {
-    store.write([(name.as_bytes().to_vec(), Some(vec![1]))], id(index), None, 1).expect("rows are taken");
+    store.write([(name.as_bytes().to_vec(), Some(vec![1]))], id(index), Default::default(), 1).expect("rows are taken");
 }
 
 /// Not a real test: a child process that flushes while another thread is about to write a batch, and then aborts.

@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: u32 = 5;
 pub(super) fn connection_lost(groups: &Groups, node: u64) {
     for group in groups.groups() {
         // Learners cannot be elected.
-        if group.leader() == Some(node) && group.status().voters.contains(&group.node) {
+        if group.leader() == Some(node) && group.may_lead() && group.status().voters.contains(&group.node) {
             tokio::spawn(run_election(Arc::downgrade(&group), node));
         }
     }

@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use everstep_base::boxed;
+use everstep_base::quorum::has_quorum;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, ReadPolicy};
+use proto::everstep::admin::v1::AppliedHash;
 use statemachine::{op, Format};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -74,6 +76,7 @@ pub struct Group {
     pub(super) unwanted_log: AtomicU64,
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
+    pub(super) may_lead: AtomicBool,
     pub(super) slow_voters: SlowVoters,
     pub(super) recent_commits: RecentCommits,
     pub(super) leadership_task: JoinHandle<()>,
@@ -136,6 +139,9 @@ impl Group {
 
     async fn propose_inner(&self, term: Option<u64>, command: Command) -> Result<Applied, ProposeError> {
         let _in_flight = InFlight::new();
+        if !self.may_lead() {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         // Refuse proposals while the shard is stuck at a failed entry: they would only pile up in the log, with an
         // outcome unknown to their callers.
         if self.failed_entries.is_waiting() && !Box::pin(self.failed_entries.is_over_within(FAILED_ENTRY_WAIT)).await {
@@ -170,7 +176,7 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-        voters.intersection(&without_room).count() * 2 < voters.len()
+        has_quorum(&voters, &(&voters - &without_room))
     }
 
     async fn write(&self, term: Option<u64>, command: Command) -> Result<Written, ProposeError> {
@@ -267,6 +273,21 @@ impl Group {
 
     pub fn is_leader(&self) -> bool {
         self.is_leader.load(Ordering::Relaxed)
+    }
+
+    /// Allows or forbids this replica to lead. A leader that must not lead falls silent, so that the others elect another
+    /// one. Unlike a transfer, this needs nothing from its disk.
+    pub fn allow_leading(&self, is_allowed: bool) {
+        self.may_lead.store(is_allowed, Ordering::Relaxed);
+    }
+
+    pub fn may_lead(&self) -> bool {
+        self.may_lead.load(Ordering::Relaxed)
+    }
+
+    /// Returns the running hash at the entries at which other replicas are likely to know theirs.
+    pub fn applied_hashes(&self) -> Vec<AppliedHash> {
+        super::applied_hash::reported(&self.store.progress().meta)
     }
 
     /// Records that a message from the group's leader has arrived. Messages from a deposed leader are ignored.

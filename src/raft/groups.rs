@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use everstep_base::boxed;
+use everstep_base::simulation::{self, Safeguard};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::EmptyNode;
 use parking_lot::Mutex;
+use proto::everstep::admin::v1::DiskSpeed;
 use proto::everstep::peer::v1::raft_server::{Raft, RaftServer};
 use statemachine::tables;
 use tokio::sync::watch;
@@ -208,6 +210,7 @@ impl Groups {
             log_hold: Default::default(),
             unwanted_log: AtomicU64::new(0),
             is_stepping_down: AtomicBool::new(false),
+            may_lead: AtomicBool::new(true),
             slow_voters: Default::default(),
             recent_commits: Default::default(),
             leadership_task: tokio::spawn(watcher.run()),
@@ -299,12 +302,20 @@ impl Groups {
         self.disk.state()
     }
 
+    /// Returns whether syncs, reads and applies finish in time. Must be called about once a second.
+    pub fn disk_speed(&self) -> DiskSpeed {
+        if simulation::omits(Safeguard::StallDetection) {
+            return DiskSpeed::Normal;
+        }
+        self.resources.waits.speed()
+    }
+
     /// Returns the free space on the data directory's disk.
     pub fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes()
     }
 
-    /// Returns the mean time of the last syncs of the log.
+    /// Returns the median time of the last syncs of the log.
     pub fn log_sync_time(&self) -> Duration {
         self.log.sync_time()
     }

@@ -33,12 +33,13 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         // openraft's timer in the round after `election_min` has passed.
         let follows = group.leader().is_some() && group.silence() < group.config.election_min;
         let leads = group.is_leader();
-        group.raft.runtime_config().tick(!leads && !follows);
+        group.raft.runtime_config().tick(!leads && !follows && group.may_lead());
         unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
         let steps_down = is_silent(interval.saturating_mul(unanswered), group.config.election_max);
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
             tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");
         }
+        let steps_down = steps_down || !group.may_lead();
         group.is_stepping_down.store(steps_down, Ordering::Relaxed);
         if leads && !steps_down && group.raft.trigger().heartbeat().await.is_err() {
             return;

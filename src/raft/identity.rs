@@ -75,6 +75,8 @@ pub struct Identity {
     is_open: AtomicBool,
     known: RwLock<Known>,
     last_logged: Mutex<Option<Instant>>,
+    /// The latest caller whose cluster has this node as a member, and is not the one that this node founds alone.
+    earlier_member: Mutex<Option<u64>>,
 }
 
 #[derive(Default)]
@@ -85,6 +87,8 @@ struct Known {
     /// True once the cluster uses a format that version 0.1.0 cannot run. Until then, a caller without an origin is
     /// accepted, because it may run that version.
     origin_required: bool,
+    /// True once the origin was read from the data directory.
+    is_loaded: bool,
 }
 
 impl Identity {
@@ -97,6 +101,7 @@ impl Identity {
             is_open: AtomicBool::default(),
             known: RwLock::default(),
             last_logged: Mutex::default(),
+            earlier_member: Mutex::default(),
         }))
     }
 
@@ -114,6 +119,12 @@ impl Identity {
         let mut known = self.known.write();
         known.sent = origin.to_string().parse().ok().filter(|_| origin.is_known());
         known.origin = Arc::new(origin);
+        known.is_loaded = true;
+    }
+
+    /// Returns whether `set_origin` was called. Before that, other nodes would take this one for a stranger.
+    pub fn is_loaded(&self) -> bool {
+        self.known.read().is_loaded
     }
 
     /// Starts refusing peer RPCs that carry no origin.
@@ -142,13 +153,28 @@ impl Identity {
         if text(TO) != self.node.to_string() {
             return Err(Status::failed_precondition(format!("this is node {}", self.node)));
         }
+        let (from, origin) = (text(FROM).parse().ok().filter(|from| *from != self.node), Origin::parse(text(ORIGIN)));
+        if self.may_have_forgotten(&origin) {
+            *self.earlier_member.lock() = from;
+        }
         if !self.is_open.load(Ordering::Acquire) {
             return Err(Status::unavailable("this node is starting"));
         }
-        let from = text(FROM).parse().ok().filter(|from| *from != self.node);
         let from = from.ok_or_else(|| Status::failed_precondition("missing or invalid caller node id"))?;
-        self.check_origin(from, &Origin::parse(text(ORIGIN)))?;
+        self.check_origin(from, &origin)?;
         Ok(from)
+    }
+
+    /// Returns whether another cluster may have grown from this node, which founds a cluster alone when its disk is empty.
+    fn may_have_forgotten(&self, other: &Origin) -> bool {
+        let own = &self.known.read().origin;
+        let is_other = other.uuid.is_some() && other.uuid != own.uuid;
+        is_other && own.founders.iter().eq([&self.node]) && other.founders.is_subset(&own.founders)
+    }
+
+    /// Returns a node that has called this one as a member of a cluster that it has forgotten.
+    pub fn earlier_member(&self) -> Option<u64> {
+        *self.earlier_member.lock()
     }
 
     fn check_origin(&self, from: u64, other: &Origin) -> Result<(), Status> {

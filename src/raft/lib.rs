@@ -27,17 +27,20 @@
 //! * **Rows and the id of the last applied entry are written in the same batch**, so that replay starts exactly where the rows end.
 //! * **No replica passes an entry on its own.** A fault of this node stops the group here. At an entry that may fail everywhere, the
 //!   replica waits until the others have agreed (`failed_entry`).
+//! * **A committed entry is never replaced.** If a leader's log lacks one, this node stops and keeps its data (`divergence`).
 //! * **openraft determines no stored or sent byte.** Entries, votes and memberships have our own encoding (`codec`), and no type of
 //!   openraft leaves this folder.
 //!
 //! Ops are opaque here; of the shard's rows, this folder reads only the shard's time (`shard_time`).
 
+pub mod applied_hash;
 mod applier;
 mod binary;
 mod captures;
 pub mod codec;
 mod copy;
 mod deferred_commit;
+mod divergence;
 mod early_election;
 mod error;
 mod failed_entry;
@@ -75,8 +78,7 @@ pub use binary::Binary;
 pub use deferred_commit::Reader;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use everstep_base::config::RaftConfig;
-use everstep_base::periodic;
-use everstep_base::transport;
+use everstep_base::{periodic, transport};
 use everstep_storage as storage;
 pub use failed_entry::{FailedEntry, Stage};
 pub use group::{Applied, Group, Leadership};

@@ -59,7 +59,7 @@ impl Log {
         let found = if self.log.is_in_memory(from) {
             self.log.read(from, to, bytes_max)?
         } else {
-            let log = self.log.clone();
+            let (log, _wait) = (self.log.clone(), self.log.waits().begin());
             blocking::spawn(move || log.read(from, to, bytes_max))
                 .await
                 .map_err(|error| io::Error::other(format!("reading the log: {error}")))??

@@ -33,7 +33,7 @@ async fn prepare(directory: &Path) -> LogId {
 fn run_ahead(directory: &Path, applied: LogId) {
     let resources = Resources::new(StorageConfig::default());
     let store = StateStore::open(&directory.join(format!("state/{SHARD}")), &resources).expect("the store opens");
-    store.write([(ROW.to_vec(), Some(vec![1]))], applied, None, 1).expect("rows are taken");
+    store.write([(ROW.to_vec(), Some(vec![1]))], applied, Default::default(), 1).expect("rows are taken");
     store.flush().expect("rows can be flushed");
     let logs = LogStore::open(&directory.join("log"), &resources).expect("the log opens");
     let (done, durable) = mpsc::channel();

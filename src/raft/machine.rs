@@ -34,7 +34,9 @@ impl Machine {
     /// Applies all entries of a batch. At an entry that fails, waits until the replicas have agreed on its outcome.
     async fn apply_batch(&self, mut entries: Batch) -> io::Result<()> {
         while !entries.entries.is_empty() {
+            let wait = self.store.waits().begin();
             let Rest { mut batch, failure } = self.applier.apply(entries).await?;
+            drop(wait);
             if let (Some(Failure { refusal, stage }), Some((entry, _))) = (failure, batch.entries.first_mut()) {
                 *entry = self.failed.wait(entry.clone(), refusal, stage).await?;
             }
@@ -50,7 +52,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, RaftStoredMembership)> {
         let progress = self.store.progress();
-        let membership = match &progress.membership {
+        let membership = match &progress.meta.membership {
             Some(bytes) => codec::stored_membership_from_bytes(bytes)?,
             None => RaftStoredMembership::default(),
         };
@@ -80,6 +82,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn get_snapshot_builder(&mut self) -> Builder {
         // openraft calls this between two batches, so the snapshot ends at the entry that openraft expects.
         let store = self.store.clone();
+        let _wait = self.store.waits().begin();
         let unfinished = blocking::spawn(move || unwrap_or_stop(store.begin_checkpoint())).await;
         Builder { store: self.store.clone(), unfinished: unfinished.ok() }
     }

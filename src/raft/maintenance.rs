@@ -5,6 +5,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use proto::everstep::admin::v1::DiskSpeed;
 use tokio_util::sync::CancellationToken;
 
 use super::{metric, purge, Group, GroupStatus, Groups};
@@ -15,6 +16,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds between two extra snapshots while disk space is short. A snapshot keeps table files alive that have been compacted since, so
 /// replacing the groups' snapshots in turn frees space.
 const ROUNDS_PER_SNAPSHOT: usize = 10;
+const ROUNDS_PER_PROBE: usize = 2;
 
 /// Runs until `stop` is cancelled or the groups are dropped.
 pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
@@ -33,8 +35,13 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
         }
         let is_turn = disk != DiskState::Enough && round.is_multiple_of(ROUNDS_PER_SNAPSHOT);
         let in_turn = if is_turn { all.get(round / ROUNDS_PER_SNAPSHOT % all.len().max(1)) } else { None };
+        if round.is_multiple_of(ROUNDS_PER_PROBE) && disk == DiskState::Enough {
+            probe_disk(&groups);
+        }
+        let statuses: Vec<GroupStatus> = all.iter().map(|group| group.status()).collect();
+        update_gauges(&statuses);
+        all.iter().zip(&statuses).for_each(|(group, status)| group.recent_commits.note(status.committed));
         for group in &all {
-            group.recent_commits.note(group.status().committed);
             flush_if_due(group, &groups.resources().config).await;
             if group.snapshot_is_due() || in_turn.is_some_and(|turn| turn.shard() == group.shard()) {
                 group.make_snapshot().await;
@@ -46,8 +53,16 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
                 let _noted = blocking::spawn(move || group.advance_watermark()).await;
             }
         }
-        update_gauges(&all);
+
         metrics::gauge!(storage::metric::DISK_FULL).set(f64::from(u8::from(disk != DiskState::Enough)));
+    }
+}
+
+/// Makes a stall show while nothing is written.
+fn probe_disk(groups: &Groups) {
+    if let Some(group) = groups.group(0).filter(|_| groups.disk_speed() == DiskSpeed::Normal) {
+        // Fails only while the node stops.
+        group.log.probe_disk().ok();
     }
 }
 
@@ -61,8 +76,7 @@ async fn limit_compactions(groups: &Arc<Groups>, disk: DiskState) {
     }
 }
 
-fn update_gauges(groups: &[Arc<Group>]) {
-    let all: Vec<GroupStatus> = groups.iter().map(|group| group.status()).collect();
+fn update_gauges(all: &[GroupStatus]) {
     let led = all.iter().filter(|status| status.is_leader && status.leader.is_some());
     let lag = led.clone().flat_map(|status| &status.followers).map(|follower| follower.lag).max();
     let stopped = all.iter().filter(|status| status.stopped.is_some());

@@ -20,6 +20,8 @@ use super::types::{Command, RaftEntry};
 use super::{codec, Binary, EffectSink, ReadView, Replica, StoppedNode};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
+const REPLAY_BYTES_MAX: usize = 4 << 20;
+
 /// A replica that is being rebuilt.
 pub struct Rebuild {
     node: u64,
@@ -41,7 +43,7 @@ impl EffectSink for NoEffects {
 }
 
 impl StoppedNode {
-    /// Starts to rebuild the replica of a shard of which the node has no data.
+    /// Starts to rebuild the replica of a shard.
     pub fn rebuild(&self, shard: u32) -> Result<Rebuild, StoreError> {
         let (log, store) = self.open_stores(shard)?;
         let context = Context {
@@ -76,6 +78,10 @@ impl Rebuild {
         self.store().progress().applied.map_or(0, |applied| applied.index)
     }
 
+    fn next(&self) -> u64 {
+        self.store().progress().applied.map_or(0, |applied| applied.index + 1)
+    }
+
     pub fn rows(&self) -> ReadView {
         self.store().read_view()
     }
@@ -83,7 +89,7 @@ impl Rebuild {
     /// Applies the entries after the last applied entry, up to the time `until`. Returns false if it stopped at an
     /// entry with a later time.
     pub fn apply(&mut self, entries: Vec<peer::Entry>, until: i64) -> Result<bool, StoreError> {
-        let first = self.last() + 1;
+        let first = self.next();
         let (mut next, mut batch) = (first, Batch::default());
         for entry in entries.into_iter().skip_while(|entry| entry.index < first) {
             if entry.index != next {
@@ -109,6 +115,18 @@ impl Rebuild {
         }
         self.apply_batch(batch)?;
         Ok(true)
+    }
+
+    /// Applies the committed entries of the replica's own log, whose rows a crash has lost.
+    pub fn replay_own_log(mut self) -> Result<(), StoreError> {
+        let end = self.log.committed().map_or(0, |committed| committed.index + 1);
+        loop {
+            let entries = self.log.read(self.next(), end, REPLAY_BYTES_MAX)?;
+            if entries.is_empty() {
+                return self.store().flush();
+            }
+            self.apply(entries.into_iter().map(codec::stored_entry_to_peer).collect(), i64::MAX)?;
+        }
     }
 
     /// Applies a command as a new entry after the restored log, in a new term.

@@ -31,7 +31,9 @@ async fn deleted_rows_and_their_log_leave_the_disk_within_four_rounds() {
             node.group.propose(Bytes::from([&[0xff; 9], &payload[..]].concat())).await.expect("it is answered").index;
     }
     let (store, key) = (node.group.store(), |number: u8| vec![0, 1, Table::History as u8, number]);
-    let write = |number, value| store.write([(key(number), value)], store.progress().applied.expect("some"), None, 1);
+    let write = |number, value| {
+        store.write([(key(number), value)], store.progress().applied.expect("some"), Default::default(), 1)
+    };
     (0..250).for_each(|number| write(number, Some(payload.clone())).expect("written"));
     cluster.propose("two").await;
     node.group.snapshot_with(last + 1).await.expect("a snapshot");

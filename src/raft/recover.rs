@@ -31,13 +31,18 @@ pub struct Replica {
 impl StoppedNode {
     pub fn open(data_dir: &Path, node: u64, storage: StorageConfig) -> Result<Self, StoreError> {
         let resources = Resources::new(storage);
-        let log = LogStore::open(&data_dir.join("log"), &resources)?;
+        let log = LogStore::open_offline(&data_dir.join("log"), &resources)?;
         Ok(Self { node, log, state_dir: data_dir.join("state"), resources })
     }
 
     /// Makes the log durable and closes it. All `Replica`s must have been dropped.
     pub fn close(self) {
         self.log.close();
+    }
+
+    /// Lets a diverged node start again, once it has become a cluster of its own.
+    pub fn forget_divergence(&self) -> Result<(), StoreError> {
+        self.log.forget_divergence()
     }
 
     /// Opens the node's replica of a shard. `None` if the node has no data of it.

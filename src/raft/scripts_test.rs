@@ -19,7 +19,7 @@ fn apply(store: &StateStore, proposal: &Proposal, index: u64) {
     let mut txn = Txn::new(&rows);
     statemachine::apply(&mut txn, proposal).expect("no fault");
     let id = LogId { term: 1, leader: 1, index };
-    store.write(txn.into_writes(), id, None, 100).expect("rows are taken");
+    store.write(txn.into_writes(), id, Default::default(), 100).expect("rows are taken");
 }
 
 fn rows(store: &StateStore) -> MemoryKv {

@@ -163,8 +163,9 @@ impl Raft for Service {
         }
         let checkpoint = run_blocking(move || receiver.finish()).await?.map_err(failed)?;
         tracing::info!(shard = header.shard, last = ?checkpoint.last(), "received a snapshot");
-        let snapshot = machine::to_openraft(checkpoint).map_err(failed)?;
         let vote = codec::vote_from_peer(header.vote.as_ref());
+        groups.check_snapshot(&group, &vote, checkpoint.manifest());
+        let snapshot = machine::to_openraft(checkpoint).map_err(failed)?;
         let installed = group.raft().install_full_snapshot(vote, snapshot).await;
         let reply = installed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         metrics::counter!(metric::SNAPSHOTS_RECEIVED).increment(1);
@@ -205,6 +206,7 @@ fn append(
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
             let mut request =
                 request_from_peer(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            groups.check_append(&group, &request);
             group.deferred_commit.defer(&mut request, bytes);
             Ok((request, bytes))
         });
@@ -261,13 +263,7 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
     let raft = group.raft();
     match request.kind {
         Some(control_request::Kind::Heartbeat(request)) => {
-            group.record_contact(&codec::vote_from_peer(request.vote.as_ref()));
-            let mut request = request_from_peer(request).map_err(|error| error.to_string())?;
-            group.deferred_commit.defer(&mut request, 0);
-            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let previous = request.prev_log_id;
-            let response = raft.append_entries(request).await.map_err(|error| error.to_string())?;
-            let result = response.into_stream_result(previous, last);
+            let result = heartbeat(groups, &group, request).await?;
             Ok(control_reply::Kind::Heartbeat(result_to_peer(result, groups.disk())))
         }
         Some(control_request::Kind::Vote(request)) => {
@@ -293,6 +289,30 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
         }
         None => Err("unknown kind of control message".to_owned()),
     }
+}
+
+/// Handles an append without entries. openraft answers it only after the pending syncs, so a leader would lose its quorum
+/// to disks that are merely slow. But a heartbeat only has to confirm the leader, which needs no disk.
+async fn heartbeat(
+    groups: &Groups,
+    group: &Group,
+    request: peer::AppendRequest,
+) -> Result<StreamAppendResult<TypeConfig>, String> {
+    let mut request = request_from_peer(request).map_err(|error| error.to_string())?;
+    group.record_contact(&request.vote);
+    groups.check_append(group, &request);
+    group.deferred_commit.defer(&mut request, 0);
+    let (vote, previous) = (codec::vote_to_store(&request.vote), request.prev_log_id);
+    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+    // Without a commit index, the leader asks whether this node has an entry on disk (`common_entry`).
+    let only_confirms = request.entries.is_empty() && request.leader_commit.is_some();
+    let mut response = std::pin::pin!(group.raft().append_entries(request));
+    let response = match tokio::time::timeout(group.config.heartbeat / 4, &mut response).await {
+        Ok(response) => response,
+        Err(_) if only_confirms && group.log.vote() == Some(vote) => return Ok(Ok(previous)),
+        Err(_) => response.await,
+    };
+    Ok(response.map_err(|error| error.to_string())?.into_stream_result(previous, last))
 }
 
 /// Checks a leader's claim that this node has lost an entry that it had acknowledged. Returns the reason to stop for good if the claim is

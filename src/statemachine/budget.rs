@@ -18,6 +18,7 @@ use std::cell::Cell;
 use proto::weight::Shape;
 
 use crate::limits::Limits;
+use crate::reject::Limit;
 use crate::{Fault, Reject};
 
 /// Prices in steps: for a lookup or the start of a scan, for each row that is read, and for each write or delete.
@@ -34,8 +35,6 @@ const COPIES_OF_WRITES: u64 = 3;
 const BYTES_PER_WEIGHT: u64 = 160;
 /// The cost of decoding rows is counted only after an entry has spent this many bytes. Most entries never do.
 const UNWEIGHED_BYTES: u64 = 32 << 10;
-
-const TOO_MANY_PARTS: &str = "the request has too many parts, such as payloads, fields and commands";
 
 /// Work, counted in steps and bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -192,17 +191,16 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
     match Shape::OP.weigh(encoded) {
         weight if weight <= most => Ok(()),
         weight => Err(Reject::invalid_argument(format!(
-            "{TOO_MANY_PARTS}: its weight is {weight}, and the limit is {most} (it grows with limits.entry_steps)"
-        ))),
+            "the request has too many parts, such as payloads, fields and commands: its weight is {weight}, and the limit is {most} (it grows with limits.entry_steps)")).at_limit(Limit::OpWeight)),
     }
 }
 
 /// Returns whether a Reject comes from [`check_weight`].
 pub fn is_too_heavy(reject: &Reject) -> bool {
-    reject.message().starts_with(TOO_MANY_PARTS)
+    reject.limit() == Limit::OpWeight
 }
 
-/// Returns whether a Reject's message names one of the budget's settings, which an operator can raise.
+/// Returns whether a Reject is due to one of the budget's settings, which an operator can raise.
 pub fn is_too_costly(reject: &Reject) -> bool {
-    ["limits.entry_steps)", "limits.entry_bytes)"].iter().any(|setting| reject.message().contains(setting))
+    matches!(reject.limit(), Limit::OpWeight | Limit::EntryBudget)
 }

@@ -7,6 +7,7 @@ use proto::temporal::api::errordetails::v1 as details;
 use proto::Message;
 
 use crate::op;
+pub use crate::op::reject::Limit;
 
 /// The google.rpc.Code values that Everstep uses.
 pub mod code {
@@ -30,7 +31,7 @@ pub struct Reject(pub Box<op::Reject>);
 
 impl Reject {
     pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Self(Box::new(op::Reject { code, message: message.into(), detail: None }))
+        Self(Box::new(op::Reject { code, message: message.into(), detail: None, ..Default::default() }))
     }
 
     pub fn with_detail<M: Message + Name>(code: i32, message: impl Into<String>, detail: &M) -> Self {
@@ -38,7 +39,7 @@ impl Reject {
             type_url: format!("type.googleapis.com/{}", M::full_name()),
             value: Message::encode_to_vec(detail),
         };
-        Self(Box::new(op::Reject { code, message: message.into(), detail: Some(any) }))
+        Self(Box::new(op::Reject { code, message: message.into(), detail: Some(any), ..Default::default() }))
     }
 
     pub fn invalid_argument(message: impl Into<String>) -> Self {
@@ -90,6 +91,18 @@ impl Reject {
     /// The task token does not belong to the workflow task that is running.
     pub fn workflow_task_not_found() -> Self {
         Self::not_found("Workflow task not found.")
+    }
+
+    pub fn at_limit(mut self, limit: Limit) -> Self {
+        self.0.set_limit(limit);
+        self
+    }
+
+    pub fn limit(&self) -> Limit {
+        match self.0.limit() {
+            Limit::None => crate::legacy::rejects::limit_of(self),
+            limit => limit,
+        }
     }
 
     pub fn code(&self) -> i32 {

@@ -20,6 +20,8 @@ pub struct Txn<'a> {
     /// The undo log: for each write since the last savepoint, the key and its previous entry in `writes`.
     undo: Vec<(Vec<u8>, Option<Change>)>,
     effects: Vec<Effect>,
+    /// Sum of the checksums of the writes that were kept since [`Txn::take_hash`].
+    hash: u64,
     /// The budget of the entry that is being applied. Reads fail once it is spent.
     pub budget: Budget,
     /// The workflow or other entity that the current entry is working on. Still readable after a panic, so that the
@@ -41,6 +43,7 @@ impl<'a> Txn<'a> {
             writes: BTreeMap::new(),
             undo: Vec::new(),
             effects: Vec::new(),
+            hash: 0,
             budget: Budget::default(),
             suspect: Suspect::default(),
         }
@@ -66,8 +69,22 @@ impl<'a> Txn<'a> {
 
     /// Keeps the writes since the last savepoint, sets a new savepoint and returns the effects.
     pub fn set_savepoint(&mut self) -> Vec<Effect> {
-        self.undo.clear();
+        self.undo.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        self.undo.dedup_by(|a, b| a.0 == b.0);
+        for (key, _) in self.undo.drain(..) {
+            let of_key = crc32c::crc32c(&key);
+            let value = self.writes.get(&key).and_then(Option::as_deref);
+            let checksum = value.map_or(!of_key, |value| crc32c::crc32c_append(of_key, value));
+            self.hash = self.hash.wrapping_add(u64::from(checksum));
+        }
         std::mem::take(&mut self.effects)
+    }
+
+    /// Sets a savepoint, and returns a hash of the writes since the last call. It does not depend on their order, or on
+    /// the entries that share the transaction.
+    pub fn take_hash(&mut self) -> u64 {
+        self.set_savepoint();
+        std::mem::take(&mut self.hash)
     }
 
     /// Undoes all writes since the last savepoint.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::periodic;
+use everstep_base::{periodic, simulation};
 use tokio::sync::watch;
 
 use super::DiskState;
@@ -102,6 +102,9 @@ fn state_of(free_bytes: Option<u64>, reserve_bytes: u64) -> DiskState {
 }
 
 fn free_bytes_on(directory: &Path) -> Option<u64> {
+    if let Some(simulator) = simulation::current() {
+        return Some(simulator.free_bytes());
+    }
     let stat = rustix::fs::statvfs(directory).inspect_err(|error| {
         tracing::warn!(directory = %directory.display(), %error, "cannot determine the free disk space");
     });

@@ -9,6 +9,9 @@ static STOPPING: AtomicBool = AtomicBool::new(false);
 
 /// Stops the process at once, with one ERROR line. Nothing is cleaned up, because that could make an incomplete write look complete.
 pub fn stop(what: &str, why: impl std::fmt::Display) -> ! {
+    if let Some(simulator) = everstep_base::simulation::current() {
+        simulator.exit(format!("{what}: {why}"));
+    }
     if STOPPING.swap(true, Ordering::SeqCst) {
         // A failing disk hits several threads. Only the first logs it, and the others must not continue.
         loop {

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 
+use everstep_base::simulation;
 use parking_lot::Mutex;
 use rocksdb::{Options, DB};
 
@@ -10,7 +12,7 @@ use super::database::Database;
 use super::deleted_bytes::DeletedBytes;
 use super::options::{BLOB_FILES_COLLECTED, FLUSHES_PER_COMPACTION};
 use super::queue_heads::QueueHeads;
-use super::{DiskState, OpenDatabases, Resources, StoreError};
+use super::{DiskState, DiskWaits, OpenDatabases, Resources, StoreError};
 
 /// Percentage of garbage in the blob files above which compactions move live payloads out of old blob files.
 const BLOB_GARBAGE_PERCENT_MAX: u64 = 20;
@@ -21,6 +23,7 @@ pub(super) struct Generation {
     pub(super) db: Database,
     pub(super) queue_heads: QueueHeads,
     pub(super) deleted: DeletedBytes,
+    pub(super) waits: Arc<DiskWaits>,
     disk: Mutex<DiskState>,
     collects_blobs: Mutex<bool>,
     directory: RemovableDirectory,
@@ -32,6 +35,7 @@ impl Generation {
             db,
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
+            waits: Arc::default(),
             disk: Mutex::new(DiskState::Enough),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
@@ -41,7 +45,15 @@ impl Generation {
     pub(super) fn open(directory: PathBuf, resources: &Resources) -> Result<Self, StoreError> {
         let db = DB::open(&resources.state_options(), &directory)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self::new(resources.databases.add(db), directory))
+        let generation = Self { waits: resources.waits.clone(), ..Self::new(resources.databases.add(db), directory) };
+        generation.settle_if_simulated()?;
+        Ok(generation)
+    }
+
+    /// Waits for compactions in a simulation, so that the files of a snapshot do not depend on the timing of threads.
+    pub(super) fn settle_if_simulated(&self) -> Result<(), StoreError> {
+        let settled = simulation::current().map_or(Ok(()), |_| self.db.wait_for_compact(&Default::default()));
+        settled.map_err(|error| StoreError::io("compacting a state store", error))
     }
 
     /// Opens a stopped node's database read-only, without changing its files.
@@ -66,6 +78,7 @@ impl Generation {
                 ])
                 .map_err(|error| StoreError::io("adapting compactions", error))?;
             *adapted_to = disk;
+            self.settle_if_simulated()?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::options::{create_dir, sync_dir};
 use super::restoring::check_finished;
-use super::StoreError;
+use super::{log_marker, StoreError};
 
 const FILE: &str = "identity";
 const CLUSTER: &str = "cluster";
@@ -15,6 +15,47 @@ const STATE: &str = "state";
 /// Name to which `state/` is renamed while it is being deleted.
 const DISCARDED: &str = "discarded";
 const INCARNATION_BYTES: usize = 16;
+
+/// What a node remembers beside its replicas, each in a small file of the data directory.
+#[derive(Debug, Clone, Copy)]
+pub enum Note {
+    /// The incarnations with which the cluster was founded.
+    Founders,
+    /// This directory has had replicas, which may have voted.
+    Started,
+    /// Whether a standby was created from this cluster's backup.
+    Standby,
+    /// The cluster that has taken the place of this standby's primary.
+    Rival,
+    /// Another cluster has called this node as its member.
+    Called,
+}
+
+impl Note {
+    const ALL: [Self; 5] = [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Called];
+
+    fn file(self) -> &'static str {
+        match self {
+            Self::Founders => "founders",
+            Self::Started => "started",
+            Self::Standby => "has-standby",
+            Self::Rival => "rival",
+            Self::Called => "called",
+        }
+    }
+
+    pub fn read(self, directory: &Path) -> Result<Option<String>, StoreError> {
+        note(directory, self.file())
+    }
+
+    /// Stores the text durably, unless the note has it already.
+    pub fn write(self, directory: &Path, text: &str) -> Result<(), StoreError> {
+        match self.read(directory)?.as_deref() == Some(text) {
+            true => Ok(()),
+            false => write_small_file(directory, self.file(), text),
+        }
+    }
+}
 
 /// Returns the directory's incarnation, which is `fresh` the first time. Fails if the directory belongs to another node.
 pub fn identify(directory: &Path, node_id: u64, fresh: [u8; INCARNATION_BYTES]) -> Result<Vec<u8>, StoreError> {
@@ -24,6 +65,11 @@ pub fn identify(directory: &Path, node_id: u64, fresh: [u8; INCARNATION_BYTES]) 
     check_finished(directory)?;
     if let Err(error) = keep_private(directory) {
         tracing::warn!(directory = %directory.display(), %error, "cannot make the data directory private; other users may read it");
+    }
+    if Note::Started.read(directory)?.is_some() && !has_replicas(directory)? {
+        let why =
+            "its replicas were deleted, and with them its votes: move it aside, and start with a new node_id and `join`";
+        return Err(StoreError::corrupt("data directory", why));
     }
     match note(directory, FILE)? {
         Some(text) => read(&text, node_id),
@@ -49,19 +95,17 @@ pub fn has_replicas(directory: &Path) -> Result<bool, StoreError> {
 }
 
 /// Deletes the data and the identity, so that a new node can use the directory. The replicas are removed first, by one
-/// atomic rename, so that an interruption never leaves partial replicas.
+/// atomic rename, so that an interruption never leaves partial replicas. Refuses if the node has diverged, because it may
+/// have the only copy of some writes.
 pub fn discard(directory: &Path) -> Result<(), StoreError> {
-    let ignore_missing = |done: std::io::Result<()>| match done {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
-        _ => Ok(()),
-    };
+    log_marker::check(&directory.join("log"), log_marker::DIVERGED)?;
     let discarded = directory.join(DISCARDED);
     ignore_missing(fs_err::remove_dir_all(&discarded))?;
     ignore_missing(fs_err::rename(directory.join(STATE), &discarded).and_then(|()| sync_dir(directory)))?;
     for folder in [DISCARDED, "log", "restoring"] {
         ignore_missing(fs_err::remove_dir_all(directory.join(folder)))?;
     }
-    for file in [CLUSTER, FILE] {
+    for file in Note::ALL.map(Note::file).into_iter().chain([CLUSTER, FILE]) {
         ignore_missing(fs_err::remove_file(directory.join(file)))?;
     }
     ignore_missing(sync_dir(directory))
@@ -85,6 +129,17 @@ pub fn record_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
     match recorded_cluster(directory)?.as_deref() == Some(text) {
         true => Ok(()),
         false => write_small_file(directory, CLUSTER, text),
+    }
+}
+
+pub(super) fn remove_note(directory: &Path, name: &str) -> Result<(), StoreError> {
+    ignore_missing(fs_err::remove_file(directory.join(name)).and_then(|()| sync_dir(directory)))
+}
+
+fn ignore_missing(done: std::io::Result<()>) -> Result<(), StoreError> {
+    match done {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
+        _ => Ok(()),
     }
 }
 

@@ -16,9 +16,8 @@
 //! * **A failed write or fsync ends the process**, because the contents of the disk are then unknown (`fatal`).
 //! * **Rows and last-applied are written in one batch.** Rows lost in a crash are rebuilt by replaying the log.
 //! * **A log that has lost acknowledged entries is never opened again**: either it ends before its watermark
-//!   (`log_watermark`), or a leader has noticed the loss (`lost_log_marker`).
+//!   (`log_watermark`), or a leader has noticed the loss (`log_marker`).
 
-pub mod blocking;
 mod cached_payloads;
 pub mod checkpoint;
 mod database;
@@ -35,10 +34,10 @@ pub mod identity;
 mod inherited;
 mod large_entries;
 mod log_batch;
+mod log_marker;
 pub mod log_rows;
 mod log_store;
 pub mod log_watermark;
-mod lost_log_marker;
 pub mod metric;
 mod options;
 mod payload_files;
@@ -52,6 +51,7 @@ mod state_store;
 mod stopped;
 mod syncer;
 mod tail;
+mod waits;
 pub mod wal;
 
 pub use checkpoint::Checkpoint;
@@ -60,6 +60,7 @@ pub use disk::{reserve_on, DiskWatch};
 pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};
 pub use error::StoreError;
+pub use everstep_base::blocking;
 pub use everstep_base::config::StorageConfig;
 pub use file_hash::FileHash;
 pub use identity::{identify, record_cluster, recorded_cluster};
@@ -72,9 +73,10 @@ pub use receive::SnapshotReceiver;
 pub use restoring::RestoringDirectory;
 pub use send::SnapshotReader;
 pub use shard_log::ShardLog;
-pub use state_store::{Progress, StateStore, UnfinishedCheckpoint};
+pub use state_store::{Meta, Progress, StateStore, UnfinishedCheckpoint};
 pub use stopped::{StoppedNode, StoredLog};
 pub use syncer::Done;
+pub use waits::DiskWaits;
 
 #[cfg(test)]
 mod large_entries_test;

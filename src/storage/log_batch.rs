@@ -11,14 +11,14 @@ use rocksdb::{WriteBatch, WriteOptions, DB};
 use super::large_entries::{self, LargeEntries};
 use super::log_rows::{self, family, Field, ENTRIES, META};
 use super::options::batch_with_room;
-use super::syncer::{Job, Queue};
+use super::syncer::Job;
 use super::{failpoint, metric, StoreError};
 
 fn io(error: impl ToString) -> StoreError {
     StoreError::io("writing the log", error)
 }
 
-pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<Job>) -> Result<(), StoreError> {
+pub(super) fn write(db: &DB, large: &mut LargeEntries, jobs: Vec<Job>) -> Result<(), StoreError> {
     let file_bytes = bytes_for_files(&jobs);
     let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum::<usize>() - file_bytes);
     let mut kinds = Kinds { payload_files: file_bytes > 0, ..Kinds::default() };
@@ -67,7 +67,6 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<
     if is_awaited {
         failpoint::hit("log.after_sync").map_err(io)?;
         sync_time += started.elapsed();
-        queue.note_sync(sync_time);
         metrics::histogram!(metric::LOG_SYNC_SECONDS).record(sync_time.as_secs_f64());
         metrics::histogram!(metric::LOG_BATCH_ENTRIES).record(kinds.entries as f64);
     }

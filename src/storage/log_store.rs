@@ -11,15 +11,17 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use everstep_base::simulation::{self, Simulator};
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
 
 use super::database::Database;
 use super::large_entries::LargeEntries;
+use super::log_marker::{DIVERGED, LOST};
 use super::log_rows::{family, ENTRIES, META};
 use super::options::create_dir;
 use super::syncer::{self, Queue};
-use super::{fatal, lost_log_marker, wal, Resources, ShardLog, StoreError};
+use super::{fatal, log_marker, wal, Resources, ShardLog, StoreError};
 
 /// The log of all shards of a node.
 pub struct LogStore {
@@ -35,17 +37,33 @@ pub struct LogStore {
 impl LogStore {
     /// Opens or creates the log in `directory`. Fails if the log is damaged, because acknowledged entries may be missing.
     pub fn open(directory: &Path, resources: &Resources) -> Result<Arc<Self>, StoreError> {
+        log_marker::check(directory, DIVERGED)?;
+        Self::open_with(directory, resources, simulation::current())
+    }
+
+    /// Opens the log of a node that is not running, even if it has diverged. The caller may block until a write is done.
+    pub fn open_offline(directory: &Path, resources: &Resources) -> Result<Arc<Self>, StoreError> {
+        Self::open_with(directory, resources, None)
+    }
+
+    fn open_with(
+        directory: &Path,
+        resources: &Resources,
+        simulator: Option<&'static dyn Simulator>,
+    ) -> Result<Arc<Self>, StoreError> {
         create_dir(directory).map_err(|error| StoreError::io("log directory", error))?;
-        lost_log_marker::check(directory)?;
+        log_marker::check(directory, LOST)?;
         let db = resources.databases.add(open_database(directory, resources)?);
         let mut large = LargeEntries::open(&db)?;
-        let (db, queue) = (Arc::new(db), Arc::new(Queue::default()));
-        let syncer = {
+        let (db, queue) = (Arc::new(db), Arc::new(Queue::new(resources.waits.clone(), simulator.is_some())));
+        let syncer = if let Some(simulator) = simulator {
+            tokio::spawn(syncer::simulate(simulator, db.clone(), large, queue.clone()));
+            None
+        } else {
             let (db, queue) = (db.clone(), queue.clone());
-            std::thread::Builder::new()
-                .name("log-sync".to_owned())
-                .spawn(move || syncer::run_or_stop(&db, &mut large, &queue))
-                .map_err(|error| StoreError::io("starting the log thread", error))?
+            let thread = std::thread::Builder::new().name("log-sync".to_owned());
+            let started = thread.spawn(move || syncer::run_or_stop(&db, &mut large, &queue));
+            Some(started.map_err(|error| StoreError::io("starting the log thread", error))?)
         };
         let tail_bytes_max = resources.config.log_tail_bytes;
         Ok(Arc::new(Self {
@@ -54,7 +72,7 @@ impl LogStore {
             queue,
             tail_bytes_max,
             shards: Mutex::default(),
-            syncer: Mutex::new(Some(syncer)),
+            syncer: Mutex::new(syncer),
             compacts: AtomicBool::new(true),
         }))
     }
@@ -70,7 +88,7 @@ impl LogStore {
         Ok(log)
     }
 
-    /// Returns the mean time of the last syncs; zero before the first one.
+    /// Returns the median time of the last syncs; zero before the first one.
     pub fn sync_time(&self) -> Duration {
         self.queue.sync_time()
     }
@@ -101,7 +119,21 @@ impl LogStore {
 
     /// Stops the process and marks the log, so that it is never opened again. This affects all shards, because they share the WAL.
     pub fn forbid_reopening(&self, why: &str) -> ! {
-        if let Err(error) = lost_log_marker::set(&self.directory, why) {
+        self.stop_with(&[LOST], why)
+    }
+
+    /// Stops the process and marks the log, so that only a recovery opens it again.
+    pub fn stop_diverged(&self, why: &str) -> ! {
+        self.stop_with(&[DIVERGED, LOST], why)
+    }
+
+    /// Lets a diverged node start again, once it has become a cluster of its own.
+    pub fn forget_divergence(&self) -> Result<(), StoreError> {
+        [LOST, DIVERGED].iter().try_for_each(|marker| super::identity::remove_note(&self.directory, marker))
+    }
+
+    fn stop_with(&self, markers: &[&str], why: &str) -> ! {
+        if let Err(error) = markers.iter().try_for_each(|marker| log_marker::set(&self.directory, marker, why)) {
             fatal::stop("the log", format!("{why}; cannot mark the log as damaged: {error}"));
         }
         fatal::stop("the log", why)
@@ -116,6 +148,7 @@ impl LogStore {
                 fatal::stop("the log thread", "it panicked");
             }
         }
+        self.queue.discard();
     }
 }
 

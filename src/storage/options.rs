@@ -10,7 +10,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{OpenDatabases, StorageConfig, StoreError};
+use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError};
 
 /// Returns the number of flush and compaction threads: one per core, but 2 to 4, because the disk reserve must have space for everything
 /// that they write at the same time. A quarter of them flush, the others compact.
@@ -37,6 +37,7 @@ const TABLE_FILES_MAX: u64 = 4096;
 pub struct Resources {
     pub config: StorageConfig,
     pub databases: OpenDatabases,
+    pub waits: Arc<DiskWaits>,
     state_stores: Arc<AtomicU64>,
     cache: Cache,
     write_buffers: WriteBufferManager,
@@ -49,6 +50,7 @@ impl Resources {
         Self {
             config,
             databases: OpenDatabases::default(),
+            waits: Arc::default(),
             state_stores: Arc::new(AtomicU64::new(1)),
             cache,
             write_buffers,

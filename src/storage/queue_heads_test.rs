@@ -53,7 +53,7 @@ fn old_and_new_read_views_find_the_same_rows_as_a_map() {
     let mut views = vec![(store.read_view(), map.clone()); 4];
     for index in 1..3000 {
         let rows: Vec<_> = (0..3).map(|_| (any_key(&mut random), random.random_bool(0.2).then(Vec::new))).collect();
-        store.write(rows.clone(), LogId { term: 1, leader: 1, index }, None, 1).expect("rows are taken");
+        store.write(rows.clone(), LogId { term: 1, leader: 1, index }, Default::default(), 1).expect("rows are taken");
         map.write(rows);
         views[random.random_range(0..4)] = (store.read_view(), map.clone());
         for (view, expected) in views.iter().cycle().take(16) {

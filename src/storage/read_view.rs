@@ -34,9 +34,7 @@ impl ReadView {
     /// Returns the last applied entry that this read view includes.
     pub fn applied(&self) -> Result<Option<LogId>, StoreError> {
         let value = self
-            .0
-            .borrow_dependent()
-            .get(META_APPLIED)
+            .on_disk(|| self.0.borrow_dependent().get(META_APPLIED))
             .map_err(|error| StoreError::io("reading a state store", error))?;
         value.map(|value| log_rows::decode_log_id(&value)).transpose()
     }
@@ -48,16 +46,20 @@ impl ReadView {
         // Bypass the block cache, so that this full scan does not evict frequently read rows.
         options.fill_cache(false);
         let mut rows = self.0.borrow_dependent().raw_iterator_opt(options);
-        rows.seek_to_first();
+        self.on_disk(|| rows.seek_to_first());
         while let Some((key, value)) = rows.item() {
             for part in [key, value] {
                 hash.update((part.len() as u64).to_be_bytes());
                 hash.update(part);
             }
-            rows.next();
+            self.on_disk(|| rows.next());
         }
         rows.status().map_err(fault)?;
         Ok(hash.finalize().into())
+    }
+
+    fn on_disk<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.0.borrow_owner().waits.during(read)
     }
 
     fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
@@ -79,7 +81,7 @@ fn fault(error: rocksdb::Error) -> Fault {
 
 impl Kv for ReadView {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        self.0.borrow_dependent().get(key).map_err(fault)
+        self.on_disk(|| self.0.borrow_dependent().get(key)).map_err(fault)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
@@ -90,14 +92,14 @@ impl Kv for ReadView {
             return Ok(());
         }
         let mut rows = snapshot.raw_iterator_opt(Self::bounded(begin, to));
-        rows.seek_to_first();
+        self.on_disk(|| rows.seek_to_first());
         rows.status().map_err(fault)?;
         heads.note_empty(from, rows.key().unwrap_or(to), snapshot.sequence_number());
         while let Some((key, value)) = rows.item() {
             if !visit(key, value) {
                 return Ok(());
             }
-            rows.next();
+            self.on_disk(|| rows.next());
         }
         rows.status().map_err(fault)
     }
@@ -107,12 +109,12 @@ impl Kv for ReadView {
             return Ok(());
         }
         let mut rows = self.0.borrow_dependent().raw_iterator_opt(Self::bounded(from, to));
-        rows.seek_to_last();
+        self.on_disk(|| rows.seek_to_last());
         while let Some((key, value)) = rows.item() {
             if !visit(key, value) {
                 return Ok(());
             }
-            rows.prev();
+            self.on_disk(|| rows.prev());
         }
         rows.status().map_err(fault)
     }

@@ -161,6 +161,16 @@ impl ShardLog {
         self.queue.push(Job::Committed { shard: self.shard, id })
     }
 
+    /// Causes a sync that changes nothing, so that a stalled disk shows on an idle node too.
+    pub fn probe_disk(&self) -> Result<(), StoreError> {
+        let state = self.state.lock();
+        self.queue.push(Job::Committed { shard: self.shard, id: state.committed })
+    }
+
+    pub fn waits(&self) -> &super::DiskWaits {
+        &self.queue.waits
+    }
+
     /// Waits while too many bytes are queued for the disk.
     pub async fn wait_for_room(&self) {
         self.queue.wait_for_room().await;

@@ -24,23 +24,43 @@ use super::checkpoint::{write_manifest, HashCache};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
 use super::{
-    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, LogId, ReadView, Resources, SnapshotReceiver,
-    StoreError,
+    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, DiskWaits, LogId, ReadView, Resources,
+    SnapshotReceiver, StoreError,
 };
 
 /// Prefix of the store's own keys. All keys of the state machine sort before it.
 pub(super) const META_PREFIX: &[u8] = &[0xff; 4];
 pub(super) const META_APPLIED: &[u8] = &[0xff, 0xff, 0xff, 0xff, 1];
 const META_MEMBERSHIP: &[u8] = &[0xff, 0xff, 0xff, 0xff, 2];
+const META_HASHES: &[u8] = &[0xff, 0xff, 0xff, 0xff, 3];
+const META_TERMS: &[u8] = &[0xff, 0xff, 0xff, 0xff, 4];
 pub(super) const LIVE: &str = "LIVE";
+
+/// What Raft stores beside a shard's rows, in its own encoding. In a write, `None` keeps the stored value.
+#[derive(Debug, Clone, Default)]
+pub struct Meta {
+    /// The membership in force.
+    pub membership: Option<Bytes>,
+    /// The running hash at recent entries.
+    pub hashes: Option<Bytes>,
+    /// The first and last entries of recent terms.
+    pub terms: Option<Bytes>,
+}
+
+impl Meta {
+    pub fn update(&mut self, written: Self) {
+        self.membership = written.membership.or(self.membership.take());
+        self.hashes = written.hashes.or(self.hashes.take());
+        self.terms = written.terms.or(self.terms.take());
+    }
+}
 
 /// How far a state store has applied and flushed the log.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     /// The last applied entry.
     pub applied: Option<LogId>,
-    /// The membership in force at `applied`, encoded by the caller.
-    pub membership: Option<Bytes>,
+    pub meta: Meta,
     /// The last applied entry whose rows are on disk. Entries after it are replayed from the log after a crash.
     pub durable: Option<LogId>,
     /// Log bytes applied since the last flush.
@@ -108,6 +128,10 @@ impl StateStore {
         })
     }
 
+    pub fn waits(&self) -> &DiskWaits {
+        &self.resources.waits
+    }
+
     pub fn progress(&self) -> Progress {
         self.progress.lock().clone()
     }
@@ -122,7 +146,7 @@ impl StateStore {
         &self,
         rows: impl IntoIterator<Item = (B, Option<B>)>,
         applied: LogId,
-        membership: Option<Bytes>,
+        meta: Meta,
         log_bytes: u64,
     ) -> Result<(), StoreError> {
         let io = |error: std::io::Error| StoreError::io("writing a state store", error);
@@ -130,7 +154,7 @@ impl StateStore {
         let size =
             |(key, value): &(B, Option<B>)| key.as_ref().len() + value.as_ref().map_or(0, |value| value.as_ref().len());
         let bytes = rows.iter().map(size).sum();
-        let mut batch = batch_with_room(rows.len(), bytes);
+        let mut batch = batch_with_room(rows.len() + 1, bytes + meta.hashes.as_ref().map_or(0, Bytes::len));
         for (key, value) in &rows {
             if key.as_ref().starts_with(META_PREFIX) {
                 return Err(StoreError::corrupt("row", "its key is in the store's own range"));
@@ -141,8 +165,10 @@ impl StateStore {
             }
         }
         batch.put(META_APPLIED, log_rows::encode_log_id(applied));
-        if let Some(membership) = &membership {
-            batch.put(META_MEMBERSHIP, membership);
+        for (key, value) in
+            [(META_MEMBERSHIP, &meta.membership), (META_HASHES, &meta.hashes), (META_TERMS, &meta.terms)]
+        {
+            value.iter().for_each(|value| batch.put(key, value));
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
@@ -166,7 +192,7 @@ impl StateStore {
         {
             let mut progress = self.progress.lock();
             progress.applied = Some(applied);
-            progress.membership = membership.or(progress.membership.take());
+            progress.meta.update(meta);
             progress.unflushed_bytes += log_bytes;
             progress.unflushed_since.get_or_insert_with(Instant::now);
         }
@@ -184,6 +210,7 @@ impl StateStore {
         failpoint::hit("state.before_flush").map_err(io)?;
         let started = Instant::now();
         self.generation().db.flush().map_err(|error| StoreError::io("flushing a state store", error))?;
+        self.generation().settle_if_simulated()?;
         if let Err(error) = self.generation().adapt_blob_collection() {
             tracing::warn!(%error, "cannot switch the collection of blob files; the next flush will try again");
         }
@@ -254,7 +281,8 @@ impl StateStore {
         }
         let manifest = peer::SnapshotManifest {
             last: progress.applied.map(|id| peer::LogId { term: id.term, leader: id.leader, index: id.index }),
-            membership: progress.membership.unwrap_or_default(),
+            membership: progress.meta.membership.unwrap_or_default(),
+            terms: progress.meta.terms.unwrap_or_default(),
             files: self.hashes.list(&unfinished.directory, file_hash::function_for(unfinished.format)).map_err(io)?,
         };
         write_manifest(&unfinished.directory, &manifest)?;
@@ -337,8 +365,9 @@ impl StateStore {
 fn read_progress(generation: &Generation) -> Result<Progress, StoreError> {
     let get = |key| generation.db.get(key).map_err(|error| StoreError::io("reading a state store", error));
     let applied = get(META_APPLIED)?.map(|value| log_rows::decode_log_id(&value)).transpose()?;
-    let membership = get(META_MEMBERSHIP)?.map(Bytes::from);
-    Ok(Progress { applied, membership, durable: applied, unflushed_bytes: 0, unflushed_since: None })
+    let get = |key| get(key).map(|value| value.map(Bytes::from));
+    let meta = Meta { membership: get(META_MEMBERSHIP)?, hashes: get(META_HASHES)?, terms: get(META_TERMS)? };
+    Ok(Progress { applied, meta, durable: applied, unflushed_bytes: 0, unflushed_since: None })
 }
 
 /// Makes `name` the generation in use, atomically.

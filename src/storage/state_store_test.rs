@@ -21,12 +21,21 @@ fn id(index: u64) -> LogId {
 
 fn write(store: &StateStore, index: u64) {
     let rows = [(vec![1, index as u8], Some(index.to_be_bytes().to_vec()))];
-    store.write(rows, id(index), Some(Bytes::from(format!("members at {index}"))), 100).expect("rows are taken");
+    store
+        .write(
+            rows,
+            id(index),
+            crate::Meta { membership: Some(Bytes::from(format!("members at {index}"))), ..Default::default() },
+            100,
+        )
+        .expect("rows are taken");
 }
 
 /// Writes a row that gets a blob file. Unlike a table, which a compaction may replace at any time, it stays in later snapshots.
 fn write_payload(store: &StateStore, index: u64) {
-    store.write([(vec![1, index as u8], Some(vec![1; 64 << 10]))], id(index), None, 100).expect("rows are taken");
+    store
+        .write([(vec![1, index as u8], Some(vec![1; 64 << 10]))], id(index), Default::default(), 100)
+        .expect("rows are taken");
 }
 
 fn switch_to_format_2(store: &StateStore, index: u64) {
@@ -34,7 +43,9 @@ fn switch_to_format_2(store: &StateStore, index: u64) {
     let mut txn = Txn::new(&rows);
     put_shard_row(&mut txn, ShardRow { time: 1, format: Format::V2, ..Default::default() });
     let writes = txn.into_writes();
-    store.write(writes.iter().map(|(key, value)| (key, value.as_ref())), id(index), None, 100).expect("rows are taken");
+    store
+        .write(writes.iter().map(|(key, value)| (key, value.as_ref())), id(index), Default::default(), 100)
+        .expect("rows are taken");
 }
 
 fn keys(store: &StateStore) -> Vec<u8> {
@@ -86,7 +97,7 @@ fn flushed_rows_survive() {
     }
     let store = open(directory.path());
     assert_eq!(store.progress().applied, Some(id(1)));
-    assert_eq!(store.progress().membership, Some(Bytes::from("members at 1")));
+    assert_eq!(store.progress().meta.membership, Some(Bytes::from("members at 1")));
     assert_eq!(keys(&store), [1]);
 }
 
@@ -141,7 +152,9 @@ fn large_values_have_files_of_their_own_and_move_with_a_snapshot() {
     let (source, target) = (open(here.path()), open(there.path()));
     let value = |index: u8| vec![index; 64 << 10];
     for index in 1..=20 {
-        source.write([(vec![1, index], Some(value(index)))], id(index.into()), None, 64 << 10).expect("rows are taken");
+        source
+            .write([(vec![1, index], Some(value(index)))], id(index.into()), Default::default(), 64 << 10)
+            .expect("rows are taken");
     }
     let snapshot = build(&source);
     let kinds = |kind: &str| snapshot.manifest().files.iter().filter(|file| file.name.ends_with(kind)).count();

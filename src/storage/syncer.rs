@@ -2,16 +2,20 @@
 //! written as the next batch, with a single fsync. Jobs reach the disk in queue order, so a shard's votes, appends,
 //! truncations and purges are never reordered.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::simulation::{DiskAccess, Simulator};
 use parking_lot::{Condvar, Mutex};
 use rocksdb::DB;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use super::database::Database;
 use super::large_entries::LargeEntries;
-use super::{fatal, log_batch, metric, LogEntry, LogId, ShardLog, StoreError, Vote};
+use super::{fatal, log_batch, metric, DiskWaits, LogEntry, LogId, ShardLog, StoreError, Vote};
 
 /// Callback that runs once its write is durable.
 pub type Done = Box<dyn FnOnce() + Send>;
@@ -21,6 +25,8 @@ pub type Done = Box<dyn FnOnce() + Send>;
 const COMMITTED_DELAY: Duration = Duration::from_millis(100);
 /// Queued bytes above which appends have to wait.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// Number of syncs whose median is reported.
+const SYNCS_KEPT: usize = 7;
 
 pub(super) enum Job {
     Append {
@@ -96,11 +102,18 @@ pub(super) struct Queue {
     arrived: Condvar,
     bytes: AtomicUsize,
     drained: Notify,
-    /// Mean time of the last syncs, in microseconds.
-    sync_micros: AtomicU64,
+    /// The times of the last syncs, newest first.
+    sync_times: Mutex<VecDeque<Duration>>,
+    pub(super) waits: Arc<DiskWaits>,
+    /// Takes the place of `arrived` for the task of a simulation.
+    pushed: Option<Notify>,
 }
 
 impl Queue {
+    pub(super) fn new(waits: Arc<DiskWaits>, is_simulated: bool) -> Self {
+        Self { waits, pushed: is_simulated.then(Notify::new), ..Self::default() }
+    }
+
     pub(super) fn push(&self, job: Job) -> Result<(), StoreError> {
         let urgent = job.is_urgent();
         let mut waiting = self.waiting.lock();
@@ -115,6 +128,7 @@ impl Queue {
         if wake {
             self.arrived.notify_one();
         }
+        self.pushed.iter().for_each(Notify::notify_one);
         Ok(())
     }
 
@@ -130,21 +144,26 @@ impl Queue {
     }
 
     pub(super) fn sync_time(&self) -> Duration {
-        Duration::from_micros(self.sync_micros.load(Ordering::Relaxed))
+        let mut times = Vec::from(self.sync_times.lock().clone());
+        times.sort_unstable();
+        times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
-    /// Updates the moving average of the sync time, giving the new sample a weight of one tenth. Only the syncer thread
-    /// calls this.
-    pub(super) fn note_sync(&self, time: Duration) {
-        let (mean, micros) =
-            (self.sync_micros.load(Ordering::Relaxed), u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
-        let mean = if mean == 0 { micros } else { mean.saturating_mul(9).saturating_add(micros) / 10 };
-        self.sync_micros.store(mean, Ordering::Relaxed);
+    fn note_sync(&self, time: Duration) {
+        let mut times = self.sync_times.lock();
+        times.push_front(time);
+        times.truncate(SYNCS_KEPT);
+    }
+
+    /// Drops the jobs that a simulated crash has left. They would keep the database open.
+    pub(super) fn discard(&self) {
+        let _dropped_without_the_lock = std::mem::take(&mut self.waiting.lock().jobs);
     }
 
     pub(super) fn stop(&self) {
         self.waiting.lock().stop = true;
         self.arrived.notify_all();
+        self.pushed.iter().for_each(Notify::notify_one);
     }
 
     /// Waits until a job is urgent or has waited long enough, and takes all jobs. Returns `None` once the queue is stopped and empty.
@@ -182,17 +201,36 @@ pub(super) fn run_or_stop(db: &DB, large: &mut LargeEntries, queue: &Queue) {
 /// Runs until the queue is stopped and empty.
 fn run(db: &DB, large: &mut LargeEntries, queue: &Queue) {
     while let Some(jobs) = queue.take() {
-        let bytes = jobs.iter().map(Job::size).sum();
-        metrics::histogram!(metric::LOG_QUEUE_JOBS).record(jobs.len() as f64);
-        if let Err(error) = log_batch::write(db, large, queue, jobs) {
-            fatal::stop("writing the log", error);
-        }
-        queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        queue.drained.notify_waiters();
+        queue.waits.during(|| write(db, large, queue, jobs, Instant::now()));
     }
     if let Err(error) = db.flush_wal(true) {
         fatal::stop("closing the log", error);
     }
+}
+
+/// Does the thread's work as a task on simulated time. A crash loses the jobs that wait for the disk.
+pub(super) async fn simulate(simulator: &dyn Simulator, db: Arc<Database>, mut large: LargeEntries, queue: Arc<Queue>) {
+    while let Some(pushed) = queue.pushed.as_ref().filter(|_| !queue.waiting.lock().stop) {
+        if queue.waiting.lock().jobs.is_empty() {
+            pushed.notified().await;
+            continue;
+        }
+        let (began, _wait) = (Instant::now(), queue.waits.begin());
+        simulator.disk(DiskAccess::LogSync).await;
+        let jobs = std::mem::take(&mut queue.waiting.lock().jobs);
+        write(&db, &mut large, &queue, jobs, began);
+    }
+}
+
+fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<Job>, began: Instant) {
+    let bytes = jobs.iter().map(Job::size).sum();
+    metrics::histogram!(metric::LOG_QUEUE_JOBS).record(jobs.len() as f64);
+    if let Err(error) = log_batch::write(db, large, jobs) {
+        fatal::stop("writing the log", error);
+    }
+    queue.note_sync(began.elapsed());
+    queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    queue.drained.notify_waiters();
 }
 
 #[cfg(test)]

@@ -36,6 +36,15 @@ fn alone(config: &Config) -> Config {
     Config { peers: Vec::new(), ..config.clone() }
 }
 
+/// Founds the cluster with another data directory of node 1, and returns the nodes 2 and 3.
+async fn others_of_another_first(configs: &[Config]) -> Vec<Node> {
+    let mut configs = configs.to_vec();
+    configs[0].data_dir.set_extension("other");
+    let mut nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");
+    nodes.remove(0).shutdown().await;
+    nodes
+}
+
 async fn refusal(config: Config) -> String {
     Node::start(config).await.map(|_| ()).expect_err("it is refused").to_string()
 }
@@ -50,7 +59,7 @@ async fn two_clusters_with_the_same_name_do_not_mix() {
     write(&first).await;
     first.shutdown().await;
 
-    let others = try_join_all(configs[1..].iter().cloned().map(Node::start)).await.expect("two of three start");
+    let others = others_of_another_first(&configs).await;
     let why = refusal(configs[0].clone()).await;
     assert!(why.contains("another cluster than that of the nodes 2, 3"), "{why}");
     let first = Node::start(alone(&configs[0])).await.expect("it starts");
@@ -157,12 +166,27 @@ async fn a_running_node_stops_when_most_of_its_peers_turn_out_to_be_another_clus
     let configs = configs(directory.path());
     let start_others = || try_join_all(configs[1..].iter().cloned().map(Node::start));
     Node::start(alone(&configs[0])).await.expect("it starts").shutdown().await;
-    join_all(start_others().await.expect("two of three start").into_iter().map(Node::shutdown)).await;
+    join_all(others_of_another_first(&configs).await.into_iter().map(Node::shutdown)).await;
 
     let first = Node::start(configs[0].clone()).await.expect("nobody contradicts it");
     let others = start_others().await.expect("they are the majority");
-    let why = tokio::time::timeout_at(soon(), first.failed()).await.expect("it stops");
+    let why = tokio::time::timeout_at(soon(), first.failed()).await.expect("it stops").to_string();
     assert!(why.contains("another cluster than that of the nodes 2, 3"), "{why}");
     write(&others[0]).await;
     join_all(others.into_iter().chain([first]).map(Node::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_declined_recovery_after_a_crash_leaves_the_node_as_it_was() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let config = alone(&configs(directory.path())[0]);
+    let node = Node::start(config.clone()).await.expect("it starts");
+    write(&node).await;
+    // The rows of a node that has just started are only in its log.
+    let crashed = elsewhere(&config, &directory.path().join("crashed"));
+    node.shutdown().await;
+    drop(Recovery::open(&crashed.data_dir, 1, &crashed.cluster_id).expect("its log has the cluster"));
+    let node = Node::start(crashed).await.expect("it starts");
+    assert!(has_kept(&node).await);
+    node.shutdown().await;
 }

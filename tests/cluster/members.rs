@@ -240,7 +240,7 @@ async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_no
     }
     let member = Node::start(configs[0].clone()).await.expect("it starts");
     let stop = |node: Node| async move {
-        let why = tokio::time::timeout_at(soon(), node.failed()).await.expect("it stops");
+        let why = tokio::time::timeout_at(soon(), node.failed()).await.expect("it stops").to_string();
         assert!(why.contains("was removed from the cluster"), "{why}");
         node.shutdown().await;
     };

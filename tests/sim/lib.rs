@@ -20,6 +20,7 @@ pub mod ledger;
 pub mod namespaces;
 pub mod ops;
 pub mod random;
+pub mod seeds;
 pub mod settings;
 pub mod shard;
 pub mod shrink;

@@ -1,17 +1,19 @@
 //! Builds the responses that deliver tasks to workers, with the task token, the history and the attached queries.
 
 use bytes::Bytes;
+use everstep_base::blocking;
 use everstep_base::token::{QueryRef, TokenKind};
 use everstep_cluster::Queries;
 use everstep_raft::ReadView;
-use everstep_reads::{self as reads, history::Token};
-use everstep_storage::blocking;
+use everstep_reads::history::Token;
+use everstep_reads::{self as reads};
 use prost::Name;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::history::v1::History;
-use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
+use proto::temporal::api::protocol::v1::message::SequencingId;
+use proto::temporal::api::protocol::v1::Message;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse};

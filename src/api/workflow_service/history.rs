@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::blocking;
 use everstep_base::token::{bad_page_token, TokenKind};
 use everstep_cluster::Target;
 use everstep_reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
-use everstep_storage::blocking;
 use proto::temporal::api::common::v1::DataBlob;
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::history::v1::History;

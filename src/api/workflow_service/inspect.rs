@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_base::clock::now;
 use everstep_reads::attention::{self, Attention, Reason};
 use everstep_reads::pending::{self, Pending};
 use everstep_reads::schedules;
 use everstep_reads::trend::Trend;
-use everstep_storage::blocking;
 use futures::{stream, StreamExt};
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;

@@ -213,6 +213,10 @@ pub(super) async fn wait<T: Answer>(
     if namespace.migration.is_some() && !Box::pin(gate::opens(frontend, namespace, times.poll)).await {
         return Ok(empty(frontend, begun).await);
     }
+    // A task that started here could not be served, and would wait for its timeout.
+    if frontend.server.has_withdrawn() {
+        return Err(ApiError::Unavailable("the disk of this node is stalled or full".into()));
+    }
     if !is_unsealed(frontend, times.poll).await {
         return Ok(empty(frontend, begun).await);
     }
@@ -220,7 +224,10 @@ pub(super) async fn wait<T: Answer>(
     loop {
         let (more_pollers, backlog);
         let mut result = traces::step("wait for a task", Vec::new, frontend.matching.poll(request.clone())).await?;
-        if frontend.is_revoked(grant, begun) || gate::has_closed(frontend, namespace, begun).await {
+        if frontend.server.has_withdrawn()
+            || frontend.is_revoked(grant, begun)
+            || gate::has_closed(frontend, namespace, begun).await
+        {
             give_back(frontend, std::mem::replace(&mut result, PollResult::Empty));
         }
         let answered = match result {

@@ -3,25 +3,27 @@
 //! Each seal of the primary has an odd number, and an object `claims/<number>` in its backup that only one party can
 //! create. A promotion writes the standby's UUID there, undoing the seal writes `unsealed`, and a recovery writes
 //! `recovered`. The primary watches all claims, and seals itself if a standby has one.
+//!
+//! A restore cannot make a claim, because it may be only a drill. It leaves an object `restores/<new UUID>`, which keeps
+//! standbys from being promoted unless the primary's backup goes on.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::boxed;
-use everstep_cluster::Server;
-use statemachine::op::SealShard;
-use tokio::time::{timeout, Instant};
+use statemachine::time::SECOND;
 
-use crate::objects::PROGRESS;
-use crate::Storage;
+use crate::objects::{Progress, PROGRESS};
+use crate::storage::Object;
+use crate::{format_time, Storage};
 
 const UNSEALED: &str = "unsealed";
 const RECOVERED: &str = "recovered";
-/// How long a node waits for the storage before it goes on without knowing of a successor.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+/// The object with which a new standby tries the storage.
+const PROBE: &str = "probe";
+/// A restored cluster that backs up into the same storage is a rival until the original's backup is this much newer.
+const COPY_OUTLIVED_BY: i64 = 120 * SECOND;
+/// Number of the latest restores that are looked at, so that years of drills cost nothing.
+const RESTORES_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
@@ -53,10 +55,17 @@ impl Claim {
 
 /// The error for a primary whose place another cluster has taken.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: create a standby from that cluster's backup; if that cluster is lost, delete {object}")]
+#[error("{what}: create a standby from that cluster's backup; if that cluster no longer runs, delete {object}")]
 pub struct Succeeded {
     what: String,
     object: String,
+}
+
+/// The restores that count as rivals: those `before` a time, until the primary has outlived them by so much.
+#[derive(Clone, Copy)]
+pub(super) struct Restores {
+    pub(super) before: i64,
+    pub(super) outlived_by: i64,
 }
 
 /// The claims of one primary.
@@ -70,10 +79,14 @@ impl Claims<'_> {
         format!("{}/claims", self.primary)
     }
 
+    pub(super) fn probe(&self) -> String {
+        format!("{}/{PROBE}", self.folder())
+    }
+
     /// Fails unless the storage lets only one writer create an object.
     pub(crate) async fn check_storage(&self) -> anyhow::Result<()> {
         const NEEDED: &str = "a standby needs storage that it can write with the condition `If-None-Match`";
-        let path = format!("{}/probe", self.folder());
+        let path = self.probe();
         let create = || self.storage.create(&path, Claim::Unsealed.encode());
         ensure!(
             !(create().await.context(NEEDED)? && create().await.context(NEEDED)?),
@@ -84,10 +97,14 @@ impl Claims<'_> {
 
     /// Returns the claims of successors and recoveries, each with its path.
     async fn taken(&self) -> anyhow::Result<Vec<(String, Claim)>> {
+        self.read_taken(self.storage.list(&self.folder()).await?).await
+    }
+
+    async fn read_taken(&self, listed: Vec<Object>) -> anyhow::Result<Vec<(String, Claim)>> {
         let (folder, mut taken) = (self.folder(), Vec::new());
         // The size tells a seal that was undone, so a long list of them costs no further requests.
         let unsealed = Claim::Unsealed.encode().len() as u64;
-        for object in self.storage.list(&folder).await?.into_iter().filter(|object| object.bytes != unsealed) {
+        for object in listed.into_iter().filter(|object| object.bytes != unsealed && object.name != PROBE) {
             let path = format!("{folder}/{}", object.name);
             let claim = self.storage.read(&path).await?.map(|object| Claim::decode(&object));
             taken.extend(claim.filter(|claim| *claim != Claim::Unsealed).map(|claim| (path, claim)));
@@ -97,14 +114,67 @@ impl Claims<'_> {
 
     /// Returns the error about a cluster that has taken the primary's place, unless its claim is `own`.
     pub(crate) async fn rival(&self, own: Option<&Claim>) -> anyhow::Result<Option<Succeeded>> {
-        let rival = self.taken().await?.into_iter().find(|(_, claim)| Some(claim) != own);
-        Ok(rival.map(|(path, claim)| self.error(&path, &claim)))
+        self.rival_among(own, Restores { before: i64::MAX, outlived_by: 0 }).await
+    }
+
+    pub(super) async fn rival_among(
+        &self,
+        own: Option<&Claim>,
+        counting: Restores,
+    ) -> anyhow::Result<Option<Succeeded>> {
+        let (taken, restored) = tokio::try_join!(self.taken(), self.restored(counting))?;
+        let has_claimed = taken.iter().any(|(_, claim)| Some(claim) == own);
+        let rival = taken.into_iter().find(|(_, claim)| Some(claim) != own);
+        Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored.filter(|_| !has_claimed)))
+    }
+
+    /// Records that the primary's backup was restored as a cluster that accepts writes.
+    pub(crate) async fn record_restore(&self, uuid: &str) -> anyhow::Result<()> {
+        let time = everstep_base::clock::now().max(self.copied_until(self.primary).await?);
+        self.storage.write(&format!("{}/restores/{uuid}", self.primary), format!("{time}\n").into()).await
+    }
+
+    /// Returns the error about a restored cluster, unless the primary has outlived it.
+    async fn restored(&self, counting: Restores) -> anyhow::Result<Option<Succeeded>> {
+        let folder = format!("{}/restores", self.primary);
+        let mut restores = self.storage.list(&folder).await?;
+        restores.sort_by_key(|object| std::cmp::Reverse(object.modified));
+        for Object { name: uuid, .. } in restores.into_iter().take(RESTORES_MAX) {
+            let path = format!("{folder}/{uuid}");
+            let (object, original, copy) =
+                tokio::try_join!(self.storage.read(&path), self.copied_until(self.primary), self.copied_until(&uuid))?;
+            let Ok(time) = String::from_utf8_lossy(&object.unwrap_or_default()).trim().parse::<i64>() else { continue };
+            if time < counting.before
+                && original <= time.saturating_add(counting.outlived_by).max(copy.saturating_add(COPY_OUTLIVED_BY))
+            {
+                let what = format!(
+                    "{} was restored as {uuid} at {}, which may have taken its place",
+                    self.primary,
+                    format_time(time)
+                );
+                return Ok(Some(Succeeded { what, object: format!("{}/{path}", self.storage) }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the moment up to which a cluster has copied all its shards, or 0.
+    async fn copied_until(&self, uuid: &str) -> anyhow::Result<i64> {
+        let object = self.storage.read(&format!("{uuid}/{PROGRESS}")).await?;
+        Ok(Progress::of_all(&Progress::decode(&object.unwrap_or_default())))
     }
 
     /// Returns the UUID of a standby that was promoted.
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
+        Ok(self.standbys().await?.1)
+    }
+
+    /// Returns whether a standby was ever created, and the UUID of one that was promoted.
+    pub(crate) async fn standbys(&self) -> anyhow::Result<(bool, Option<String>)> {
+        let listed = self.storage.list(&self.folder()).await?;
+        let was_created = listed.iter().any(|object| object.name == PROBE);
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
-        Ok(self.taken().await?.into_iter().find_map(uuid))
+        Ok((was_created, self.read_taken(listed).await?.into_iter().find_map(uuid)))
     }
 
     fn error(&self, path: &str, claim: &Claim) -> Succeeded {
@@ -138,8 +208,8 @@ impl Claims<'_> {
         // A directory that is not mounted is empty, and a claim there would decide nothing.
         let progress = format!("{}/{PROGRESS}", self.primary);
         ensure!(self.storage.read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
-        if let Some(rival) = self.rival(Some(own)).await? {
-            bail!(rival);
+        if let Some((path, other)) = self.taken().await?.into_iter().find(|(_, claim)| claim != own) {
+            bail!(self.error(&path, &other));
         }
         match self.claim(seal_number, own).await? {
             claim if claim == *own => Ok(true),
@@ -182,30 +252,15 @@ impl Claims<'_> {
     }
 }
 
-/// Seals this cluster if its backup storage names a promoted standby, and records that standby.
-#[boxed]
-pub async fn seal_if_succeeded(storage: &Storage, server: &Arc<Server>) -> anyhow::Result<()> {
-    if server.successor().is_some() {
-        return Ok(());
-    }
-    let (access, primary) = (server.directory.access(), server.directory.uuid().context("the cluster has no UUID")?);
-    let found = timeout(CHECK_TIMEOUT, Claims { storage, primary: &primary }.successor()).await;
-    let Some(successor) = found.context("the backup storage does not answer")?? else { return Ok(()) };
-    if !access.is_sealed() {
-        tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
-    }
-    let seal = SealShard { number: access.seal_number | 1, successor };
-    let sealed = server.set_seal(seal, Instant::now() + CLAIM_TIMEOUT).await;
-    sealed.map_err(|status| anyhow!("cannot seal the cluster: {}", status.message()))
-}
-
 /// Keeps the standbys of a cluster that is about to be recovered from being promoted. Fails with [`Succeeded`] if one
 /// was.
 #[boxed]
 pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) -> anyhow::Result<()> {
     let claims = Claims { storage: &Storage::open_existing(location)?, primary: uuid };
-    let taken = timeout(CLAIM_TIMEOUT, claims.take_next(seal_number, &Claim::Recovered)).await;
-    taken.context("the backup storage does not answer")?.map(drop)
+    if let Some(rival) = claims.rival(Some(&Claim::Recovered)).await? {
+        bail!(rival);
+    }
+    claims.take_next(seal_number, &Claim::Recovered).await.map(drop)
 }
 
 #[cfg(test)]

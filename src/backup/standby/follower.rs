@@ -17,7 +17,7 @@ use tokio::time::{sleep, Instant};
 
 use super::claims::Claims;
 use super::log_reader::LogReader;
-use super::switch;
+use super::promotion;
 use crate::objects::{Progress, PROGRESS};
 use crate::Storage;
 
@@ -26,7 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which the storage is checked for another cluster that has taken the primary's place.
 const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Short, because a promotion waits for the follower.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The error for entries that the primary has applied and the standby's replicas could not.
@@ -38,6 +39,36 @@ struct NotApplied(u32, u64);
 /// the cluster has nothing more to do as a standby.
 #[boxed]
 pub async fn follow(server: Arc<Server>) {
+    tokio::join!(follow_while_leading(server.clone()), watch_for_rivals(&server));
+}
+
+/// Runs on every node, so that each remembers a rival for the day on which the storage is gone.
+async fn watch_for_rivals(server: &Server) {
+    let mut opened = None;
+    while let Some(row) = server.standby().filter(|row| row.stage() == Stage::Following) {
+        // The leader reports a storage that fails.
+        if !server.directory.leads(SYSTEM_SHARD) {
+            let primary = row.primary.unwrap_or_default();
+            opened = opened.or_else(|| Storage::open_existing(&primary.storage).ok());
+            if let Some(storage) = &opened {
+                look_for_rival(server, storage, &primary).await.ok();
+            }
+        }
+        periodic::wait(RIVAL_CHECK_INTERVAL).await;
+    }
+}
+
+async fn look_for_rival(server: &Server, storage: &Storage, primary: &Primary) -> anyhow::Result<()> {
+    let rival = Claims { storage, primary: &primary.uuid }.rival(Some(&promotion::own_claim(server)?)).await?;
+    if rival.is_none() && !server.fencing().rival.is_empty() {
+        // A directory that is not mounted is empty, and shows no rival either.
+        read_progress(storage, primary).await?;
+    }
+    server.update_fencing(|own| own.rival = rival.map(|rival| rival.to_string()).unwrap_or_default()).await;
+    Ok(())
+}
+
+async fn follow_while_leading(server: Arc<Server>) {
     let (mut failures, mut logged) = (0, String::new());
     while server.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
         if !server.directory.leads(SYSTEM_SHARD) {
@@ -74,8 +105,8 @@ async fn work(server: &Arc<Server>) -> anyhow::Result<()> {
     let row = read_row(server, SYSTEM_SHARD).await?;
     match row.stage() {
         Stage::Following => replay_while_leading(server, row).await,
-        Stage::Cut => switch::open_shards(server, &row).await,
-        Stage::Promoted => switch::fence_late(server, &row).await,
+        Stage::Cut => promotion::open_shards(server, &row).await,
+        Stage::Promoted => promotion::fence_late(server, &row).await,
     }
 }
 
@@ -86,26 +117,30 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
         readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
     let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
-    let (claims, own) = (Claims { storage: &storage, primary: &primary.uuid }, switch::own_claim(server)?);
-    let (mut rival, mut next_check) = (None, Instant::now());
+    let mut next_check = Instant::now();
     while server.directory.leads(SYSTEM_SHARD) && is_following() {
         let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
         ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
-        let storage = &storage;
+        if next_check <= Instant::now() {
+            look_for_rival(server, &storage, &primary).await?;
+            next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
+        }
+        let (storage, copied) = (&storage, Progress::of_all(&progress));
         let reads = readers.iter_mut().zip(progress).enumerate().map(|(shard, (reader, progress))| async move {
             reader.read(storage, progress, reached, format).await.with_context(|| format!("shard {shard}"))
         });
         let moment = try_join_all(reads).await?.into_iter().min().unwrap_or_default();
         if moment > reached {
             replay_up_to(server, &mut readers, moment).await?;
-            reached = moment;
-        } else {
+        }
+        server.note_standby_error(String::new());
+        if moment >= copied {
+            server.note_caught_up();
+        }
+        if moment <= reached {
             sleep(POLL_INTERVAL).await;
         }
-        if next_check <= Instant::now() {
-            (rival, next_check) = (claims.rival(Some(&own)).await?, Instant::now() + RIVAL_CHECK_INTERVAL);
-        }
-        server.note_standby_error(rival.as_ref().map(ToString::to_string).unwrap_or_default());
+        reached = reached.max(moment);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
-use everstep_storage::blocking;
+use everstep_base::blocking;
 use proto::everstep::peer::v1::{Entry, EntryKind};
 use proto::Message;
 use statemachine::standby::{Replay, Standby};
@@ -74,11 +74,7 @@ impl LogReader {
             if !self.listed.is_empty() {
                 break;
             }
-            let (offset, mut objects) = (format!("{:020}", next.saturating_sub(back)), ShardObjects::default());
-            for object in storage.list_from(&format!("{}/log", self.folder), &offset).await? {
-                objects.add(&format!("log/{}", object.name), object.bytes);
-            }
-            self.listed = objects.log_after(next.saturating_sub(1)).into();
+            self.listed = segments_from(storage, &self.folder, next, back).await?.into();
         }
         self.listed.pop_front().ok_or_else(|| {
             anyhow!(
@@ -126,6 +122,20 @@ impl LogReader {
         self.first = next;
         Ok(())
     }
+}
+
+/// Lists the segments of a shard that go on from entry `next` without a gap, and begin at most `back` entries before it.
+pub(super) async fn segments_from(
+    storage: &Storage,
+    folder: &str,
+    next: u64,
+    back: u64,
+) -> anyhow::Result<Vec<LogName>> {
+    let (offset, mut objects) = (format!("{:020}", next.saturating_sub(back)), ShardObjects::default());
+    for object in storage.list_from(&format!("{folder}/log"), &offset).await? {
+        objects.add(&format!("log/{}", object.name), object.bytes);
+    }
+    Ok(objects.log_after(next.saturating_sub(1)))
 }
 
 #[cfg(test)]

@@ -9,10 +9,13 @@
 //! The backup storage is the only link between the two clusters.
 
 pub(super) mod claims;
+mod fence;
 mod follower;
 mod log_reader;
+mod promotion;
 mod switch;
 
-pub use claims::{claim_for_recovery, seal_if_succeeded, Succeeded};
+pub use claims::{claim_for_recovery, Succeeded};
+pub use fence::Fence;
 pub use follower::follow;
 pub use switch::Switch;

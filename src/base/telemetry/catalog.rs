@@ -122,7 +122,18 @@ pub const ALL: &[Metric] = &[
     // For alerts (docs/monitoring.md). A condition counts only after it has lasted for some seconds.
     gauge("everstep_build_info", Unit::Count, "Always 1; the labels are this node's version, commit and data formats."),
     gauge("everstep_data_format", Unit::Count, "Data format that the cluster uses."),
-    gauge("everstep_peers_down", Unit::Count, "Cluster members that do not respond to this node."),
+    gauge(
+        "everstep_peers_down",
+        Unit::Count,
+        "Other members that do not respond to this node, or whose disk is stalled or full.",
+    ),
+    gauge("everstep_peers_relayed", Unit::Count, "Members that this node reaches only through other nodes."),
+    gauge(
+        "everstep_disk_stalled",
+        Unit::Count,
+        "1 while a sync, read or apply of this node hangs, and for 10 s after.",
+    ),
+    gauge("everstep_fencing_fails", Unit::Count, "1 while this node cannot check whether a standby was promoted."),
     gauge(
         "everstep_survives",
         Unit::Count,

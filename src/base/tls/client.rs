@@ -43,8 +43,10 @@ impl Connector {
 
     /// Returns a channel that connects at its first use.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
-        match self.tls.clone() {
-            Some(tls) => endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| open(tls.clone(), uri))),
+        match self.custom() {
+            Some(opener) => {
+                endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| open(opener.clone(), uri)))
+            }
             None => endpoint.connect_lazy(),
         }
     }
@@ -59,15 +61,22 @@ impl Connector {
     }
 
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-        match self.tls.clone() {
-            Some(tls) => endpoint.connect_with_connector(tower::service_fn(move |uri| open(tls.clone(), uri))).await,
+        match self.custom() {
+            Some(opener) => {
+                endpoint.connect_with_connector(tower::service_fn(move |uri| open(opener.clone(), uri))).await
+            }
             None => endpoint.connect().await,
         }
     }
+
+    /// Returns the opener, unless tonic's own connector will do.
+    fn custom(&self) -> Option<transport::Open> {
+        (self.tls.is_some() || crate::simulation::current().is_some()).then(|| self.opener())
+    }
 }
 
-async fn open(tls: Arc<ClientTls>, uri: Uri) -> io::Result<TokioIo<Stream>> {
-    tls.open(&uri).await.map(TokioIo::new)
+async fn open(opener: transport::Open, uri: Uri) -> io::Result<TokioIo<Box<dyn Io>>> {
+    opener(uri).await.map(TokioIo::new)
 }
 
 pub struct ClientTls {

@@ -16,13 +16,6 @@ pub enum Stream {
 }
 
 impl Stream {
-    pub fn tcp(&self) -> &TcpStream {
-        match self {
-            Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.get_ref().0,
-        }
-    }
-
     /// Returns the common name of the other side's certificate, which the handshake has checked.
     pub fn common_name(&self) -> Option<Arc<str>> {
         let Self::Tls(tls) = self else { return None };

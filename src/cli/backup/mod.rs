@@ -264,6 +264,9 @@ impl Restore {
         if config.peers.iter().any(|peer| peer.id != config.node_id) {
             text += " Once it is up, start the others with empty data directories. Until a majority runs, it only answers reads.";
         }
+        if let Err(error) = &restored.recorded {
+            eprintln!("warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}");
+        }
         let successor = restored.successor.unwrap_or_else(|error| {
             eprintln!("warning: it is unknown whether a standby took this cluster's place: {error:#}");
             None

@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use everstep_base::config::duration;
 use everstep_base::output::Output;
+use everstep_cluster::member_state;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
+use statemachine::state::MemberState;
 use tonic::{Response, Status};
 
 use super::{refusal, Nodes};
@@ -114,7 +116,10 @@ impl Join {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let id = self.node;
         let joined = |status: &ClusterStatusResponse| {
-            status.nodes.iter().any(|node| node.node_id == id && node.up && node.member == "active")
+            status
+                .nodes
+                .iter()
+                .any(|node| node.node_id == id && node.up && member_state(&node.member) == MemberState::Active)
         };
         let missing = format!("node {id} has not asked to join: start it with `join` in its configuration");
         wait(&self.nodes, self.timeout, &joined, &missing, output).await?;

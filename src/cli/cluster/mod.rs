@@ -53,9 +53,9 @@ enum Command {
     ///
     /// Exit code 1: no node responds.
     ///
-    /// Exit code 2: the cluster is not healthy. A node is down, stopping, out of disk space or lagging; a shard lacks
-    /// voters or a leader; a replica has stopped or is stuck at a log entry; the latency between two nodes is too
-    /// high; or the cluster misses its survival goal.
+    /// Exit code 2: the cluster is not healthy. A node is down, stopping or lagging, or its disk is full or stalled; a
+    /// shard lacks voters or a leader; a replica has stopped, differs or is stuck at a log entry; a link between two nodes
+    /// is broken or too slow; the check for a promoted standby fails; or the cluster misses its survival goal.
     ///
     /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
     Status {
@@ -184,17 +184,27 @@ impl Nodes {
         nodes
             .map(|node| {
                 let endpoint = endpoint(&node.peer_address)?.timeout(timeout);
-                let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
+
                 Ok((node.node_id, AdminClient::new(connector.connect_lazy(&endpoint))))
             })
             .collect()
     }
 
     pub(super) async fn first(&self) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
+        self.first_within(ANSWER_TIMEOUT).await
+    }
+
+    /// Like `first`, but the client waits for `limit` in each RPC.
+    pub(super) async fn first_within(
+        &self,
+        limit: Duration,
+    ) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
         let connector = self.tls.connector(Some(&PeerTls::default().name))?;
         let mut failures = Vec::new();
         for address in &self.address {
-            match timeout(STATUS_TIMEOUT, ask(&connector, address)).await.unwrap_or_else(|_| Err(anyhow!("no answer")))
+            match timeout(STATUS_TIMEOUT, ask(&connector, address, limit))
+                .await
+                .unwrap_or_else(|_| Err(anyhow!("no answer")))
             {
                 Ok(answer) => return Ok(answer),
                 Err(error) => failures.push(format!("{address}: {error:#}")),
@@ -225,11 +235,15 @@ fn is_of_connection(status: &Status) -> bool {
 
 fn endpoint(address: &str) -> anyhow::Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| anyhow!("not host:port"))?;
-    Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(ANSWER_TIMEOUT))
+    Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE))
 }
 
-async fn ask(connector: &Connector, address: &str) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
-    let channel = connector.connect(&endpoint(address)?).await;
+async fn ask(
+    connector: &Connector,
+    address: &str,
+    limit: Duration,
+) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
+    let channel = connector.connect(&endpoint(address)?.timeout(limit)).await;
     let channel = channel.map_err(|error| anyhow!(tls::explain(&error).unwrap_or_else(|| "cannot connect".into())))?;
     let mut client = AdminClient::new(channel);
     let answer = client.cluster_status(ClusterStatusRequest {}).await;
@@ -269,7 +283,10 @@ mod tests {
                 client.read_to_end(&mut Vec::new()).await.ok();
             }
         });
-        let error = ask(&Connector::default(), &address).await.expect_err("it speaks another protocol").to_string();
+        let error = ask(&Connector::default(), &address, ANSWER_TIMEOUT)
+            .await
+            .expect_err("it speaks another protocol")
+            .to_string();
         assert!(error.starts_with("this is not the peer port"), "{error}");
         assert!(explain(&Status::unimplemented("")).starts_with("this is not the peer port"), "that of the API");
     }

@@ -66,7 +66,8 @@ impl Scrub {
         }
         let advice = match (all_equal, any_differs) {
             (true, _) => "",
-            (false, true) => "Replace a node whose replica differs from the others: it may answer wrongly.\n",
+            (false, true) => "Stop a node whose replica differs from the others, and keep its data directory: it may have the only copy of \
+                 some writes. See docs/repair.md#a-node-has-diverged.\n",
             (false, false) => "Not all replicas were read. Those that were do not differ.\n",
         };
         output.print(advice, &json!({ "equal": all_equal, "shards": results }))?;

@@ -45,6 +45,8 @@ fn node_json(node: &NodeStatus) -> Value {
         "member": node.member,
         "location": Some(&node.location).filter(|location| !location.is_empty()),
         "disk_full": node.disk_full,
+        "disk_stalled": NodeState::of(node) == NodeState::DiskStalled,
+        "broken_links": node.broken_links.iter().map(|to| json!({"node": to.node_id, "via": to.via})).collect::<Vec<_>>(),
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
         "round_trips": node.round_trips.iter().map(|to| json!({"node": to.node_id, "micros": to.micros})).collect::<Vec<_>>(),

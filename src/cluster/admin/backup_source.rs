@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::audit::AuditLog;
+use everstep_base::blocking;
 use everstep_base::listener::Client;
 use everstep_raft::Group;
-use everstep_storage::{blocking, SnapshotReader};
+use everstep_storage::SnapshotReader;
 use futures::stream::BoxStream;
 use futures::StreamExt;
 use proto::everstep::backup::v1::source_server::Source;

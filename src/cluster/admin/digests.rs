@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_raft::{Group, ReadView};
-use everstep_storage::blocking;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
 use statemachine::op::{op, Op, Tick};

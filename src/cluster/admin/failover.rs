@@ -1,9 +1,16 @@
 //! The cluster's part in a switch to a standby: sealing the primary, and the status of a standby. The steps that need
 //! the backup storage are in `src/backup`, behind [`Failover`].
 
+use std::path::Path;
+use std::time::Duration;
+
 use everstep_base::boxed;
-use futures::future::try_join_all;
-use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyResponse, StandbyStatus};
+use everstep_storage::identity::Note;
+use everstep_storage::StoreError;
+use futures::future::{join_all, try_join_all};
+use proto::everstep::admin::v1::{
+    ClusterStatusResponse, FencingStatus, PromoteStandbyRequest, PromoteStandbyResponse, StandbyStatus,
+};
 use statemachine::op::op::Kind;
 use statemachine::op::SealShard;
 use statemachine::standby::{Stage, Standby};
@@ -14,10 +21,36 @@ use tonic::Status;
 
 use crate::{Server, SYSTEM_SHARD};
 
+/// How long a standby may take to apply what the storage has, before that is an error.
+const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+
+/// What this node has learned from the backup storage.
+#[derive(Default)]
+pub(crate) struct FailoverState {
+    fencing: FencingStatus,
+    /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
+    standby_error: String,
+    /// When this node, as a standby's leader, last had applied all that it found in the storage.
+    caught_up: Option<Instant>,
+}
+
+impl FailoverState {
+    pub(crate) fn load(directory: &Path) -> Result<Self, StoreError> {
+        let (has_standby, rival) = (
+            Note::Standby.read(directory)?.is_some_and(|text| text == "true"),
+            Note::Rival.read(directory)?.unwrap_or_default(),
+        );
+        Ok(Self { fencing: FencingStatus { has_standby, rival, ..Default::default() }, ..Self::default() })
+    }
+}
+
 #[tonic::async_trait]
 pub trait Failover: Send + Sync + 'static {
     /// Makes this standby cluster accept writes.
-    async fn promote(&self, force: bool) -> Result<PromoteStandbyResponse, Status>;
+    async fn promote(&self, request: PromoteStandbyRequest) -> Result<PromoteStandbyResponse, Status>;
+
+    /// Seals this cluster if the storage names a promoted standby.
+    async fn look_for_successor(&self);
 
     /// Marks the backup storage in which the claims on this seal will be.
     async fn mark_storage(&self, number: u32);
@@ -38,6 +71,10 @@ impl Server {
     #[boxed]
     pub async fn set_seal(&self, seal: SealShard, deadline: Instant) -> Result<(), Status> {
         let set = |shard| self.router.commit(shard, Kind::SealShard(seal.clone()), deadline);
+        if !seal.successor.is_empty() {
+            // A shard without a quorum must not keep the others writing beside a promoted standby.
+            return join_all(self.shards().map(set)).await.into_iter().try_for_each(|sealed| sealed.map(drop));
+        }
         set(SYSTEM_SHARD).await?;
         try_join_all(self.directory.data_shards().into_iter().map(set)).await.map(drop)
     }
@@ -68,7 +105,51 @@ impl Server {
 
     /// Publishes why this node cannot follow the primary. An empty text clears the error.
     pub fn note_standby_error(&self, error: String) {
-        *self.standby_error.lock() = error;
+        self.failover.lock().standby_error = error;
+    }
+
+    /// Notes that this standby has applied all that it found in the storage.
+    pub fn note_caught_up(&self) {
+        self.failover.lock().caught_up = Some(Instant::now());
+    }
+
+    pub(crate) fn standby_error(&self) -> String {
+        let follows = self.directory.access().is_standby && self.directory.leads(SYSTEM_SHARD);
+        let state = self.failover.lock();
+        match state.caught_up.map(|at| at.elapsed()) {
+            _ if !follows || !state.standby_error.is_empty() => state.standby_error.clone(),
+            _ if !state.fencing.rival.is_empty() => state.fencing.rival.clone(),
+            None => "it has not caught up with the primary's backup yet".into(),
+            Some(age) if age > CATCH_UP_MAX => {
+                format!("it has not caught up with the primary's backup for {} s", age.as_secs())
+            }
+            Some(_) => String::new(),
+        }
+    }
+
+    pub fn fencing(&self) -> FencingStatus {
+        let is_serving = self.backup_status().is_some() && !self.directory.is_unchecked();
+        FencingStatus { is_serving, ..self.failover.lock().fencing.clone() }
+    }
+
+    /// Returns what the other nodes have last said about fencing.
+    pub fn fencing_of_others(&self) -> Vec<(u64, FencingStatus)> {
+        self.latest_statuses().iter().filter_map(|node| Some((node.node_id, node.fencing.clone()?))).collect()
+    }
+
+    /// Publishes what this node has learned. A standby and a rival are remembered across restarts.
+    pub async fn update_fencing(&self, change: impl FnOnce(&mut FencingStatus)) {
+        let before = self.fencing();
+        change(&mut self.failover.lock().fencing);
+        let after = self.fencing();
+        let standby = (after.has_standby != before.has_standby).then(|| (Note::Standby, after.has_standby.to_string()));
+        for (note, text) in
+            standby.into_iter().chain((after.rival != before.rival).then_some((Note::Rival, after.rival)))
+        {
+            if let Err(error) = self.write_note(note, text).await {
+                tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
+            }
+        }
     }
 }
 
@@ -83,7 +164,9 @@ pub fn following(status: &ClusterStatusResponse) -> Option<&StandbyStatus> {
 
 /// Returns why the system shard's leader cannot work with the primary's backup.
 pub fn standby_error(status: &ClusterStatusResponse) -> Option<&str> {
-    status.nodes.iter().map(|node| node.standby_error.as_str()).find(|error| !error.is_empty())
+    let is_leaderless = following(status).is_some() && status.shards.iter().any(|shard| shard.leader == 0);
+    let reported = status.nodes.iter().map(|node| node.standby_error.as_str()).find(|error| !error.is_empty());
+    reported.or(is_leaderless.then_some("one of its shards has no leader"))
 }
 
 /// Says in a sentence why the cluster answers only reads, if it is a standby or sealed.

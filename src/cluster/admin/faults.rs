@@ -29,8 +29,13 @@ impl AdminService {
         let delays = self.server.directory.peers.test_delays.as_ref().ok_or_else(no_chaos)?;
         let round_trip = Duration::from_millis(request.round_trip_millis).min(DELAY_MAX);
         let time = Duration::from_millis(request.millis).min(PARTITION_MAX);
-        tracing::warn!(nodes = ?request.nodes, ?round_trip, ?time, "simulating slow links, as requested");
-        delays.start(&request.nodes, round_trip, time);
+        if request.is_broken {
+            tracing::warn!(nodes = ?request.nodes, ?time, "simulating broken links, as requested");
+            delays.break_links(&request.nodes, time);
+        } else {
+            tracing::warn!(nodes = ?request.nodes, ?round_trip, ?time, "simulating slow links, as requested");
+            delays.start(&request.nodes, round_trip, time);
+        }
         Ok(admin::CutOffResponse {})
     }
 }

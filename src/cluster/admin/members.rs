@@ -30,6 +30,9 @@ impl AdminService {
         if is_member && !request.peer_address.is_empty() {
             self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
         }
+        if self.server.directory.peers.node(node).is_some() {
+            self.server.links.note_start(node, request.started);
+        }
         let cluster = self.server.directory.cluster();
         Ok(admin::GreetResponse {
             opening: cluster.is_none() && self.server.is_opening(),
@@ -41,6 +44,9 @@ impl AdminService {
             node_id: self.server.directory.this_node(),
             started: self.server.metadata.started,
             origin: origin.to_string(),
+            own_incarnation: self.server.metadata.incarnation.clone(),
+            founders: self.server.founders.lock().0.clone(),
+            lacks_leader: self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none(),
         })
     }
 
@@ -180,6 +186,12 @@ impl AdminService {
         ignore_goal: bool,
     ) -> Result<admin::ChangeResponse, Status> {
         let check = |rows: &Rows, status: &admin::ClusterStatusResponse| {
+            let has_not_joined = rows.members.get(&node_id).is_none_or(|member| member.incarnation.is_empty());
+            if status.awaits_nodes && rows.nodes.contains(&node_id) && has_not_joined {
+                return Err(Objection::Always(format!(
+"node {node_id} has not joined this restored cluster, and may still serve the original: start it with an \
+                     empty data directory, or restore again with other `peers`")));
+            }
             let note = membership::removal(rows, status, node_id, replaced_by)?;
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;

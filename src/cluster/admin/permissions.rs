@@ -2,6 +2,7 @@
 
 use std::io;
 
+use everstep_base::blocking;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
 use proto::everstep::nexus::v1 as nexus;
@@ -81,7 +82,7 @@ impl AdminService {
         request: admin::ReadAuditRequest,
     ) -> Result<admin::ReadAuditResponse, Status> {
         let log = self.audit.clone().ok_or_else(|| refused("this node has no audit log (`audit.file`)".into()))?;
-        let read = tokio::task::spawn_blocking(move || log.read(&request.since, request.max as usize)).await;
+        let read = blocking::spawn(move || log.read(&request.since, request.max as usize)).await;
         let entries = read.map_err(io::Error::other).and_then(|entries| entries);
         Ok(admin::ReadAuditResponse { entries: entries.map_err(|error| Status::internal(error.to_string()))? })
     }

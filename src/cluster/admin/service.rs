@@ -147,6 +147,9 @@ impl AdminService {
             }
             number = number.max(access.seal_number);
         }
+        if number % 2 == 1 && !request.undo {
+            self.failover.look_for_successor().await;
+        }
         let (is_sealed, successor) = (number % 2 == 1, self.server.successor());
         if request.undo && is_sealed {
             match self.failover.withdraw_seal(number, request.force).await {
@@ -181,7 +184,7 @@ impl AdminService {
         &self,
         request: admin::PromoteStandbyRequest,
     ) -> Result<admin::PromoteStandbyResponse, Status> {
-        self.failover.promote(request.force).await
+        self.failover.promote(request).await
     }
 
     async fn refuse_entry(&self, request: admin::RefuseEntryRequest) -> Result<admin::ChangeResponse, Status> {

@@ -1,8 +1,31 @@
 //! Finds out which nodes, links and replicas work, and reports what does not.
+//!
+//! ```text
+//!   monitor, every 2 s ─► links: asks each node for its status, and finds relays around broken links
+//!                      ─► divergence: compares what the replicas have applied
+//!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
+//!   fitness, every second ─► a node that cannot do its work gives up its shards
+//!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
+//! ```
 
+pub(crate) mod alarms;
 mod divergence;
-pub(crate) mod monitor;
+mod fitness;
+pub(crate) mod links;
+pub(crate) mod liveness;
+mod monitor;
 pub(crate) mod problems;
 pub(crate) mod round_trips;
 pub(crate) mod status;
 pub mod survival;
+
+use std::sync::Arc;
+
+use crate::Server;
+
+/// Starts this node's background tasks for health.
+pub(crate) fn watch(server: &Arc<Server>) {
+    server.tasks.spawn("health", monitor::run(server.clone()));
+    server.tasks.spawn("new links", links::meet_new_nodes(server.clone()));
+    server.tasks.spawn("fitness", fitness::run(server.clone()));
+}

@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
-use proto::everstep::admin::v1::{ClusterStatusResponse, FollowerStatus, NodeStatus, ReplicaStatus, ShardStatus};
+use everstep_base::quorum::is_majority;
+use proto::everstep::admin::v1::{ClusterStatusResponse, DiskSpeed, NodeStatus, ReplicaStatus, ShardStatus};
 use statemachine::quarantine::describe;
+use statemachine::state::MemberState;
 
-use super::{round_trips, survival};
-use crate::ReadOnly;
+use super::{divergence, liveness, round_trips, survival};
+use crate::{failover, member_state, ReadOnly, SYSTEM_SHARD};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
-/// Within these limits a follower counts as up to date: it could stand in for another voter within about a second.
-const UNSENT_ENTRIES_MAX: u64 = 2_000;
-const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;
-const SILENCE_MILLIS_MAX: i64 = 2_000;
 
 /// A node's state as shown to operators. If several states apply, the first in this list wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
+    DiskStalled,
     Down,
     DiskFull,
     Stopping,
@@ -31,11 +30,12 @@ pub enum NodeState {
 impl NodeState {
     pub fn of(node: &NodeStatus) -> Self {
         match node {
+            _ if node.disk_speed() == DiskSpeed::Stalled => Self::DiskStalled,
             NodeStatus { up: false, .. } => Self::Down,
             NodeStatus { disk_full: true, .. } => Self::DiskFull,
             NodeStatus { draining: true, .. } => Self::Stopping,
-            NodeStatus { member, .. } if member == "joining" => Self::Joining,
-            NodeStatus { member, .. } if member == "leaving" => Self::Leaving,
+            NodeStatus { member, .. } if member_state(member) == MemberState::Joining => Self::Joining,
+            NodeStatus { member, .. } if member_state(member) == MemberState::Leaving => Self::Leaving,
             NodeStatus { kept_drained: true, .. } => Self::Drained,
             NodeStatus { .. } => Self::Up,
         }
@@ -43,6 +43,7 @@ impl NodeState {
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::DiskStalled => "disk stalled",
             Self::Down => "down",
             Self::DiskFull => "disk full",
             Self::Stopping => "stopping",
@@ -65,6 +66,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         let (id, state) = (node.node_id, NodeState::of(node));
         match state {
             NodeState::Down | NodeState::Stopping => problems.push(format!("node {id} is {}", state.name())),
+            NodeState::DiskStalled => problems.push(format!("the disk of node {id} is stalled")),
             NodeState::DiskFull => problems.push(format!("the disk of node {id} is full")),
             NodeState::Joining | NodeState::Leaving | NodeState::Drained | NodeState::Up => {}
         }
@@ -76,6 +78,9 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
     }
     problems.extend(long_round_trips(status));
+    problems.extend(status.nodes.iter().filter(|node| node.up && !liveness::votes_in_time(node)).map(slow_syncs));
+    problems.extend(broken_links(status));
+    problems.extend(status.shards.iter().filter_map(|shard| divergence::problem(shard.shard, &status.nodes)));
     let leaderless = status.shards.iter().filter(|shard| shard.leader == 0);
     problems.extend(leaderless.map(|shard| format!("{} has no leader", shard_name(shard.shard))));
     if status.cluster_id.is_empty() {
@@ -90,6 +95,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems = lacking_redundancy(status);
         problems.extend(missing_link(status));
     }
+    problems.extend([fencing_error(status), unfenced_primary(status), lost_writes(status)].into_iter().flatten());
     let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
     problems.extend(
         missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
@@ -109,11 +115,49 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
     }
 }
 
-/// Finds two nodes that cannot reach each other although a third node reaches both. Uses the round trips measured by
+fn slow_syncs(node: &NodeStatus) -> String {
+    format!(
+        "a sync on node {} takes {} ms, too long for an election: it must be shorter than raft.heartbeat",
+        node.node_id,
+        node.log_sync_micros / 1000
+    )
+}
+
+fn fencing_error(status: &ClusterStatusResponse) -> Option<String> {
+    let mut errors = status.nodes.iter().filter_map(|node| Some((node.node_id, &node.fencing.as_ref()?.error)));
+    let (node, error) = errors.find(|(_, error)| !error.is_empty())?;
+    Some(format!("node {node} cannot check whether a standby was promoted: {error}"))
+}
+
+fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
+    let error = failover::standby_error(status).filter(|_| failover::following(status).is_none())?;
+    Some(format!(
+        "{error}. If the primary and all its other standbys are gone for good, run `everstep standby promote \
+         --forget-primary`"
+    ))
+}
+
+fn lost_writes(status: &ClusterStatusResponse) -> Option<String> {
+    let leader = status.shards.iter().find(|shard| shard.shard == SYSTEM_SHARD)?.leader;
+    let backup = status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()?;
+    backup.went_back.then(|| format!("the backup has writes that the cluster lacks: {}", backup.error))
+}
+
+/// Lists the broken links between nodes that answer.
+fn broken_links(status: &ClusterStatusResponse) -> impl Iterator<Item = String> + '_ {
+    let answers = |id: u64| status.nodes.iter().any(|node| node.node_id == id && liveness::responds(node));
+    let links = status.nodes.iter().flat_map(|from| from.broken_links.iter().map(|link| (from.node_id, link)));
+    links.filter(move |(_, link)| answers(link.node_id)).map(|(from, link)| {
+        let relay = link.via.first().map(|relay| format!(" directly; node {relay} relays")).unwrap_or_default();
+        format!("node {from} does not reach node {}{relay}", link.node_id)
+    })
+}
+
+/// Finds a link that is not known to work, although no node reports it as broken. Uses the round trips measured by
 /// the node that started later, because the other node's measurements may stem from before that restart. Versions
 /// before 0.3.0, which report no commit, measure no round trips and are skipped.
 fn missing_link(status: &ClusterStatusResponse) -> Option<String> {
-    let members = || status.nodes.iter().filter(|node| node.member == "active");
+    let members = || status.nodes.iter().filter(|node| member_state(&node.member) == MemberState::Active);
     let pairs = members().filter(|node| !node.commit.is_empty()).flat_map(|from| members().map(move |to| (from, to)));
     let mut later_first = pairs.filter(|(from, to)| from.started > to.started);
     let (from, to) = later_first.find(|(from, to)| from.round_trips.iter().all(|known| known.node_id != to.node_id))?;
@@ -128,22 +172,9 @@ fn weak_shard(status: &ClusterStatusResponse, shard: &ShardStatus) -> Option<Str
     if shard.voters.len() < VOTERS_MIN {
         return Some(format!("{name} has only {} of {VOTERS_MIN} voters yet", shard.voters.len()));
     }
-    let of_leader = status.nodes.iter().filter(|node| node.node_id == shard.leader).flat_map(|node| &node.replicas);
-    let leader = of_leader.into_iter().find(|replica| replica.shard == shard.shard)?;
-    let is_current = |node: u64| {
-        let has_log = |follower: &FollowerStatus| {
-            follower.matching > 0
-                && !follower.is_late
-                && leader.committed.saturating_sub(follower.matching) <= UNSENT_ENTRIES_MAX
-                && (0..=SILENCE_MILLIS_MAX).contains(&follower.silent_millis)
-        };
-        let has_rows =
-            shard.replicas.iter().any(|replica| replica.node_id == node && replica.lag <= UNAPPLIED_ENTRIES_MAX);
-        node == shard.leader
-            || has_rows && leader.followers.iter().any(|follower| follower.node_id == node && has_log(follower))
-    };
-    let behind: Vec<String> = shard.voters.iter().filter(|node| !is_current(**node)).map(u64::to_string).collect();
-    let has_spare = (shard.voters.len() - behind.len()).saturating_sub(1) * 2 > shard.voters.len();
+    let current = liveness::up_to_date(status, shard);
+    let behind: Vec<String> = shard.voters.iter().filter(|node| !current.contains(node)).map(u64::to_string).collect();
+    let has_spare = is_majority((shard.voters.len() - behind.len()).saturating_sub(1), shard.voters.len());
     (!has_spare).then(|| format!("{name} is still catching up on node {}", behind.join(" and ")))
 }
 
@@ -164,14 +195,10 @@ fn failed_entry(node: u64, replica: &ReplicaStatus) -> Option<String> {
 /// would fit it.
 fn long_round_trips(status: &ClusterStatusResponse) -> Option<String> {
     let is_up = |id: u64| status.nodes.iter().any(|node| node.node_id == id && node.up);
-    let all = status
-        .nodes
-        .iter()
-        .flat_map(|from| from.round_trips.iter().map(move |to| (Duration::from_micros(to.micros), from, to.node_id)));
-    let too_long = all.filter(|(time, from, to)| {
-        is_up(*to) && round_trips::is_too_long(*time, Duration::from_micros(from.heartbeat_micros))
+    let all = status.nodes.iter().flat_map(|from| {
+        liveness::long_round_trips(from).map(move |to| (Duration::from_micros(to.micros), from, to.node_id))
     });
-    let (time, from, to) = too_long.max_by_key(|(time, ..)| *time)?;
+    let (time, from, to) = all.filter(|(.., to)| is_up(*to)).max_by_key(|(time, ..)| *time)?;
     let (millis, settings) = (time.as_millis(), round_trips::settings_for(time));
     Some(format!(
         "a round trip between the nodes {} and {to} takes {millis} ms; that needs {settings} on all nodes",
@@ -188,7 +215,7 @@ pub(crate) fn shard_name(shard: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{RoundTrip, ShardReplica};
+    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica};
 
     use super::*;
 
@@ -227,9 +254,9 @@ mod tests {
         };
         let behind: [fn(&mut ClusterStatusResponse); 4] = [
             |status| status.nodes[0].replicas[0].followers[1].is_late = true,
-            |status| status.nodes[0].replicas[0].followers[1].matching = 100,
+            |status| status.nodes[0].replicas[0].followers[1].lag = 8900,
             |status| status.nodes[0].replicas[0].followers[1].silent_millis = -1,
-            |status| status.shards[0].replicas[2].lag = 50_000,
+            |status| status.nodes[2].replicas.push(ReplicaStatus { committed: 50_000, ..Default::default() }),
         ];
         for change in behind {
             assert_eq!(after(3, change), "the system shard is still catching up on node 3");

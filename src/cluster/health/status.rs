@@ -10,9 +10,9 @@ use everstep_raft::Group;
 use everstep_storage::DiskState;
 use futures::future::join_all;
 use proto::everstep::admin::v1 as admin;
-use proto::everstep::peer::v1::NodeStatusRequest;
 use statemachine::{state, tables, Format};
 
+use super::links::status_request;
 use crate::membership::{self, Rows};
 use crate::quarantine::failed_entries::Undecided;
 use crate::{ReadOnly, Server};
@@ -27,6 +27,7 @@ const QUARANTINED_MAX: usize = 20;
 pub struct NodeMetadata {
     /// The data directory's random id. It lets the cluster detect that a node was restarted with a different directory.
     pub incarnation: Bytes,
+    pub data_dir: std::path::PathBuf,
     /// Allows tests to inject faults.
     pub chaos: bool,
     /// Start time in nanoseconds since the epoch.
@@ -38,6 +39,19 @@ pub struct NodeMetadata {
 }
 
 impl Server {
+    /// Returns the part of this node's status that says whether it is up.
+    pub(super) fn own_condition(&self) -> admin::NodeStatus {
+        let speed = self.groups.disk_speed();
+        admin::NodeStatus {
+            node_id: self.directory.this_node(),
+            up: speed != admin::DiskSpeed::Stalled,
+            disk_speed: speed.into(),
+            disk_full: self.groups.disk() != DiskState::Enough,
+            refuses_entries: self.groups.disk() == DiskState::Full,
+            ..Default::default()
+        }
+    }
+
     /// Returns the status of this node and its replicas.
     pub fn node_status(&self) -> admin::NodeStatus {
         let metadata = &self.metadata;
@@ -45,19 +59,15 @@ impl Server {
             Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
         };
         admin::NodeStatus {
-            node_id: metadata.node.node_id,
             peer_address: metadata.node.peer_address.clone(),
             api_address: metadata.node.api_address.clone(),
             web_address: metadata.node.web_address.clone(),
-            up: true,
             version: version::VERSION.into(),
             commit: version::commit().into(),
             started: metadata.started,
             replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
             draining: self.draining.is_set(),
-            disk_full: self.groups.disk() != DiskState::Enough,
-            member: String::new(),
-            kept_drained: false,
+
             pid: std::process::id(),
             chaos: metadata.chaos,
             format: Format::NEWEST.number(),
@@ -66,17 +76,29 @@ impl Server {
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),
             location: metadata.node.location.clone(),
-            standby_error: self.standby_error.lock().clone(),
+            standby_error: self.standby_error(),
+            fencing: Some(self.fencing()),
+            broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
             heartbeat_micros: micros(self.groups.config().heartbeat),
+            ..self.own_condition()
         }
     }
 
     /// Returns the status of the whole cluster, by asking all nodes at once.
     #[boxed]
     pub async fn status(self: &Arc<Self>) -> admin::ClusterStatusResponse {
+        self.directory.update_peers();
+        let nodes = join_all(self.directory.peers.nodes().into_iter().map(|node| self.status_of(node))).await;
+        self.merge(nodes, QUARANTINED_MAX)
+    }
+
+    pub(super) fn merge(
+        &self,
+        mut nodes: Vec<admin::NodeStatus>,
+        quarantined_max: usize,
+    ) -> admin::ClusterStatusResponse {
         let rows = self.directory.rows();
-        let mut nodes = join_all(self.directory.peers.nodes().into_iter().map(|node| self.status_of(node))).await;
         for node in &mut nodes {
             let member = rows.members.get(&node.node_id);
             node.member = membership::name(member).into();
@@ -87,7 +109,7 @@ impl Server {
             let entry = slots.entry(range.shard).or_insert((range.first_slot, 0));
             entry.1 += range.last_slot - range.first_slot + 1;
         }
-        let (quarantined_count, quarantined) = self.directory.quarantined_here(QUARANTINED_MAX);
+        let (quarantined_count, quarantined) = self.directory.quarantined_here(quarantined_max);
         admin::ClusterStatusResponse {
             quarantined,
             quarantined_count,
@@ -115,12 +137,16 @@ impl Server {
         if node.node_id == self.directory.this_node() {
             return self.node_status();
         }
+        let is_direct = self.directory.peers.routes.via(node.node_id).is_empty();
         let answer = async {
-            let response = self.directory.peers.client(node.node_id)?.node_status(NodeStatusRequest {}).await?;
+            if !self.directory.peers.identity().is_loaded() {
+                return Err(tonic::Status::unavailable("this node is starting"));
+            }
+            let response = self.directory.peers.client(node.node_id)?.node_status(status_request()).await?;
             Ok::<_, tonic::Status>(response.into_inner())
         };
         let asked = tokio::time::Instant::now();
-        match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
+        let status = match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
                 admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
@@ -133,7 +159,9 @@ impl Server {
                 location: node.location,
                 ..Default::default()
             },
-        }
+        };
+        self.links.note_status(&status, is_direct);
+        status
     }
 }
 
@@ -142,10 +170,13 @@ fn micros(time: Duration) -> u64 {
 }
 
 fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
-    let (status, totals) = (group.status(), tables::quarantine_totals(&group.read_view()).unwrap_or_default());
+    // The totals are read last, so that they include every refusal that the hashes and the applied index do.
+    let (hashes, status) = (group.applied_hashes(), group.status());
+    let totals = tables::quarantine_totals(&group.read_view()).unwrap_or_default();
     admin::ReplicaStatus {
         refused_entries: totals.refused_entries,
         last_refused: totals.last_refused,
+        hashes,
         waits_for: status.failed_entry.as_ref().map(|_| undecided.reason(status.shard)).unwrap_or_default(),
         failed: status.failed_entry.map(|failed| failed.failure),
         shard: status.shard,
@@ -159,12 +190,12 @@ fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
         purged: status.purged.unwrap_or_default(),
         voters: status.voters.into_iter().collect(),
         learners: status.learners.into_iter().collect(),
-        followers: status.followers.into_iter().map(follower).collect(),
+        followers: status.followers.iter().map(follower).collect(),
         stopped: status.stopped.unwrap_or_default(),
     }
 }
 
-fn follower(status: everstep_raft::FollowerStatus) -> admin::FollowerStatus {
+pub(super) fn follower(status: &everstep_raft::FollowerStatus) -> admin::FollowerStatus {
     admin::FollowerStatus {
         node_id: status.node,
         matching: status.matching.unwrap_or_default(),

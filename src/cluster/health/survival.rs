@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_base::config::location::region_of;
+use everstep_base::quorum::is_majority;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::Loss;
+
+use super::liveness::{connected, has_good_link, is_up, votes_in_time};
 
 /// The losses that can be a goal.
 pub(crate) const LOSSES: [Loss; 4] = [Loss::Node, Loss::TwoNodes, Loss::Zone, Loss::Region];
@@ -73,7 +76,7 @@ impl Locations {
                 self.counts(loss, &working).into_iter().max().unwrap_or_default() + self.unknown(&working)
             }
         };
-        working.len().saturating_sub(lost) * 2 > voters.len()
+        is_majority(working.len().saturating_sub(lost), voters.len())
     }
 
     /// Returns the losses that shards with these voters survive.
@@ -104,7 +107,11 @@ impl Locations {
 /// Returns the losses that the cluster survives now.
 pub fn survived(status: &ClusterStatusResponse) -> Vec<Loss> {
     let locations: Locations = status.nodes.iter().map(|node| (node.node_id, node.location.clone())).collect();
-    let up = status.nodes.iter().filter(|node| node.up && !node.disk_full).map(|node| node.node_id).collect();
+
+    let up = connected(
+        status.nodes.iter().filter(|node| is_up(node) && votes_in_time(node) && !node.draining),
+        has_good_link,
+    );
     let shards: Vec<_> = status.shards.iter().map(|shard| shard.voters.iter().copied().collect()).collect();
     locations.survived(&shards, &up)
 }

@@ -7,8 +7,12 @@
 
 use std::collections::BTreeSet;
 
+use everstep_base::quorum::is_majority;
 use everstep_raft::Origin;
 use proto::everstep::admin::v1::GreetResponse;
+use statemachine::state::MemberState;
+
+use crate::member_state;
 
 /// Result of greeting the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub(crate) enum Admission {
     Member(Origin),
     /// A cluster exists, and this node is not a member.
     NotAMember,
+    /// The node was removed from the cluster.
+    Removed,
     /// The node must not take part, for this reason.
     Refused(String),
 }
@@ -42,7 +48,7 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
     if answers.iter().any(|answer| answer.node_id == *node_id && answer.started != own.started) {
         return Admission::Refused(format!(
             "node {node_id} runs already, with this data directory or a copy of it: stop one of the two; a new node \
-             needs its own node_id and an empty data_dir"
+             needs its own node_id and a new data_dir"
         ));
     }
     let answers = answers.iter().filter(|answer| !is_about_to_join(own, answer));
@@ -63,11 +69,8 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
                 "the nodes in `peers` or `join` belong to the cluster `{other}`, not to `{cluster_id}`"
             ));
         }
-        if answer.state == "removed" {
-            return Admission::Refused(format!(
-                "node {node_id} was removed from the cluster; a node id is used once: start it with another node_id, \
-                 an empty data_dir and `join`"
-            ));
+        if member_state(&answer.state) == MemberState::Removed {
+            return Admission::Removed;
         }
         if answer.known && !answer.incarnation.is_empty() && answer.incarnation != own.incarnation {
             return Admission::Refused(other_directory(*node_id));
@@ -138,6 +141,19 @@ pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Opti
     let rivals = || answers.iter().filter(is_rival);
     lacks_majority(own, &rivals().map(|answer| answer.node_id).collect())
         .or_else(|| rivals().find_map(|answer| is_replaced(own, answer)))
+        .or_else(|| is_restored_over(rivals()))
+}
+
+/// Returns a refusal if a restored cluster runs at the addresses of several members. It accepts writes with a majority
+/// of its `peers`, which need not be a majority of this cluster.
+fn is_restored_over<'a>(rivals: impl Iterator<Item = &'a GreetResponse>) -> Option<String> {
+    let restored = rivals.filter(|rival| !rival.lacks_leader && Origin::parse(&rival.origin).founders.is_empty());
+    let nodes: BTreeSet<u64> = restored.map(|rival| rival.node_id).collect();
+    (nodes.len() > 1).then(|| {
+        format!(
+"the nodes {} now belong to a cluster with the same name that was restored or recovered. This node may have later \
+             writes: keep its data directory, and stop one of the two clusters", list(&nodes))
+    })
 }
 
 /// Returns a refusal if a rival cluster has the same founders as this node's cluster and has removed this node. This
@@ -146,10 +162,10 @@ pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Opti
 fn is_replaced(own: &ThisNode<'_>, rival: &GreetResponse) -> Option<String> {
     let founders = &own.origin.founders;
     let has_same_founders = !founders.is_empty() && Origin::parse(&rival.origin).founders == *founders;
-    (has_same_founders && rival.cluster_id == own.cluster_id && rival.state == "removed").then(|| {
+    (has_same_founders && rival.cluster_id == own.cluster_id && member_state(&rival.state) == MemberState::Removed).then(|| {
         format!(
             "node {} belongs to another cluster with the same name and the same first `peers`, which has removed node {}: to join \
-             it, use another node_id, an empty data_dir and `join`; to keep this node's cluster, stop the other one",
+             it, use another node_id, a new data_dir and `join`; to keep this node's cluster, stop the other one",
             rival.node_id, own.node_id
         )
     })
@@ -157,14 +173,14 @@ fn is_replaced(own: &ThisNode<'_>, rival: &GreetResponse) -> Option<String> {
 
 /// Returns a refusal if the nodes that remain without `others`, which belong to another cluster, are not a majority.
 fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> {
-    if own.nodes.saturating_sub(others.len()) * 2 > own.nodes {
+    if is_majority(own.nodes.saturating_sub(others.len()), own.nodes) {
         return None;
     }
     let (named, cluster_id) = (list(others), own.cluster_id);
     Some(format!(
         "the data directory belongs to another cluster than that of the nodes {named}, although both are named \
-         `{cluster_id}`: if this node was restored from a backup, stop them and empty their data_dir; otherwise, to join \
-         their cluster, empty this node's data_dir, or to keep its data, remove them from its `peers`"
+         `{cluster_id}`: if this node was restored from a backup, stop them and move their data_dir aside; otherwise, to join \
+         their cluster, move this node's data_dir aside, or to keep its data, remove them from its `peers`"
     ))
 }
 
@@ -228,11 +244,8 @@ mod tests {
         assert_eq!(decide(&[unknown.clone(), known.clone()]), membership);
         assert_eq!(decide(std::slice::from_ref(&unknown)), Admission::NotAMember);
         assert_eq!(decide(&[answer("c", true, "active", "")]), membership);
-        for refused in [
-            answer("other", false, "active", ""),
-            answer("c", false, "removed", ""),
-            answer("c", true, "active", "another"),
-        ] {
+        assert_eq!(decide(&[known.clone(), answer("c", false, "removed", "")]), Admission::Removed);
+        for refused in [answer("other", false, "active", ""), answer("c", true, "active", "another")] {
             assert!(matches!(decide(&[known.clone(), refused]), Admission::Refused(_)));
         }
     }

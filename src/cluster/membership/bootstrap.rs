@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_raft::{Group, OpenError, Origin};
+use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
@@ -24,10 +25,9 @@ use rand::RngCore;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{origin, Admission};
+use super::{founding, origin, Admission};
 use crate::admin::{access, time_zones};
-use crate::health::monitor;
-use crate::{RouteError, Server, SlotMap, Target, SYSTEM_SHARD};
+use crate::{health, RouteError, Server, SlotMap, Target, SYSTEM_SHARD};
 
 /// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
 const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
@@ -64,6 +64,11 @@ pub enum BootstrapError {
     OtherCluster { found: String, configured: String },
     #[error("{0}")]
     Refused(String),
+    #[error(
+        "node {0} was removed from the cluster; a node id is used once: start it with another node_id, a new data_dir and \
+         `join`. Keep the old one if a node was ever started from an older disk image: it may have the only copy of writes"
+    )]
+    Removed(u64),
     #[error("the system shard cannot be read")]
     Read(#[from] statemachine::Fault),
 }
@@ -75,14 +80,15 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);
-    server.tasks.spawn("health", monitor::watch_health(server.clone()));
+    health::watch(server);
     // The admission check must finish before any local replica can vote.
     let plan = &check_admission(server, plan, earlier).await?;
     if !plan.join.is_empty() && !origin::has_joined(server).await? {
-        let joined = super::join(server, &plan.cluster_id, &plan.join).await.map_err(BootstrapError::Refused)?;
+        let joined = ask_to_join(server, plan, &plan.join).await?;
         origin::store(server, plan, joined).await?;
     }
     let system = server.start_shard(SYSTEM_SHARD).await?;
+    server.write_note(Note::Started, String::new()).await?;
     server.directory.row_versions.cluster_changed();
     if let Some(cluster) = stored(server)? {
         check(&cluster, plan)?;
@@ -141,6 +147,10 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
+    founding::listen_for_members(server, plan, is_new).await?;
+    if is_new && plan.join.is_empty() {
+        admission = founding::wait_until_recorded(server, plan, &addresses).await?;
+    }
     while is_new && admission == Admission::Opening {
         tracing::info!("waiting for another node to open its data, to learn whether a cluster exists");
         sleep(RETRY_DELAY).await;
@@ -150,6 +160,7 @@ async fn check_admission(
     let is_welcome = matches!(admission, Admission::Member(_));
     match admission {
         Admission::Refused(why) => return Err(BootstrapError::Refused(why)),
+        Admission::Removed => return Err(BootstrapError::Removed(server.directory.this_node())),
         Admission::NotAMember if known.uuid.is_none() && plan.join.is_empty() => {
             return Err(BootstrapError::Refused(format!(
                 "node {} is not a member of the cluster `{}`: to make it one, start it with `join` instead of `peers`",
@@ -166,6 +177,19 @@ async fn check_admission(
     Ok(Bootstrap { voters, ..plan.clone() })
 }
 
+/// Has the cluster record this node's directory, and returns the cluster's origin.
+pub(super) async fn ask_to_join(
+    server: &Server,
+    plan: &Bootstrap,
+    addresses: &[String],
+) -> Result<Origin, BootstrapError> {
+    match super::join(server, &plan.cluster_id, addresses).await {
+        Ok(origin) => Ok(origin),
+        // Only a handshake tells a removal from other refusals.
+        Err(why) => check_admission_again(server, plan).await.and(Err(BootstrapError::Refused(why))),
+    }
+}
+
 /// Returns every address at which another node may be listening.
 fn other_addresses(server: &Server, plan: &Bootstrap) -> Vec<String> {
     let all: BTreeSet<String> =
@@ -179,6 +203,7 @@ async fn check_admission_again(server: &Server, plan: &Bootstrap) -> Result<Admi
     server.directory.update_peers();
     match super::greet(server, &plan.cluster_id, &other_addresses(server, plan)).await {
         Admission::Refused(why) => Err(BootstrapError::Refused(why)),
+        Admission::Removed => Err(BootstrapError::Removed(server.directory.this_node())),
         admission => Ok(admission),
     }
 }

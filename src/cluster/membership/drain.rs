@@ -10,7 +10,6 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
-use super::balance::caught_up_followers;
 use crate::Server;
 
 /// Time for one transfer, on top of its round trips and the wait for the voter to catch up.
@@ -97,14 +96,16 @@ fn plan(
     refused: &BTreeMap<u32, BTreeSet<u64>>,
 ) -> Vec<(Arc<Group>, u64)> {
     let mut assigned: BTreeMap<u64, usize> = BTreeMap::new();
-    let (rows, mut plan) = (server.directory.rows(), Vec::new());
+    let (rows, up, mut plan) = (server.directory.rows(), server.up_nodes(), Vec::new());
     for group in led {
         let status = group.status();
         let excluded = refused.get(&status.shard);
-        let open = caught_up_followers(server, &status);
+        let open = server.up_to_date_followers(&status).into_iter();
         let open = open.filter(|node| status.voters.contains(node) && possible_leaders.contains(node));
         let open = open.filter(|node| !excluded.is_some_and(|excluded| excluded.contains(node)));
-        if let Some(to) = open.min_by_key(|node| (rows.leader_rank(*node), assigned.get(node).copied())) {
+        if let Some(to) =
+            open.min_by_key(|node| (!up.contains(node), rows.leader_rank(*node), assigned.get(node).copied()))
+        {
             *assigned.entry(to).or_default() += 1;
             plan.push((group.clone(), to));
         }

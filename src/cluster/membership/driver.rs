@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
-use everstep_raft::{ChangeError, DiskState, FollowerStatus, Group, GroupStatus};
+use everstep_base::quorum::{has_quorum, is_majority};
+use everstep_raft::{ChangeError, FollowerStatus, Group, GroupStatus};
 use futures::future::join_all;
+use proto::everstep::admin::v1::DiskSpeed;
 use statemachine::op::{op, Op, SettleShard};
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
-use super::balance::caught_up_followers;
 use super::planner::Rows;
-use super::request_checks::has_quorum;
 use crate::{Server, Target};
 
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
@@ -93,7 +93,7 @@ fn change_voters(desired: &DesiredGroup, current: &CurrentGroup) -> Step {
         return Step::Wait("a new voter has not caught up");
     }
     let up = desired.voters.iter().filter(|node| ready(node)).count();
-    if up * 2 <= desired.voters.len() {
+    if !is_majority(up, desired.voters.len()) {
         return Step::Wait("the new voters would have no quorum");
     }
     let leaves = !desired.voters.contains(&current.leader) && !current.joint;
@@ -141,9 +141,13 @@ pub(crate) async fn drive(server: Arc<Server>) {
 
 /// Takes the next step of a group. Returns whether a change is under way.
 async fn one_step(server: &Arc<Server>, group: Arc<Group>) -> bool {
+    // A stalled leader must not wait for its disk here; `health::fitness` decides whether it steps aside.
+    if server.groups.disk_speed() == DiskSpeed::Stalled {
+        return false;
+    }
     let Some(mut desired) = desired_group(&server.directory.rows(), group.shard()) else { return false };
-    let full = nodes_without_room(server).await;
-    desired.avoided.extend(&full);
+    let down = &desired.members - &server.up_nodes();
+    desired.avoided.extend(&down);
     if next(&desired, &observe(server, &group)).is_none() {
         return false;
     }
@@ -154,7 +158,7 @@ async fn one_step(server: &Arc<Server>, group: Arc<Group>) -> bool {
     let Some(desired) = Rows::read(&rows).ok().as_ref().and_then(|rows| desired_group(rows, group.shard())) else {
         return true;
     };
-    let desired = DesiredGroup { avoided: desired.avoided.union(&full).copied().collect(), ..desired };
+    let desired = DesiredGroup { avoided: desired.avoided.union(&down).copied().collect(), ..desired };
     // A read index sends heartbeats at once.
     let heartbeats_sent = Instant::now();
     if group.read_index().await.is_err() {
@@ -173,16 +177,6 @@ async fn one_step(server: &Arc<Server>, group: Arc<Group>) -> bool {
         (_, Err(why)) => tracing::debug!(shard = group.shard(), ?step, why, "membership step failed; retrying"),
     }
     true
-}
-
-/// Returns the nodes with full disks, so that leaderships move to nodes that can write. Checked only if this node's
-/// disk is full.
-async fn nodes_without_room(server: &Arc<Server>) -> BTreeSet<u64> {
-    if server.groups.disk() == DiskState::Enough {
-        return BTreeSet::new();
-    }
-    let nodes = server.status().await.nodes;
-    nodes.into_iter().filter(|node| node.disk_full).map(|node| node.node_id).collect()
 }
 
 async fn perform(server: &Server, group: &Group, desired: &DesiredGroup, step: &Step) -> Result<(), String> {
@@ -249,8 +243,8 @@ fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {
 
 fn observe(server: &Server, group: &Group) -> CurrentGroup {
     let status = group.status();
-    let ready = caught_up_followers(server, &status).collect();
-    let unstable = server.alarms.borrow().silent_within(server.metadata.placement.return_after);
+    let ready = server.up_to_date_followers(&status);
+    let unstable = server.alarms.borrow().down_within(server.metadata.placement.return_after);
     let GroupStatus { voters, joint, learners, .. } = status;
     CurrentGroup { leader: server.directory.this_node(), voters, joint, learners, ready, unstable }
 }

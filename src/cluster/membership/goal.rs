@@ -1,15 +1,20 @@
 //! Tells from a cluster's status whether its voters are where the survival goal wants them.
 
 use proto::everstep::admin::v1::ClusterStatusResponse;
+use statemachine::state::MemberState;
 
 use super::plan::{plan, PlanInput};
-use super::request_checks::up;
+use crate::health::liveness::up;
+use crate::member_state;
 
 /// Returns true if no change of voters is under way, and the planner would begin none.
 pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
     let (nodes, shards) = (|| status.nodes.iter(), || status.shards.iter());
     let input = PlanInput {
-        eligible: nodes().filter(|node| node.member != "leaving").map(|node| node.node_id).collect(),
+        eligible: nodes()
+            .filter(|node| member_state(&node.member) != MemberState::Leaving)
+            .map(|node| node.node_id)
+            .collect(),
         up: up(status),
         locations: nodes().map(|node| (node.node_id, node.location.clone())).collect(),
         survival: status.survival.clone().unwrap_or_default(),

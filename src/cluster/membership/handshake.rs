@@ -19,7 +19,7 @@ use tonic::transport::Endpoint;
 
 use super::admission::{self, decide, Admission, ThisNode};
 use crate::tasks::Tasks;
-use crate::{Server, SYSTEM_SHARD};
+use crate::{member_state, Server, SYSTEM_SHARD};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.
@@ -42,7 +42,7 @@ pub(crate) async fn outnumbered(server: &Server, addresses: &[String]) -> Option
     greet_and(server, &cluster_id, addresses, admission::outnumbered).await
 }
 
-async fn greet_and<T>(
+pub(super) async fn greet_and<T>(
     server: &Server,
     cluster_id: &str,
     addresses: &[String],
@@ -103,6 +103,7 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
         node_id: server.directory.this_node(),
         peer_address: server.metadata.node.peer_address.clone(),
         incarnation: server.metadata.incarnation.clone(),
+        started: server.metadata.started,
         origin: server.directory.peers.identity().origin().to_string(),
     };
     match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
@@ -128,7 +129,7 @@ pub(crate) async fn stop_if_removed(server: Arc<Server>, tasks: Tasks) {
             _ => false,
         };
         if removed {
-            tasks.fail(format!("node {node} was removed from the cluster and stops"));
+            tasks.end_as_removed(format!("node {node} was removed from the cluster and stops"));
             return;
         }
     }
@@ -140,5 +141,9 @@ async fn is_removed(server: &Server) -> bool {
     let asked = join_all(others.map(|other| async move { ask(&other.peer_address, server).await }));
     let own = server.directory.peers.identity().origin();
     let is_ours = |answer: &GreetResponse| answer.origin.is_empty() || own.agrees(&Origin::parse(&answer.origin));
-    asked.await.into_iter().flatten().any(|answer| is_ours(&answer) && answer.state == "removed")
+    asked
+        .await
+        .into_iter()
+        .flatten()
+        .any(|answer| is_ours(&answer) && member_state(&answer.state) == MemberState::Removed)
 }

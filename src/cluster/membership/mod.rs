@@ -19,6 +19,7 @@ pub(crate) mod drain;
 mod driver;
 mod find;
 mod format;
+mod founding;
 mod goal;
 mod handshake;
 mod join;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 pub(crate) use admission::{list, other_directory, Admission};
 pub(crate) use clocks::compare_clocks;
 pub(crate) use format::newest_of_all;
+pub(crate) use founding::Founders;
 pub use goal::has_planned_voters;
 pub(crate) use handshake::{greet, outnumbered};
 pub(crate) use join::join;
@@ -55,17 +57,19 @@ pub(crate) fn keep_members(server: &Arc<Server>) {
     tasks.spawn("check for removal", handshake::stop_if_removed(server.clone(), tasks.clone()));
 }
 
-/// Returns true if the error message `why` says that this node was removed. A node learns of its removal from its own
-/// rows, from a greeting response or from a Reject of the system shard, and all three messages begin with "node N was
-/// removed".
-pub fn says_removed(why: &str) -> bool {
-    let rest = why.strip_prefix("node ").map(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_digit()));
-    rest.is_some_and(|rest| rest.starts_with(" was removed"))
+/// Reads a member's state, which the released RPCs carry by its name.
+pub fn member_state(text: &str) -> MemberState {
+    let states = [MemberState::Active, MemberState::Joining, MemberState::Leaving, MemberState::Removed];
+    states.into_iter().find(|state| state_name(*state) == text).unwrap_or_default()
 }
 
 /// Returns the member's state as shown to operators.
 pub(crate) fn name(member: Option<&Member>) -> &'static str {
-    match member.map_or(MemberState::Active, Member::state) {
+    state_name(member.map_or(MemberState::Active, Member::state))
+}
+
+fn state_name(state: MemberState) -> &'static str {
+    match state {
         MemberState::Unspecified | MemberState::Active => "active",
         MemberState::Joining => "joining",
         MemberState::Leaving => "leaving",

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use everstep_base::blocking;
 use everstep_raft::Origin;
-use everstep_storage::{blocking, record_cluster, recorded_cluster, StoreError};
+use everstep_storage::{record_cluster, recorded_cluster, StoreError};
 use sha2::{Digest, Sha256};
 use statemachine::{state, tables};
 
@@ -46,7 +47,7 @@ pub(crate) async fn load(server: &Server, plan: &Bootstrap) -> Result<Option<Str
         let (begun, now) = (list(&origin.founders), list(&founders));
         return Err(BootstrapError::Refused(format!(
             "this node began to create a cluster with the nodes {begun}, but its `peers` are now {now}: restore \
-             `peers`, or use an empty data_dir"
+             `peers`, or use a new data_dir"
         )));
     }
     // If the rows have a different UUID, they predate a recovery of the cluster and still list the lost nodes.

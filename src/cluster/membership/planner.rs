@@ -20,8 +20,6 @@ use crate::{Server, Target, SYSTEM_SHARD};
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node counts as up if its system shard replica has responded to the leader within this time.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Rows of the system shard about members and placements.
@@ -146,18 +144,8 @@ fn log_op(kind: &Kind) {
 fn next(server: &Server, rows: &Rows) -> Option<Kind> {
     let voters = |shard: u32| server.groups.group(shard).map(|group| group.status().voters);
     let leaders = (0..=rows.data_shards).filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
-    let (up, silent) = (up(server), server.alarms.borrow().silent_for(server.metadata.placement.replace_after));
-    next_op(rows, &PlanInput { dead: &silent - &up, ..rows.plan_input(leaders.collect(), up) }, &voters)
-}
-
-/// Returns the nodes that are up. Every node has a replica of the system shard, so its leader is in contact with all of
-/// them.
-fn up(server: &Server) -> BTreeSet<u64> {
-    let Some(group) = server.groups.group(SYSTEM_SHARD) else { return BTreeSet::new() };
-    let answered_lately = |millis: u64| u128::from(millis) < SILENCE_MAX.as_millis();
-    let followers = group.status().followers;
-    let followers = followers.iter().filter(|follower| follower.silent_millis.is_some_and(answered_lately));
-    followers.map(|follower| follower.node).chain([server.directory.this_node()]).collect()
+    let (up, down) = (server.up_nodes(), server.alarms.borrow().down_for(server.metadata.placement.replace_after));
+    next_op(rows, &PlanInput { dead: &down - &up, ..rows.plan_input(leaders.collect(), up) }, &voters)
 }
 
 /// Returns the next op towards the state that operators requested.

@@ -16,9 +16,7 @@ use statemachine::{op, tables, Format};
 use super::bootstrap::BootstrapError;
 use crate::SYSTEM_SHARD;
 
-/// The error for a data directory without a cluster record. After a crash, recently written rows exist only in the Raft
-/// logs until the node has started again.
-const NO_CLUSTER: &str = "the node's data does not contain the cluster yet: start the node, stop it, and try again";
+const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 
 /// A stopped node whose cluster can be recovered.
 pub struct Recovery {
@@ -30,11 +28,11 @@ pub struct Recovery {
     /// All replicas by shard, the system shard first.
     replicas: Vec<Replica>,
     // Declared last so that it is dropped after the replicas, which use it.
-    _stopped: StoppedNode,
+    stopped: StoppedNode,
 }
 
 impl Recovery {
-    /// Opens the data directory and checks that a recovery is possible. Changes nothing.
+    /// Opens the data directory and checks that a recovery is possible. Only applies entries that are committed.
     pub fn open(data_dir: &Path, node_id: u64, cluster_id: &str) -> Result<Self, BootstrapError> {
         let refused = BootstrapError::Refused;
         if !data_dir.join("state").is_dir() {
@@ -44,6 +42,12 @@ impl Recovery {
             return Err(refused(format!("the data directory belongs to node {owner}: use `node_id = {owner}`")));
         }
         let stopped = StoppedNode::open(data_dir, node_id, StorageConfig::default())?;
+        // After a crash, the latest rows exist only in the log.
+        if data_dir.join("state").join(SYSTEM_SHARD.to_string()).is_dir() {
+            if let Err(error) = stopped.rebuild(SYSTEM_SHARD)?.replay_own_log() {
+                tracing::warn!(%error, "cannot apply the end of the system shard's log");
+            }
+        }
         let no_cluster = || refused(NO_CLUSTER.into());
         let system = stopped.replica(SYSTEM_SHARD)?.ok_or_else(no_cluster)?;
         let rows = system.rows();
@@ -59,7 +63,7 @@ impl Recovery {
             let missing = || refused(format!("the node has no replica of shard {shard}: it had not finished joining"));
             replicas.push(stopped.replica(shard)?.ok_or_else(missing)?);
         }
-        Ok(Self { node_id, data_dir: data_dir.to_path_buf(), lost, earlier, replicas, _stopped: stopped })
+        Ok(Self { node_id, data_dir: data_dir.to_path_buf(), lost, earlier, replicas, stopped })
     }
 
     /// Returns the ids of the cluster's other nodes, which the recovery gives up.
@@ -82,11 +86,13 @@ impl Recovery {
         let origin = Origin { uuid: Some(uuid::Uuid::new_v4().to_string()), ..Origin::default() };
         // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
         record_cluster(&self.data_dir, &origin.to_string())?;
+        identity::Note::Standby.write(&self.data_dir, "false")?;
         for replica in &self.replicas[1..] {
             replica.make_only_voter(Some(command(op::op::Kind::Resync(op::Resync {}))))?;
         }
         let recover = op::RecoverCluster { node_id: self.node_id, uuid: origin.uuid.unwrap_or_default() };
-        Ok(self.replicas[0].make_only_voter(Some(command(op::op::Kind::RecoverCluster(recover))))?)
+        self.replicas[0].make_only_voter(Some(command(op::op::Kind::RecoverCluster(recover))))?;
+        Ok(self.stopped.forget_divergence()?)
     }
 }
 

@@ -3,11 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::ClusterStatusResponse;
+use everstep_base::quorum::has_quorum;
+use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::state::{MemberState, Survival};
 
 use super::plan::plan;
 use super::planner::Rows;
+use crate::health::liveness::{connected, reaches, takes_entries, up};
 use crate::health::problems::shard_name as name;
 
 /// Reason why a request is refused.
@@ -54,12 +56,20 @@ pub(crate) fn removal(
     if plan_input.eligible.is_empty() {
         return Err(Objection::Always(format!("node {node} is the only one")));
     }
+    let needs_no_relay = |from: &NodeStatus, to| {
+        reaches(from, to) && !from.broken_links.iter().any(|link| link.node_id == to && link.via.contains(&node))
+    };
+    let staying =
+        connected(status.nodes.iter().filter(|other| other.node_id != node && takes_entries(other)), needs_no_relay);
+    // A node whose disk is short of space still votes for its replacement.
+    let voting = status.nodes.iter().filter(|node| takes_entries(node)).map(|node| node.node_id).collect();
     for (shard, after) in plan(&plan_input) {
         let before = &plan_input.voters_now[&shard];
-        if !has_quorum(before, &up) {
-            let voters = describe_voters(before, &up);
+        if !has_quorum(before, &voting) {
+            let voters = describe_voters(before, &voting);
             return Err(Objection::WhileDown(format!("{} has no quorum now: of its voters {voters}", name(shard))));
         }
+        let up = if has_quorum(before, &up) { &staying & &up } else { staying.clone() };
         if !has_quorum(&after, &up) {
             return Err(Objection::WhileDown(format!(
                 "without node {node} {} would have the voters {}: no quorum; bring a node back or replace one first",
@@ -166,14 +176,6 @@ fn check_known(rows: &Rows, node: u64) -> Result<(), Objection> {
     }
 }
 
-pub(super) fn up(status: &ClusterStatusResponse) -> BTreeSet<u64> {
-    status.nodes.iter().filter(|node| node.up).map(|node| node.node_id).collect()
-}
-
-pub(super) fn has_quorum(voters: &BTreeSet<u64>, up: &BTreeSet<u64>) -> bool {
-    voters.intersection(up).count() * 2 > voters.len()
-}
-
 fn describe_voters(voters: &BTreeSet<u64>, up: &BTreeSet<u64>) -> String {
     let one = |voter: &u64| if up.contains(voter) { voter.to_string() } else { format!("{voter} (down)") };
     voters.iter().map(one).collect::<Vec<_>>().join(", ")
@@ -185,7 +187,7 @@ fn list(nodes: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::NodeStatus;
+    use proto::everstep::admin::v1::BrokenLink;
     use statemachine::state::{Member, Placement};
 
     use super::*;
@@ -235,6 +237,20 @@ mod tests {
         );
         assert_eq!(refused(4, &[1, 2], 3, Some(4)), while_down("node 4 is down: it cannot take the place of node 3"));
         assert_eq!(refused(1, &[1], 1, None), always("node 1 is the only one"));
+    }
+
+    #[test]
+    fn a_removal_leaves_no_quorum_that_needs_a_full_disk_or_the_removed_relay() {
+        let may_go = |change: fn(&mut NodeStatus)| {
+            let mut status = status(&[1, 2, 3]);
+            change(&mut status.nodes[0]);
+            [1, 2, 3].map(|node| removal(&rows(3), &status, node, None).is_ok())
+        };
+        assert_eq!(may_go(|first| first.disk_full = true), [true, false, false]);
+        assert_eq!(
+            may_go(|first| first.broken_links.push(BrokenLink { node_id: 2, via: vec![3] })),
+            [true, true, false]
+        );
     }
 
     #[test]

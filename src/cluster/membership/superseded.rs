@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
+use everstep_base::quorum::is_majority;
 
 use crate::{ReadOnly, Server};
 
@@ -17,6 +18,9 @@ pub(crate) async fn stop_if_superseded(server: Arc<Server>) {
         tracing::warn!("{}", read_only.explain());
     }
     loop {
+        if let Err(why) = super::founding::refuse_forgotten_cluster(&server).await {
+            return server.tasks.fail(why.to_string());
+        }
         if directory.read_only() == Some(ReadOnly::AwaitsNodes) || misses_peers(&server) {
             let addresses = directory.peers.addresses().all();
             if let Some(why) = super::outnumbered(&server, &addresses).await {
@@ -31,5 +35,5 @@ pub(crate) async fn stop_if_superseded(server: Arc<Server>) {
 /// of.
 fn misses_peers(server: &Server) -> bool {
     !server.alarms().borrow().silent_nodes().is_empty()
-        || server.directory.rows().nodes.len() * 2 <= server.directory.peers.addresses().count() + 1
+        || !is_majority(server.directory.rows().nodes.len(), server.directory.peers.addresses().count() + 1)
 }

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use everstep_base::blocking;
+use everstep_base::quorum::is_majority;
 use everstep_raft::Group;
-use everstep_storage::blocking;
 use futures::future::join_all;
 use statemachine::op::op::Kind;
 use statemachine::op::Proposal;
@@ -66,7 +67,7 @@ impl Server {
             }
             sleep(CATCH_UP_INTERVAL).await;
         }
-        ends.len() * 2 > voters.len()
+        is_majority(ends.len(), voters.len())
     }
 
     /// Adds the subjects at risk to `list`. Returns false if a size limit cut the list short.

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::quorum::{has_quorum, is_majority};
 use everstep_raft::{FailedEntry, Group, Stage};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
@@ -131,7 +132,7 @@ impl Server {
         let request = ExamineEntryRequest { shard: group.shard(), index, promise: None, by_operator: false };
         while Instant::now() < deadline {
             let states = self.ask(voters.iter(), &request).await;
-            if states.values().filter(|state| matches!(state, State::Refused(_))).count() * 2 > voters.len() {
+            if is_majority(states.values().filter(|state| matches!(state, State::Refused(_))).count(), voters.len()) {
                 return Ok(());
             }
             sleep(ASK_INTERVAL_MAX / 4).await;
@@ -215,8 +216,8 @@ impl Server {
         let shards = self.groups.groups().len();
         let staying: BTreeSet<u64> =
             statuses.iter().filter(|node| stays(node, shards)).map(|node| node.node_id).collect();
-        let is_majority = |voters: BTreeSet<u64>| voters.intersection(&staying).count() * 2 > voters.len();
-        self.groups.groups().iter().all(|group| is_majority(group.status().voters))
+
+        self.groups.groups().iter().all(|group| has_quorum(&group.status().voters, &staying))
     }
 
     /// Checks that the cluster's data format supports refusals, unless an operator asks and all members have failed.

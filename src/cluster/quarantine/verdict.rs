@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everstep_base::quorum::is_majority;
 use proto::everstep::peer::v1::entry_state::{Failed, State};
 use statemachine::quarantine::Refusal;
 
@@ -123,7 +124,7 @@ impl Answers {
     }
 
     fn is_majority(&self, voters: usize) -> bool {
-        voters * 2 > self.voters.len()
+        is_majority(voters, self.voters.len())
     }
 
     fn describe(&self, awaited: &BTreeSet<u64>) -> String {

@@ -25,6 +25,7 @@ pub(crate) mod proposal_server;
 mod proposal_stream_test;
 mod read_barrier;
 pub(crate) mod read_only;
+pub(crate) mod relay;
 mod retries;
 pub(crate) mod router;
 pub(crate) mod row_versions;

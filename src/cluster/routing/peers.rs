@@ -18,11 +18,13 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::node_addresses::NodeAddresses;
+use super::relay::Routes;
 use super::test_delays::TestDelays;
 use super::test_partition::TestPartition;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };
+pub(super) const SETTINGS: Settings =
+    Settings { connect_timeout: Duration::from_secs(2), keepalive: Duration::from_secs(2) };
 /// How long a node that failed to respond is left out of `Directory::alive_nodes`.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
@@ -50,6 +52,7 @@ pub struct Peers {
     /// `None` unless tests may delay links.
     pub(crate) test_delays: Option<Arc<TestDelays>>,
     connector: Connector,
+    pub(crate) routes: Arc<Routes>,
 }
 
 impl Peers {
@@ -71,6 +74,7 @@ impl Peers {
             test_partition: Arc::default(),
             test_delays: None,
             connector: Connector::default(),
+            routes: Arc::default(),
         })
     }
 
@@ -170,13 +174,36 @@ impl Peers {
 
     /// Returns a connection to the node. It connects when first used and reconnects when it breaks.
     pub fn connection(&self, node: u64, traffic: Traffic) -> Result<Peer, Status> {
+        let channel = self.channel(node, traffic, self.callable_address(node)?)?;
+        Ok(InterceptedService::new(channel, self.headers(node)))
+    }
+
+    pub(super) fn callable_address(&self, node: u64) -> Result<String, Status> {
         if self.test_partition.is_cut(node) {
             return Err(Status::unavailable(format!("test partition: cut off from node {node}")));
         }
-        let address = self.address(node);
-        let address = address.ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
-        let channel = self.channel(node, traffic, address)?;
-        Ok(InterceptedService::new(channel, self.headers(node)))
+        self.address(node).ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))
+    }
+
+    /// Makes the next calls to a node use new connections.
+    pub(crate) fn reconnect(&self, node: u64) {
+        self.channels.lock().retain(|(to, _), _| *to != node);
+    }
+
+    pub(crate) fn client_on_new_connection(
+        &self,
+        node: u64,
+        open: transport::Open,
+    ) -> Result<ClusterClient<Peer>, Status> {
+        let channel = transport::channel(&self.callable_address(node)?, SETTINGS, open).map_err(Status::unavailable)?;
+        Ok(ClusterClient::new(InterceptedService::new(channel, self.headers(node))))
+    }
+
+    pub(super) fn direct_opener(&self, node: u64) -> transport::Open {
+        match &self.test_delays {
+            Some(delays) => delays.around(node, self.connector.opener()),
+            None => self.connector.opener(),
+        }
     }
 
     pub(crate) fn client(&self, node: u64) -> Result<ClusterClient<Peer>, Status> {
@@ -217,10 +244,8 @@ impl PeerDirectory for Peers {
     }
 
     fn opener(&self, node: u64) -> transport::Open {
-        match &self.test_delays {
-            Some(delays) => delays.around(node, self.connector.opener()),
-            None => self.connector.opener(),
-        }
+        let (routes, direct) = (self.routes.clone(), self.direct_opener(node));
+        Arc::new(move |uri| routes.opener(node).as_ref().unwrap_or(&direct)(uri))
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{sleep, timeout_at, Instant};
 
 use crate::tasks::Tasks;
 use crate::{RouteError, Router};
@@ -17,7 +18,9 @@ use crate::{RouteError, Router};
 /// Maximum number of readers queued for a shard's barrier. Further readers wait until the queue has capacity.
 const WAITING_MAX: usize = 4096;
 /// Timeout of one read barrier. Readers whose deadline has not passed join the next barrier.
-const BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed barrier, which fails at once while the shard is not open on this node.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 type Waiter = oneshot::Sender<Result<(), RouteError>>;
 
@@ -42,7 +45,7 @@ impl Barriers {
             };
             match timeout_at(deadline, round).await {
                 Ok(Some(Ok(()))) => return Ok(()),
-                Ok(Some(Err(_))) if Instant::now() < deadline => {}
+                Ok(Some(Err(_))) if Instant::now() + RETRY_DELAY < deadline => sleep(RETRY_DELAY).await,
                 Ok(Some(Err(error))) => return Err(error),
                 Ok(None) => return Err(RouteError::unavailable("this node is shutting down")),
                 Err(_) => return Err(RouteError::unavailable(format!("read barrier of shard {shard} timed out"))),

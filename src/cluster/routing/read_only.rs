@@ -10,6 +10,10 @@
 //! or founded with the same `peers` list, only one can gather a majority and accept writes. A recovered node refuses to
 //! start with that list (see `origin`).
 
+use std::sync::atomic::Ordering;
+
+use everstep_base::quorum::is_majority;
+use statemachine::op::op::Kind;
 use statemachine::tables::Access;
 use statemachine::{access, op, op_metadata, state, Reject};
 
@@ -22,12 +26,14 @@ pub enum ReadOnly {
     AwaitsNodes,
     Standby,
     Sealed,
+    /// This node alone, until it knows that no standby was promoted while it or the cluster was down.
+    Unchecked,
 }
 
 impl ReadOnly {
     pub(crate) fn of(cluster: &state::Cluster, rows: &Rows, access: Access) -> Option<Self> {
         let has_joined = |node: &&u64| rows.members.get(node).is_some_and(|member| !member.incarnation.is_empty());
-        let has_majority = rows.nodes.iter().filter(has_joined).count() * 2 > rows.nodes.len();
+        let has_majority = is_majority(rows.nodes.iter().filter(has_joined).count(), rows.nodes.len());
         match cluster {
             state::Cluster { frozen: true, .. } => Some(Self::Frozen),
             state::Cluster { restored: true, .. } if !has_majority || has_a_single_voter(rows) => {
@@ -45,7 +51,8 @@ impl ReadOnly {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined: start them with \
                  empty data directories"
             }
-            Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
+            Self::Unchecked => "the cluster was down, and waits for its backup storage to say whether a standby was promoted",
+Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
             Self::Sealed => "the cluster is sealed for a switch to its standby, and answers only reads",
         }
     }
@@ -55,7 +62,9 @@ impl ReadOnly {
     pub(crate) fn refusal(self) -> Result<Reject, RouteError> {
         match self {
             Self::Frozen => Ok(Reject::failed_precondition(self.explain())),
-            Self::AwaitsNodes | Self::Standby | Self::Sealed => Err(RouteError::unavailable(self.explain())),
+            Self::AwaitsNodes | Self::Standby | Self::Sealed | Self::Unchecked => {
+                Err(RouteError::unavailable(self.explain()))
+            }
         }
     }
 }
@@ -71,12 +80,32 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 }
 
 impl Directory {
+    pub fn set_unchecked(&self, is_unchecked: bool) {
+        if self.is_unchecked.swap(is_unchecked, Ordering::Relaxed) != is_unchecked {
+            self.row_versions.cluster_changed();
+        }
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.is_unchecked.load(Ordering::Relaxed)
+    }
+
+    /// Returns the read-only state of the cluster, or else that of this node.
+    fn read_only_here(&self) -> Option<ReadOnly> {
+        self.read_only().or(self.is_unchecked().then_some(ReadOnly::Unchecked))
+    }
+
     /// Returns the read-only state that blocks this op, if any. Ops that manage the cluster itself are never blocked.
     pub(crate) fn read_only_for(&self, op: &op::Op) -> Option<ReadOnly> {
-        let (read_only, kind) = (self.read_only()?, op.kind.as_ref()?);
+        let (read_only, kind) = (self.read_only_here()?, op.kind.as_ref()?);
         let passes = match read_only {
             ReadOnly::Frozen | ReadOnly::AwaitsNodes => op_metadata::is_about_cluster(kind),
             ReadOnly::Standby | ReadOnly::Sealed => access::accepts(self.access(), kind),
+            // A starting node stores its namespaces and time zones before the check.
+            ReadOnly::Unchecked => {
+                op_metadata::is_about_cluster(kind)
+                    || matches!(kind, Kind::RegisterNamespace(_) | Kind::ChangeSearchAttributes(_) | Kind::TimeZones(_))
+            }
         };
         (!passes).then_some(read_only)
     }
@@ -84,13 +113,13 @@ impl Directory {
     /// Waits until the cluster stops accepting writes.
     pub async fn until_read_only(&self) {
         let mut changed = self.row_versions.watch_cluster();
-        while self.read_only().is_none() && changed.changed().await.is_ok() {}
+        while self.read_only_here().is_none() && changed.changed().await.is_ok() {}
     }
 
     /// Waits until the cluster accepts writes.
     pub async fn until_running(&self) {
         let mut changed = self.row_versions.watch_cluster();
-        while self.read_only().is_some() && changed.changed().await.is_ok() {}
+        while self.read_only_here().is_some() && changed.changed().await.is_ok() {}
     }
 }
 

@@ -1,5 +1,5 @@
 //! Slow links for tests, simulated by the node itself. It holds back what it receives on the connections that it has
-//! opened, so that each of its calls takes one more round trip.
+//! opened, so that each of its calls takes one more round trip. On a broken link, they carry nothing.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -35,6 +35,7 @@ struct Link {
     is_in_other_region: bool,
     /// An additional round trip, and when it ends.
     extra: Option<(Duration, Instant)>,
+    broken_until: Option<Instant>,
 }
 
 impl TestDelays {
@@ -53,6 +54,18 @@ impl TestDelays {
             link.extra = Some((round_trip, Instant::now() + time));
         }
         self.any.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn break_links(&self, nodes: &[u64], time: Duration) {
+        for (_, link) in self.links.lock().iter_mut().filter(|(node, _)| nodes.contains(node)) {
+            link.broken_until = Some(Instant::now() + time);
+        }
+        self.any.store(true, Ordering::Release);
+    }
+
+    fn is_broken(&self, node: u64) -> bool {
+        self.any.load(Ordering::Acquire)
+            && self.links.lock().get(&node).is_some_and(|link| link.broken_until > Some(Instant::now()))
     }
 
     fn to(&self, node: u64) -> Duration {
@@ -82,11 +95,18 @@ struct Delayed {
     /// Received data, with the time at which it is due. An empty chunk is the end of the stream.
     held: VecDeque<(Instant, Bytes)>,
     timer: Pin<Box<Sleep>>,
+    /// True once a broken link has swallowed bytes of this connection.
+    is_lost: bool,
 }
 
 impl Delayed {
     fn new(inner: Box<dyn Io>, delays: Arc<TestDelays>, node: u64) -> Self {
-        Self { inner, delays, node, held: VecDeque::new(), timer: Box::pin(sleep(Duration::ZERO)) }
+        Self { inner, delays, node, held: VecDeque::new(), timer: Box::pin(sleep(Duration::ZERO)), is_lost: false }
+    }
+
+    fn loses_bytes(&mut self) -> bool {
+        self.is_lost |= self.delays.is_broken(self.node);
+        self.is_lost
     }
 
     fn receive(&mut self, context: &mut Context<'_>, delay: Duration) -> io::Result<()> {
@@ -105,6 +125,9 @@ impl Delayed {
 impl AsyncRead for Delayed {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if this.loses_bytes() {
+            return Poll::Pending;
+        }
         let delay = this.delays.to(this.node);
         if delay.is_zero() && this.held.is_empty() {
             return Pin::new(&mut this.inner).poll_read(context, buffer);
@@ -125,6 +148,9 @@ impl AsyncRead for Delayed {
 
 impl AsyncWrite for Delayed {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        if self.loses_bytes() {
+            return Poll::Ready(Ok(data.len()));
+        }
         Pin::new(&mut self.inner).poll_write(context, data)
     }
 
@@ -133,6 +159,9 @@ impl AsyncWrite for Delayed {
         context: &mut Context<'_>,
         data: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if self.loses_bytes() {
+            return Poll::Ready(Ok(data.iter().map(|slice| slice.len()).sum()));
+        }
         Pin::new(&mut self.inner).poll_write_vectored(context, data)
     }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_cluster::{Router, Target, SYSTEM_SHARD};
-use everstep_storage::blocking;
-use proto::everstep::deployment::v1::{op::Kind, CopyRouting, Routing};
+use proto::everstep::deployment::v1::op::Kind;
+use proto::everstep::deployment::v1::{CopyRouting, Routing};
 use statemachine::{tables, Fault, Kv};
 use tokio::sync::Notify;
 use tokio::time::Instant;

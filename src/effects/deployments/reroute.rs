@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_cluster::Router;
-use everstep_storage::blocking;
 use futures::stream::{self, TryStreamExt};
-use proto::everstep::deployment::v1::{op::Kind, Reroute};
+use proto::everstep::deployment::v1::op::Kind;
+use proto::everstep::deployment::v1::Reroute;
 use statemachine::deployment::{reroute, route};
 use statemachine::tables::{self, ReadyKey};
 use statemachine::{Fault, Kv};

@@ -14,7 +14,8 @@ use anyhow::{anyhow, ensure};
 use everstep_base::boxed;
 use everstep_base::config::Config;
 use everstep_cluster::lifecycle::{self, Neighbours};
-use everstep_cluster::{says_removed, Bootstrap};
+use everstep_cluster::tasks::Fatal;
+use everstep_cluster::Bootstrap;
 use everstep_raft::Origin;
 use everstep_storage::identity;
 use proto::everstep::lifecycle::v1::Restore;
@@ -78,7 +79,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     match failure {
         // A removed node idles instead of exiting. Kubernetes would restart it at once, and it would then rejoin as a
         // new node.
-        Some(why) if says_removed(&why) => {
+        Some(Fatal::Removed(_)) => {
             tracing::info!(
                 "this node stays idle; when it is started again, it deletes its data and joins with a new id"
             );

@@ -72,7 +72,7 @@ pub(super) async fn follow(server: &Arc<Server>, readiness: &watch::Sender<Readi
     let mut alarms = server.alarms();
     loop {
         let leaderless = alarms.borrow_and_update().leaderless_shards().len();
-        let is_ready = leaderless <= server.directory.data_shards().len();
+        let is_ready = leaderless <= server.directory.data_shards().len() && !server.has_withdrawn();
         readiness.send_replace(if is_ready { Readiness::Ready } else { Readiness::Unready });
         // Cannot fail: the router holds the watch channel's sender.
         let _changed = alarms.changed().await;

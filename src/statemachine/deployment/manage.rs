@@ -8,7 +8,7 @@ use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVe
 use proto::Message;
 
 use super::{routing, version};
-use crate::reject::{code, Decided};
+use crate::reject::{code, Decided, Limit};
 use crate::{tables, Context, QueueKey, Reject, TaskType};
 
 /// Maximum number of task queues in a deployment, counting each type of a queue.
@@ -17,7 +17,6 @@ const QUEUES_MAX: usize = 1000;
 const VERSIONS_PER_QUEUE_MAX: usize = 200;
 /// Maximum size of a deployment's routing, which must fit into one log entry, and of a version's metadata.
 const ROW_BYTES_MAX: usize = 512 << 10;
-const TOO_MANY_VERSIONS: &str = "since maximum number of versions";
 
 /// A deployment while an op is changing it.
 pub(super) struct Loaded {
@@ -68,9 +67,9 @@ impl Loaded {
         if self.row.versions.len() >= max {
             let named = version::dotted(&named);
             let text = format!(
-                "cannot add version {named} {TOO_MANY_VERSIONS} ({max}) have been registered in the deployment"
+                "cannot add version {named} since maximum number of versions ({max}) have been registered in the deployment"
             );
-            return Err(at_limit(text).into());
+            return Err(at_limit(text).at_limit(Limit::DeploymentVersions).into());
         }
         self.row.versions.push(VersionRow { created: ctx.now, ..version });
         Ok(())
@@ -165,7 +164,7 @@ pub fn version_not_found() -> Reject {
 
 /// Returns whether a version was refused because its deployment is full, which deleting an unused version can mend.
 pub fn is_too_many_versions(reject: &Reject) -> bool {
-    reject.code() == code::RESOURCE_EXHAUSTED && reject.message().contains(TOO_MANY_VERSIONS)
+    reject.limit() == Limit::DeploymentVersions
 }
 
 fn at_limit(message: String) -> Reject {

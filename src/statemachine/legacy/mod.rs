@@ -2,4 +2,5 @@
 //! backups, and `tests/formats` replays them. Nobody needs to read this folder to understand the newest format.
 
 pub mod cron;
+pub mod rejects;
 pub mod schedule_search;

@@ -23,13 +23,15 @@ mod suspect;
 
 pub use gate::{guard, guard_deadline, guard_sweep, is_quarantined, Swept};
 pub(crate) use gate::{guard_message, remove_ids_with_namespace, remove_with_namespace};
-pub use proto::everstep::quarantine::v1::{subject::Kind as SubjectKind, FailedDeadline, Quarantine, Refusal, Subject};
+pub use proto::everstep::quarantine::v1::subject::Kind as SubjectKind;
+pub use proto::everstep::quarantine::v1::{FailedDeadline, Quarantine, Refusal, Subject};
 use subject::Role;
 pub use subject::{describe, named_by, target_of, About};
 pub use suspect::{Observer, Suspect};
 
-use crate::op::{answer, op::Kind};
-use crate::reject::{code, Decided};
+use crate::op::answer;
+use crate::op::op::Kind;
+use crate::reject::{code, Decided, Limit};
 use crate::{op_metadata, tables, text, Context, Effect, Fault, Reject};
 
 /// Number of refused entries that a shard remembers, so that replicas that were offline can learn of the refusals.
@@ -87,7 +89,9 @@ pub fn refuse_costly(ctx: &mut Context<'_, '_>, kind: &Kind, why: String) -> Dec
             let row = impose(ctx, &subject, &op_metadata::name(kind), &why, role)?;
             Ok(refusal_of_call(&row).into())
         }
-        _ => Err(Reject::failed_precondition(format!("the operation is too costly: {why}")).into()),
+        _ => Err(Reject::failed_precondition(format!("the operation is too costly: {why}"))
+            .at_limit(Limit::EntryBudget)
+            .into()),
     }
 }
 

@@ -259,7 +259,8 @@ impl Run {
         match calls.find(|call| call.refused_code != 0 && call.op_id == ctx.op_id) {
             Some(call) if ctx.refuses_over_limit => {
                 let (message, detail) = (call.refused_message.clone(), call.refused_detail.clone());
-                Err(Reject(Box::new(op::Reject { code: call.refused_code, message, detail })).into())
+                Err(Reject(Box::new(op::Reject { code: call.refused_code, message, detail, ..Default::default() }))
+                    .into())
             }
             _ => Ok(()),
         }

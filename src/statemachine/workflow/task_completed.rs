@@ -17,8 +17,7 @@ use crate::op::{
     self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata,
     WorkflowTaskStarted,
 };
-use crate::reject::Stop;
-use crate::reject::{code, Decided};
+use crate::reject::{code, Decided, Stop};
 use crate::state::workflow_task::Type;
 use crate::state::Sticky;
 use crate::text::pascal_case;
@@ -80,7 +79,12 @@ fn again(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<answer::Kind> {
     let before = run.recent_op(&ctx.op_id).cloned().unwrap_or_default();
     if before.refused_code != 0 {
         let (message, detail) = (before.refused_message, before.refused_detail);
-        return Ok(answer::Kind::Reject(op::Reject { code: before.refused_code, message, detail }));
+        return Ok(answer::Kind::Reject(op::Reject {
+            code: before.refused_code,
+            message,
+            detail,
+            ..Default::default()
+        }));
     }
     if !run.is_open() {
         return Ok(answer_of_closed());

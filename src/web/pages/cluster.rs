@@ -51,7 +51,7 @@ pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
 fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
     let state = NodeState::of(node);
     let colour = match state {
-        NodeState::Down | NodeState::DiskFull => "red",
+        NodeState::Down | NodeState::DiskStalled | NodeState::DiskFull => "red",
         NodeState::Stopping | NodeState::Joining | NodeState::Leaving | NodeState::Drained => "orange",
         NodeState::Up => "green",
     };

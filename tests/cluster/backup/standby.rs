@@ -91,7 +91,10 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&first, "cluster unseal", false, "was promoted");
     let (copy, uuid) = (site(directory.path(), "copy"), first.router().directory.uuid());
     let storage = Storage::open_existing(copy.backup.storage.as_deref().expect("it is set")).expect("it exists");
-    let restored = restore(&storage, RestoreOptions { cluster: uuid.as_deref(), ..Default::default() }, &copy).await;
+    let options = |frozen| RestoreOptions { cluster: uuid.as_deref(), frozen, ..Default::default() };
+    let second_writer = restore(&storage, options(false), &copy).await;
+    assert!(second_writer.is_err_and(|error| error.to_string().contains("took this cluster's place")));
+    let restored = restore(&storage, options(true), &copy).await;
     assert_eq!(restored.expect("it has a backup").successor.ok(), Some(second.router().directory.uuid()));
 
     let third = standby_of(&second, site(directory.path(), "third")).await;
@@ -130,6 +133,8 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     let rows = standby.router().read(Target::Shard(1), soon()).await.expect("it leads");
     assert!(statemachine::tables::shard_row(&rows).is_ok_and(|row| row.lost_at > 0), "workers' caches are distrusted");
     drop(rows);
+    until(&standby, "it finds no storage", |status| !status.nodes[0].standby_error.is_empty()).await;
+    expect(&standby, "cluster status", false, "the old primary cannot be told");
 
     fs_err::rename(&aside, &storage).expect("the storage is back");
     until(&standby, "it tells the primary", |status| {

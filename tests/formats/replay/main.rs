@@ -16,24 +16,32 @@ use statemachine::{apply, MemoryKv, Txn};
 
 #[test]
 fn logs_of_0_1_0_give_the_same_rows() {
-    replay_release("0.1.0", 6);
+    replay_release("0.1.0", 6, 115_496_428_319_709);
 }
 
 #[test]
 fn logs_of_0_2_0_give_the_same_rows() {
-    replay_release("0.2.0", 9);
+    replay_release("0.2.0", 9, 244_772_438_622_342);
 }
 
 #[test]
 fn logs_of_0_3_0_give_the_same_rows() {
-    replay_release("0.3.0", 16);
+    replay_release("0.3.0", 16, 380_873_347_001_902);
 }
 
-/// Replays the `count` recordings of a release, and checks that together they have every kind of op.
-fn replay_release(release: &str, count: usize) {
+#[derive(Default)]
+struct Seen {
+    /// The kinds of the accepted ops.
+    accepted: BTreeSet<String>,
+    hash: u64,
+}
+
+/// Replays the `count` recordings of a release, and checks that together they have every kind of op. `hash` is the
+/// sum of the hashes of all entries' writes, which replicas of different versions compare.
+fn replay_release(release: &str, count: usize, hash: u64) {
     let paths = recordings(release);
     assert_eq!(paths.len(), count, "the recordings of {release} are {paths:?}");
-    let mut accepted = BTreeSet::new();
+    let mut seen = Seen::default();
     let mut differences = Vec::new();
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -42,13 +50,14 @@ fn replay_release(release: &str, count: usize) {
         assert!(of_data.any(|stretch| !stretch.changes.is_empty()), "{release}/{name} has no data rows to compare");
         for shard in shards {
             let number = shard.number;
-            if let Err(difference) = replay_shard(shard, &mut accepted) {
+            if let Err(difference) = replay_shard(shard, &mut seen) {
                 differences.push(format!("{release}/{name}, shard {number}: {difference}"));
             }
         }
     }
     assert!(differences.is_empty(), "today's core differs from {release}:\n\n{}", differences.join("\n\n"));
-    kinds::assert_complete(release, &accepted);
+    kinds::assert_complete(release, &seen.accepted);
+    assert_eq!(seen.hash, hash, "some entry writes other rows than before, so a rolling upgrade would stop nodes");
 }
 
 fn recordings(release: &str) -> BTreeSet<PathBuf> {
@@ -64,9 +73,8 @@ fn read(path: &Path) -> Recording {
     Recording::decode(bytes.as_slice()).expect("a recording decodes")
 }
 
-/// Replays a shard's log. Fails with a description of the first reading at which the rows differ. Adds the kind of
-/// every accepted op to `accepted`.
-fn replay_shard(shard: Shard, accepted: &mut BTreeSet<String>) -> Result<(), String> {
+/// Replays a shard's log. Fails with a description of the first reading at which the rows differ.
+fn replay_shard(shard: Shard, seen: &mut Seen) -> Result<(), String> {
     let mut released = MemoryKv::default();
     released.write(shard.initial_rows.into_iter().map(|Change { key, value }| (key, value)));
     let mut today = released.clone();
@@ -79,7 +87,7 @@ fn replay_shard(shard: Shard, accepted: &mut BTreeSet<String>) -> Result<(), Str
             released.write([(key, value)]);
         }
         for entry in &stretch.entries {
-            let keys = apply_entry(&mut today, entry, accepted)?;
+            let keys = apply_entry(&mut today, entry, seen)?;
             last_writers.extend(keys.into_iter().map(|key| (key, Some(entry))));
         }
         last_writers.retain(|key, _| released.rows.get(key) != today.rows.get(key));
@@ -92,15 +100,16 @@ fn replay_shard(shard: Shard, accepted: &mut BTreeSet<String>) -> Result<(), Str
 }
 
 /// Applies an entry and returns the keys that it wrote.
-fn apply_entry(rows: &mut MemoryKv, entry: &Entry, accepted: &mut BTreeSet<String>) -> Result<Vec<Vec<u8>>, String> {
+fn apply_entry(rows: &mut MemoryKv, entry: &Entry, seen: &mut Seen) -> Result<Vec<Vec<u8>>, String> {
     let failed = |why: &dyn std::fmt::Display| format!("{} fails: {why}", report::entry(entry));
     let proposal = Proposal::decode(entry.proposal.as_slice()).map_err(|error| failed(&error))?;
     let mut txn = Txn::new(rows);
     let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut txn, &proposal))).map_err(|_| failed(&"it panics"))?;
     let outcome = applied.map_err(|fault| failed(&fault))?;
     if !matches!(outcome.answer.kind, Some(answer::Kind::Reject(_))) {
-        accepted.extend(kinds::of(entry));
+        seen.accepted.extend(kinds::of(entry));
     }
+    seen.hash = seen.hash.wrapping_add(txn.take_hash());
     let writes = txn.into_writes();
     let keys = writes.keys().cloned().collect();
     rows.write(writes);
@@ -126,7 +135,7 @@ fn a_changed_field_is_reported_with_its_entry() {
         let name = row.windows(15).position(|bytes| bytes == b"temporal-system").expect("the row has the name");
         row[name] = b'T';
     });
-    let report = replay_shard(shard, &mut BTreeSet::new()).expect_err("the rows differ");
+    let report = replay_shard(shard, &mut Seen::default()).expect_err("the rows differ");
     assert!(report.contains("table Namespace") && report.contains("(init_cluster)"), "{report}");
     assert!(report.contains(r#".info.name: released "Temporal-system", today "temporal-system""#), "{report}");
 }
@@ -134,12 +143,12 @@ fn a_changed_field_is_reported_with_its_entry() {
 #[test]
 fn a_row_that_only_one_side_has_is_reported() {
     let extra = with_changed_namespace(|changes, at| drop(changes.remove(at)));
-    let report = replay_shard(extra, &mut BTreeSet::new()).expect_err("the rows differ");
+    let report = replay_shard(extra, &mut Seen::default()).expect_err("the rows differ");
     assert!(report.contains("released nothing, today {"), "{report}");
 
     let missing = with_changed_namespace(|changes, at| {
         changes.push(Change { key: [changes[at].key.as_slice(), b"more"].concat(), value: changes[at].value.clone() });
     });
-    let report = replay_shard(missing, &mut BTreeSet::new()).expect_err("the rows differ");
+    let report = replay_shard(missing, &mut Seen::default()).expect_err("the rows differ");
     assert!(report.contains("today nothing"), "{report}");
 }

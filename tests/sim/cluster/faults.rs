@@ -1,213 +1,146 @@
-//! Injects random faults: links break (in one direction or both), hold messages back or become slow; nodes are killed or lose power, one or
-//! all; disks stall; clocks jump; leaderships are transferred. Each fault ends by itself, and all of them are repaired at the end of the
-//! load.
+//! The faults that last until they are healed, and which nodes they leave able to work together.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
-use sim::Random;
-use turmoil::Sim;
+use everstep_base::simulation::DiskAccess;
 
-use crate::client;
-use crate::record::{self, Command};
-use crate::settings::{node_name, Settings};
-use crate::storage::disk::{self, Crash};
+use crate::machines::{self, is_running, Order};
+use crate::world::{self, percent, pick};
 
-type Pair = (String, String);
-
-enum Undo {
-    Repair(Vec<Pair>),
-    RepairOneWay(Vec<Pair>),
-    Release(Vec<Pair>),
-    Restart(u64),
-    Quicken,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Killed(u64),
+    Terminated(u64),
+    /// Unlike after a kill, nothing closes or refuses the machine's connections.
+    PoweredOff(u64),
+    /// The process does not run, as when all its threads wait for the disk.
+    Paused(u64),
+    Disk(u64, DiskFault),
+    /// From one machine to another.
+    Link(u64, u64, LinkFault),
+    /// The wall clock is wrong by so many seconds.
+    Clock(u64, i64),
+    Bucket(u64, BucketFault),
 }
 
-pub struct Faults {
-    settings: Arc<Settings>,
-    random: Random,
-    next: Duration,
-    undo: Vec<(Duration, Undo)>,
-    down: BTreeSet<u64>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskFault {
+    /// One kind of access hangs, or all do.
+    Hangs(Option<DiskAccess>),
+    /// A sync takes up to so many milliseconds.
+    Slow(u64),
+    Full {
+        percent_of_reserve: u64,
+    },
 }
 
-impl Faults {
-    pub fn new(settings: Arc<Settings>, random: Random) -> Self {
-        // No faults during the first elections.
-        Self { settings, random, next: Duration::from_millis(1500), undo: Vec::new(), down: BTreeSet::new() }
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LinkFault {
+    LosesPackets,
+    /// Only the connections that the other machine opens work.
+    Firewall,
+    Slow(u64),
+}
 
-    pub fn step(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        let (due, later) = std::mem::take(&mut self.undo).into_iter().partition(|(at, _)| *at <= now);
-        self.undo = later;
-        let due: Vec<(Duration, Undo)> = due;
-        for (_, undo) in due {
-            self.end(sim, undo);
-        }
-        let Some(every) = self.settings.faults_every else { return };
-        if now >= self.next {
-            self.next = now + Duration::from_millis(1 + self.random.below(every.as_millis() as u64));
-            self.begin(sim, now);
-        }
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketFault {
+    Refuses,
+    Hangs,
+    Full,
+    Slow(u64),
+}
 
-    /// Ends all faults.
-    pub fn heal(&mut self, sim: &mut Sim<'_>) {
-        record::note(|| "all faults are repaired".to_owned());
-        for (_, undo) in std::mem::take(&mut self.undo) {
-            self.end(sim, undo);
-        }
-        let mut all: Vec<String> = self.settings.node_names();
-        all.extend((1..=self.settings.clients).map(client::name));
-        for (at, one) in all.iter().enumerate() {
-            for other in &all[at + 1..] {
-                sim.repair(one.as_str(), other.as_str());
-                sim.release(one.as_str(), other.as_str());
-            }
-        }
-        for node in 1..=self.settings.nodes {
-            disk::of_node(node).set_slowness(self.settings.slowness);
-            disk::of_node(node).stall(Duration::ZERO);
+pub async fn inject(faults: impl IntoIterator<Item = Fault>) {
+    for fault in faults {
+        world::note(format!("{fault:?}"));
+        world::count("faults");
+        world::with(|world| world.faults.push(fault));
+        match fault {
+            Fault::Killed(node) | Fault::PoweredOff(node) => machines::order(node, Order::Kill).await,
+            Fault::Terminated(node) => machines::order(node, Order::Terminate).await,
+            _ => {}
         }
     }
+}
 
-    fn end(&mut self, sim: &mut Sim<'_>, undo: Undo) {
-        match undo {
-            Undo::Repair(pairs) => pairs.iter().for_each(|(a, b)| sim.repair(a.as_str(), b.as_str())),
-            Undo::RepairOneWay(pairs) => pairs.iter().for_each(|(a, b)| sim.repair_oneway(a.as_str(), b.as_str())),
-            Undo::Release(pairs) => pairs.iter().for_each(|(a, b)| sim.release(a.as_str(), b.as_str())),
-            Undo::Restart(node) => {
-                record::note(|| format!("n{node} starts"));
-                self.down.remove(&node);
-                self.links_of(node).iter().for_each(|(a, b)| sim.repair(a.as_str(), b.as_str()));
-                sim.bounce(node_name(node));
-            }
-            Undo::Quicken => sim.set_max_message_latency(self.settings.latency_max),
-        }
-    }
+pub fn current() -> Vec<Fault> {
+    world::with(|world| world.faults.clone())
+}
 
-    fn begin(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        let lasts = Duration::from_millis(self.random.one_of([80, 400, 1200, 4000]));
-        let node = 1 + self.random.below(self.settings.nodes);
-        let kind = self.random.below(14);
-        record::note(|| format!("fault {kind} for {lasts:?}, n{node}"));
-        record::with(|record| record.counted("faults"));
-        let undo = match kind {
-            0 | 1 => self.cut(sim, node),
-            2 => self.cut_one_way(sim, node),
-            3 | 4 => self.hold(sim, node),
-            5 => {
-                sim.set_max_message_latency(self.settings.latency_max * 20);
-                Some(Undo::Quicken)
-            }
-            6 => self.crash(sim, node, Crash::Kill),
-            7 | 8 => self.crash(sim, node, Crash::PowerCut),
-            9 => {
-                self.blackout(sim, now + lasts);
-                None
-            }
-            10 => {
-                disk::of_node(node).stall(now + lasts);
-                None
-            }
-            11 => {
-                disk::of_node(node).set_slowness(self.random.one_of([0, 5, 60]));
-                None
-            }
-            12 => {
-                self.tell(node, Command::Leap(lasts));
-                None
-            }
-            _ => {
-                let shard = self.random.below(self.settings.shards.into()) as u32;
-                let to = 1 + self.random.below(self.settings.nodes);
-                (1..=self.settings.nodes).for_each(|node| self.tell(node, Command::Transfer { shard, to }));
-                None
-            }
-        };
-        self.undo.extend(undo.map(|undo| (now + lasts, undo)));
-    }
+/// Ends all faults. Nodes that have ended stay down.
+pub fn heal() {
+    world::note("all faults end");
+    world::with(|world| world.faults.clear());
+}
 
-    fn tell(&self, node: u64, command: Command) {
-        record::with(|record| record.commands.entry(node).or_default().push(command));
-    }
+pub fn crash(node: u64) -> Fault {
+    pick(&[Fault::Killed(node), Fault::PoweredOff(node)])
+}
 
-    /// Returns all links of a node, to other nodes and to clients.
-    fn links_of(&self, node: u64) -> Vec<Pair> {
-        let others = (1..=self.settings.nodes).filter(|other| *other != node).map(node_name);
-        let clients = (1..=self.settings.clients).map(client::name);
-        others.chain(clients).map(|other| (node_name(node), other)).collect()
-    }
+pub fn of_bucket(nodes: &[u64]) -> Vec<Fault> {
+    use BucketFault::{Full, Hangs, Refuses, Slow};
+    let (fault, share) = (pick(&[Refuses, Hangs, Full, Slow(1100), Slow(1100), Slow(4000)]), pick(&[100, 100, 50]));
+    nodes.iter().filter(|_| percent(share)).map(|&node| Fault::Bucket(node, fault)).collect()
+}
 
-    /// Divides the nodes into two sides and returns the links between them. Clients still reach all nodes.
-    fn sides(&mut self) -> Vec<Pair> {
-        let (mut one, mut other) = (Vec::new(), Vec::new());
-        for node in self.settings.node_names() {
-            if self.random.percent(50) { &mut one } else { &mut other }.push(node);
-        }
-        let between = |a: &String| other.iter().map(|b| (a.clone(), b.clone())).collect::<Vec<_>>();
-        one.iter().flat_map(between).collect()
+/// Returns the faults of one mishap.
+pub fn random(nodes: &[u64]) -> Vec<Fault> {
+    let node = pick(nodes);
+    let disk = |fault| vec![Fault::Disk(node, fault)];
+    match world::random(|random| random.below(14)) {
+        0 => vec![crash(node)],
+        1 => vec![pick(&[Fault::Terminated(node), Fault::Paused(node)])],
+        2 => nodes.iter().filter(|_| percent(70)).map(|&node| crash(node)).collect(),
+        3..=5 => disk(DiskFault::Hangs(pick(&[None, Some(DiskAccess::LogSync), Some(DiskAccess::Other)]))),
+        6 => disk(DiskFault::Full { percent_of_reserve: pick(&[0, 0, 60, 90]) }),
+        7 => disk(DiskFault::Slow(pick(&[100, 1500, 9000]))),
+        8 => vec![Fault::Clock(node, pick(&[-3600, -5, 5, 3600]))],
+        _ => of_links(node, nodes),
     }
+}
 
-    /// Returns the links of one node to all others, those between two sides, or a single one.
-    fn some_links(&mut self, node: u64) -> Vec<Pair> {
-        let nodes = self.settings.nodes as usize;
-        match self.random.below(3) {
-            0 => self.links_of(node).into_iter().take(nodes - 1).collect(),
-            1 => self.sides(),
-            _ => {
-                let at = self.random.index(nodes - 1);
-                self.links_of(node).into_iter().skip(at).take(1).collect()
-            }
-        }
+/// Returns faults of one link, of all links of a node, of those between two sides, or of any links.
+fn of_links(node: u64, nodes: &[u64]) -> Vec<Fault> {
+    use LinkFault::{Firewall, LosesPackets, Slow};
+    let mut links: Vec<_> =
+        nodes.iter().flat_map(|&a| nodes.iter().map(move |&b| (a, b))).filter(|(a, b)| a != b).collect();
+    let side: BTreeSet<u64> = nodes.iter().copied().filter(|_| percent(50)).collect();
+    match world::random(|random| random.below(6)) {
+        0 | 1 => links = vec![pick(&links)],
+        2 => links.retain(|(from, _)| *from == node),
+        3 => links.retain(|(_, to)| *to == node),
+        4 => links.retain(|(from, to)| side.contains(from) && !side.contains(to)),
+        _ => links.retain(|_| percent(25)),
     }
+    if percent(30) {
+        links.extend(links.clone().into_iter().map(|(from, to)| (to, from)));
+    }
+    let fault = pick(&[LosesPackets, LosesPackets, Firewall, Firewall, Slow(pick(&[300, 2000]))]);
+    links.into_iter().map(|(from, to)| Fault::Link(from, to, fault)).collect()
+}
 
-    fn cut(&mut self, sim: &mut Sim<'_>, node: u64) -> Option<Undo> {
-        let pairs = self.some_links(node);
-        pairs.iter().for_each(|(a, b)| sim.partition(a.as_str(), b.as_str()));
-        Some(Undo::Repair(pairs))
-    }
+fn is_healthy(node: u64) -> bool {
+    let harms =
+        |fault: &Fault| matches!(fault, Fault::Paused(at) | Fault::Terminated(at) | Fault::Disk(at, _) if *at == node);
+    is_running(node) && !current().iter().any(harms)
+}
 
-    fn cut_one_way(&mut self, sim: &mut Sim<'_>, node: u64) -> Option<Undo> {
-        let mut pairs = self.some_links(node);
-        if self.random.percent(50) {
-            pairs.iter_mut().for_each(|(a, b)| std::mem::swap(a, b));
-        }
-        pairs.iter().for_each(|(a, b)| sim.partition_oneway(a.as_str(), b.as_str()));
-        Some(Undo::RepairOneWay(pairs))
-    }
+fn can_call(from: u64, to: u64) -> bool {
+    !current().iter().any(|fault| match *fault {
+        Fault::Link(a, b, fault) => (a, b) == (from, to) || ((b, a) == (from, to) && fault != LinkFault::Firewall),
+        _ => false,
+    })
+}
 
-    fn hold(&mut self, sim: &mut Sim<'_>, node: u64) -> Option<Undo> {
-        let pairs = self.some_links(node);
-        pairs.iter().for_each(|(a, b)| sim.hold(a.as_str(), b.as_str()));
-        Some(Undo::Release(pairs))
-    }
-
-    fn crash(&mut self, sim: &mut Sim<'_>, node: u64, how: Crash) -> Option<Undo> {
-        if !self.down.insert(node) {
-            return None;
-        }
-        if how == Crash::PowerCut {
-            // After a power cut, no operating system is left to close connections.
-            self.links_of(node).iter().for_each(|(a, b)| sim.partition(a.as_str(), b.as_str()));
-        }
-        sim.crash(node_name(node));
-        let lost = disk::of_node(node).crash(how);
-        record::note(|| format!("n{node} is down: {how:?}, {lost} unsynced writes are lost"));
-        record::with(|record| {
-            record.counted("crashes");
-            record.commands.remove(&node);
-        });
-        Some(Undo::Restart(node))
-    }
-
-    /// Cuts the power of all nodes.
-    fn blackout(&mut self, sim: &mut Sim<'_>, until: Duration) {
-        for node in 1..=self.settings.nodes {
-            let undo = self.crash(sim, node, Crash::PowerCut);
-            let later = Duration::from_millis(self.random.below(300));
-            self.undo.extend(undo.map(|undo| (until + later, undo)));
-        }
-    }
+/// Returns the sets of healthy nodes that can all call each other, if need be through one another.
+pub fn healthy_and_connected(nodes: &[u64]) -> BTreeSet<BTreeSet<u64>> {
+    let healthy: Vec<u64> = nodes.iter().copied().filter(|node| is_healthy(*node)).collect();
+    let reached_from = |start: u64| {
+        healthy.iter().fold(BTreeSet::from([start]), |reached, _| {
+            healthy.iter().copied().filter(|&to| reached.iter().any(|&from| can_call(from, to))).collect()
+        })
+    };
+    let around =
+        |&node: &u64| reached_from(node).into_iter().filter(|&other| reached_from(other).contains(&node)).collect();
+    healthy.iter().map(around).collect()
 }

@@ -10,10 +10,12 @@ use everstep_base::boxed;
 use everstep_raft::Origin;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, GreetResponse, RemoveNodeRequest};
+use statemachine::state::MemberState;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Neighbours;
+use crate::member_state;
 
 /// Step between the node ids that one address gets over time: 2, 102, 202. Ids never collide as long as the configured
 /// ids are at most this step.
@@ -56,7 +58,7 @@ async fn vacate(neighbours: &Neighbours, address: &str) -> Result<(), Status> {
     if earlier.up {
         return Err(Status::unavailable(format!("node {node_id} has the same address and still runs")));
     }
-    if earlier.member != "leaving" {
+    if member_state(&earlier.member) != MemberState::Leaving {
         let refused = |status: Status| {
             Status::unavailable(format!("node {node_id} had this address and cannot be removed: {}", status.message()))
         };
@@ -70,7 +72,7 @@ async fn unused_id(neighbours: &Neighbours, address: &str, first_id: u64) -> Res
     for node_id in (0..IDS_MAX).map_while(|turn| first_id.checked_add(turn * ID_STEP)) {
         let answer = neighbours.greet(address, node_id).await;
         let answer = answer.ok_or_else(|| Status::unavailable(format!("{address} does not answer")))?;
-        if !answer.known && answer.state != "removed" {
+        if !answer.known && member_state(&answer.state) != MemberState::Removed {
             return Ok(node_id);
         }
     }
@@ -88,7 +90,7 @@ pub async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnation: &[u
 fn disowns(answer: &GreetResponse, incarnation: &[u8], origin: &Origin) -> bool {
     let has_other_directory = answer.known && !answer.incarnation.is_empty() && answer.incarnation != incarnation;
     let is_ours = origin.is_known() && origin.agrees(&Origin::parse(&answer.origin));
-    is_ours && (answer.state == "removed" || has_other_directory)
+    is_ours && (member_state(&answer.state) == MemberState::Removed || has_other_directory)
 }
 
 #[cfg(test)]
@@ -101,7 +103,7 @@ mod tests {
     fn only_its_own_cluster_makes_a_directory_obsolete() {
         let answer = |origin: &str, state: &str, incarnation: &'static str| GreetResponse {
             origin: origin.into(),
-            known: state != "removed",
+            known: member_state(state) != MemberState::Removed,
             state: state.into(),
             incarnation: Bytes::from_static(incarnation.as_bytes()),
             ..GreetResponse::default()

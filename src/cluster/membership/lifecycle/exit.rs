@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
+use everstep_base::quorum::is_majority;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 
 use super::{Neighbours, Phase};
+use crate::health::liveness::{takes_entries, up_to_date};
 use crate::health::problems::shard_name;
 use crate::Server;
 
@@ -22,9 +24,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long waiting must appear futile before the node stops. An election or a slow node briefly looks like a lost
 /// quorum.
 const FUTILE_AFTER: Duration = Duration::from_secs(5);
-/// A voter counts towards the remaining quorum only if it lags by fewer entries than this.
-const LAG_MAX: u64 = 1000;
-const SILENT_MILLIS_MAX: i64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
@@ -88,12 +87,13 @@ fn need(status: &ClusterStatusResponse, phases: &BTreeMap<String, Phase>) -> Nee
     let stays = |node: u64| {
         status.nodes.iter().any(|other| {
             let serves = matches!(phases.get(&other.peer_address), Some(Phase::Running | Phase::WaitingToStop));
-            other.node_id == node && other.up && !other.draining && serves
+            other.node_id == node && takes_entries(other) && !other.draining && serves
         })
     };
     let needs = |shard: &ShardStatus, voters: &[u64]| {
-        let left = voters.iter().filter(|&&node| node != this_node && stays(node) && is_current(status, shard, node));
-        voters.contains(&this_node) && left.count() * 2 <= voters.len()
+        let current = up_to_date(status, shard);
+        let left = voters.iter().filter(|&&node| node != this_node && stays(node) && current.contains(&node));
+        voters.contains(&this_node) && !is_majority(left.count(), voters.len())
     };
     let needy: Vec<_> =
         status.shards.iter().filter(|shard| needs(shard, &shard.voters) || needs(shard, &shard.target)).collect();
@@ -106,19 +106,6 @@ fn need(status: &ClusterStatusResponse, phases: &BTreeMap<String, Phase>) -> Nee
         Some(shard) if !all_stop && !is_small => Need::NeededBy(shard.shard),
         _ => Need::Futile,
     }
-}
-
-/// Returns true if the node leads the shard, or follows its leader closely.
-fn is_current(status: &ClusterStatusResponse, shard: &ShardStatus, node: u64) -> bool {
-    let leader = status.nodes.iter().filter(|leader| leader.node_id == shard.leader);
-    let replica = leader.flat_map(|leader| &leader.replicas).filter(|replica| replica.shard == shard.shard);
-    let follows = replica.flat_map(|replica| &replica.followers).any(|follower| {
-        follower.node_id == node
-            && follower.lag < LAG_MAX
-            && !follower.is_late
-            && (0..SILENT_MILLIS_MAX).contains(&follower.silent_millis)
-    });
-    node == shard.leader || follows
 }
 
 #[cfg(test)]
@@ -134,7 +121,7 @@ mod tests {
             |node_id: u64| NodeStatus { node_id, peer_address: node_id.to_string(), up: true, ..Default::default() };
         let mut nodes: Vec<_> = (1..=nodes).map(node).collect();
         let voters: Vec<u64> = nodes.iter().map(|node| node.node_id).take(3).collect();
-        let follower = |node: &NodeStatus| FollowerStatus { node_id: node.node_id, ..Default::default() };
+        let follower = |node: &NodeStatus| FollowerStatus { node_id: node.node_id, matching: 1, ..Default::default() };
         let followers = nodes[1..].iter().map(follower).collect();
         nodes[0].replicas.push(ReplicaStatus { shard: 1, followers, ..Default::default() });
         let shard = ShardStatus { shard: 1, leader: 1, target: voters.clone(), voters, ..Default::default() };
@@ -158,10 +145,10 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_behind_does_not_count() {
-        for (lag, silent_millis) in [(LAG_MAX, 0), (0, SILENT_MILLIS_MAX), (0, -1)] {
+        for (lag, silent_millis) in [(2001, 0), (0, 2000), (0, -1)] {
             let mut behind = status(3);
             behind.nodes[0].replicas[0].followers[1] =
-                FollowerStatus { node_id: 3, matching: 0, lag, silent_millis, is_late: false };
+                FollowerStatus { node_id: 3, matching: 1, lag, silent_millis, is_late: false };
             assert_eq!(decide(&behind, &[Running, Running]), Need::NeededBy(1));
         }
     }

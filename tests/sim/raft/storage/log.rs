@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{self, Disk, LogRows, Write};
 use super::syncer::{self, Done, Job, Queue};
-use super::{fatal, LogEntry, LogId, Resources, StoreError, Vote};
+use super::{fatal, DiskWaits, LogEntry, LogId, Resources, StoreError, Vote};
 use crate::record;
 
 /// Number of entries that can be read without the disk.
@@ -40,7 +40,13 @@ impl LogStore {
         let rows = self.disk.log(shard);
         record::with(|record| record.log_opened(self.disk.node, shard, &rows));
         let view = Mutex::new(View { rows, ..View::default() });
-        let log = Arc::new(ShardLog { node: self.disk.node, shard, queue: self.queue.clone(), view });
+        let log = Arc::new(ShardLog {
+            node: self.disk.node,
+            shard,
+            queue: self.queue.clone(),
+            view,
+            waits: DiskWaits::default(),
+        });
         self.disk.opened(shard, log.clone());
         shards.insert(shard, log.clone());
         Ok(log)
@@ -56,6 +62,18 @@ impl LogStore {
 
     pub fn close(&self) {}
 
+    pub fn open_offline(directory: &Path, resources: &Resources) -> Result<Arc<Self>, StoreError> {
+        Self::open(directory, resources)
+    }
+
+    pub fn stop_diverged(&self, why: &str) -> ! {
+        fatal::stop("the log", why)
+    }
+
+    pub fn forget_divergence(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Never called: simulated disks lose only data that was not acknowledged.
     pub fn forbid_reopening(&self, why: &str) -> ! {
         fatal::stop("the log", why)
@@ -67,6 +85,7 @@ pub struct ShardLog {
     shard: u32,
     queue: Arc<Queue>,
     view: Mutex<View>,
+    waits: DiskWaits,
 }
 
 /// The log as the node sees it: everything written, synced or not.
@@ -133,6 +152,14 @@ impl ShardLog {
     pub fn save_committed(&self, id: Option<LogId>) -> Result<(), StoreError> {
         self.change(&mut self.lock(), Write::Committed(id), None);
         Ok(())
+    }
+
+    pub fn probe_disk(&self) -> Result<(), StoreError> {
+        self.save_committed(self.committed())
+    }
+
+    pub fn waits(&self) -> &DiskWaits {
+        &self.waits
     }
 
     pub async fn wait_for_room(&self) {}

@@ -7,11 +7,12 @@ use super::{DiskState, StorageConfig, StoreError};
 #[derive(Clone)]
 pub struct Resources {
     pub config: StorageConfig,
+    pub waits: std::sync::Arc<super::DiskWaits>,
 }
 
 impl Resources {
     pub fn new(config: StorageConfig) -> Self {
-        Self { config }
+        Self { config, waits: Default::default() }
     }
 
     pub fn compact_one_at_a_time(&self, _one: bool) -> Result<(), StoreError> {

@@ -12,9 +12,8 @@ use turmoil::net::TcpStream;
 use crate::history::Workflow;
 use crate::invariants::linearizable;
 use crate::net::{self, Reply, Request, CLIENT_PORT};
-use crate::record;
 use crate::settings::{node_name, Settings};
-use crate::workload;
+use crate::{record, workload};
 
 pub struct Client {
     number: u64,

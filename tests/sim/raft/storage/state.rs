@@ -10,7 +10,7 @@ use proto::everstep::peer::v1 as peer;
 
 use super::disk::{self, Disk};
 use super::rows::{Row, Rows};
-use super::{Checkpoint, LogId, ReadView, Resources, SnapshotReceiver, StoreError};
+use super::{Checkpoint, DiskWaits, LogId, Meta, ReadView, Resources, SnapshotReceiver, StoreError};
 use crate::record;
 
 /// Files on the disk.
@@ -40,7 +40,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     pub applied: Option<LogId>,
-    pub membership: Option<Bytes>,
+    pub meta: Meta,
     pub durable: Option<LogId>,
     pub unflushed_bytes: u64,
     pub unflushed_since: Option<Instant>,
@@ -56,6 +56,7 @@ pub struct StateStore {
     disk: Arc<Disk>,
     files: Arc<Mutex<StateFiles>>,
     progress: Mutex<Progress>,
+    waits: DiskWaits,
 }
 
 impl StateStore {
@@ -66,7 +67,7 @@ impl StateStore {
         let files = disk.state(shard);
         let progress = read_progress(&lock(&lock(&files).rows));
         record::with(|record| record.state_opened(disk.node, shard, progress.applied));
-        Ok(Self { shard, disk, files, progress: Mutex::new(progress) })
+        Ok(Self { shard, disk, files, progress: Mutex::new(progress), waits: DiskWaits::default() })
     }
 
     pub fn adapt_compactions(&self, _disk: super::DiskState) -> Result<(), StoreError> {
@@ -85,6 +86,10 @@ impl StateStore {
         self.flush()
     }
 
+    pub fn waits(&self) -> &DiskWaits {
+        &self.waits
+    }
+
     pub fn progress(&self) -> Progress {
         lock(&self.progress).clone()
     }
@@ -101,7 +106,7 @@ impl StateStore {
         &self,
         rows: impl IntoIterator<Item = (B, Option<B>)>,
         applied: LogId,
-        membership: Option<Bytes>,
+        meta: Meta,
         log_bytes: u64,
     ) -> Result<(), StoreError> {
         let before = self.progress().applied;
@@ -113,12 +118,12 @@ impl StateStore {
             }
             let owned = |bytes: B| bytes.as_ref().to_vec();
             let rows = rows.into_iter().map(|(key, value)| (owned(key), value.map(owned)));
-            store.write(rows, applied, membership.clone())
+            store.write(rows, applied, meta.membership.clone())
         };
         {
             let mut progress = lock(&self.progress);
             progress.applied = Some(applied);
-            progress.membership = membership.or(progress.membership.take());
+            progress.meta.update(meta);
             progress.unflushed_bytes += log_bytes;
             progress.unflushed_since.get_or_insert_with(Instant::now);
         }
@@ -152,7 +157,8 @@ impl StateStore {
         let progress = if cfg!(feature = "bug-purge-past-flush") { self.progress() } else { unfinished.progress };
         let manifest = peer::SnapshotManifest {
             last: progress.applied.map(|id| peer::LogId { term: id.term, leader: id.leader, index: id.index }),
-            membership: progress.membership.unwrap_or_default(),
+            membership: progress.meta.membership.unwrap_or_default(),
+            terms: progress.meta.terms.unwrap_or_default(),
             files: Vec::new(),
         };
         let checkpoint = Arc::new(Checkpoint::new(unfinished.rows, manifest));
@@ -185,5 +191,6 @@ impl StateStore {
 fn read_progress(rows: &Rows) -> Progress {
     let applied = rows.mark().map(|mark| mark.applied);
     let membership = rows.mark().and_then(|mark| mark.membership.clone());
-    Progress { applied, membership, durable: applied, unflushed_bytes: 0, unflushed_since: None }
+    let meta = Meta { membership, ..Meta::default() };
+    Progress { applied, meta, durable: applied, unflushed_bytes: 0, unflushed_since: None }
 }

@@ -12,8 +12,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::net::{self, Reply, Request, CLIENT_PORT};
 use crate::raft::{Command, Group, Groups, ProposeError, ReadError, Work};
-use crate::record;
-use crate::workload;
+use crate::{record, workload};
 
 pub struct Front {
     node: u64,

@@ -1,5 +1,5 @@
-//! Runs work that blocks on the disk, so that it never blocks the async runtime. The cluster simulation replaces this file by a
-//! deterministic one (tests/sim/cluster/storage/blocking.rs), so other code must not start threads by itself.
+//! Runs work that blocks on the disk, so that it never blocks the async runtime. In a simulation, tasks take the place
+//! of the threads, so other code must not start threads by itself.
 
 use std::io;
 
@@ -7,9 +7,15 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::simulation::{self, DiskAccess};
+
 /// Runs `work` on one of the runtime's threads for blocking calls.
 pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(work)
+    let Some(simulator) = simulation::current() else { return tokio::task::spawn_blocking(work) };
+    tokio::spawn(async move {
+        simulator.disk(DiskAccess::Other).await;
+        work()
+    })
 }
 
 /// Runs blocking `work` on the current thread, after handing this thread's other async tasks to another worker.
@@ -27,6 +33,15 @@ pub fn thread<J: Send + 'static>(
     mut jobs: mpsc::Receiver<J>,
     mut work: impl FnMut(J) + Send + 'static,
 ) -> io::Result<()> {
+    if let Some(simulator) = simulation::current() {
+        tokio::spawn(async move {
+            while let Some(job) = jobs.recv().await {
+                simulator.disk(DiskAccess::Other).await;
+                work(job);
+            }
+        });
+        return Ok(());
+    }
     let body = move || {
         while let Some(job) = jobs.blocking_recv() {
             work(job);

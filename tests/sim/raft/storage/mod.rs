@@ -19,7 +19,9 @@ mod state;
 mod syncer;
 
 pub use checkpoint::{Checkpoint, SnapshotReader, SnapshotReceiver};
-pub use everstep_storage::{metric, DiskState, LogEntry, LogId, StorageConfig, StoreError, Vote, Work};
+pub use everstep_storage::{
+    metric, DiskState, DiskWaits, LogEntry, LogId, Meta, StorageConfig, StoreError, Vote, Work,
+};
 pub use log::{LogStore, ShardLog};
 pub use log_watermark::LogWatermark;
 pub use options::{DiskWatch, Resources};

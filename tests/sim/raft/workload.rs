@@ -6,7 +6,8 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, SignalWorkflowExecutionRequest,
 };
-use statemachine::op::{self, op::Kind, NamespaceMetadata};
+use statemachine::op::op::Kind;
+use statemachine::op::{self, NamespaceMetadata};
 pub use statemachine::testing::harness::START;
 use statemachine::time::DAY;
 use statemachine::workflow::run;

@@ -1,0 +1,169 @@
+//! Seals a primary whose standby was promoted.
+//!
+//! A check waits for the storage as long as a copy does, and one that fails or hangs is a problem in the status. The
+//! system shard's leader checks; the other nodes join in while it cannot.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure, Context};
+use everstep_base::periodic;
+use everstep_base::simulation::{self, Safeguard};
+use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
+use statemachine::op::SealShard;
+use tokio::time::{sleep, timeout, Instant};
+
+use super::claims::Claims;
+use crate::Storage;
+
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A check that takes longer is reported, and goes on.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+/// After an outage of this length, an operator may have promoted a standby.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Fence {
+    pub storage: Arc<Storage>,
+    pub server: Arc<Server>,
+}
+
+impl Fence {
+    /// Returns when this node may accept writes. A cluster that was down is the one whose standby is likely to be promoted,
+    /// so its nodes wait for the storage's answer. They go on without it if the cluster is serving anyway, or if the
+    /// storage fails and has never shown a standby.
+    pub async fn wait_until_checked(&self) {
+        self.server.set_unchecked(true);
+        let checked = async {
+            loop {
+                // A check during an outage says nothing about the rest of it.
+                let had_leader = !self.lacks_leader();
+                if (self.check().await && had_leader) || !self.has_standby() {
+                    return;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let is_needless = async {
+            sleep(RETRY_DELAY).await;
+            while self.server.directory.read_only() != Some(ReadOnly::Sealed)
+                && (self.lacks_leader() || !self.server.fencing_of_others().iter().any(|(_, other)| other.is_serving))
+            {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = checked => {}
+            () = is_needless => {}
+        }
+        self.server.set_unchecked(false);
+    }
+
+    /// Checks at this interval, and after every outage. Never returns.
+    pub async fn watch(self, interval: Duration) {
+        loop {
+            tokio::select! {
+                () = self.check_every(interval) => {}
+                () = self.until_outage() => self.wait_until_checked().await,
+            }
+        }
+    }
+
+    /// Returns when a cluster with a standby has long lacked a leader, or this node was paused for as long.
+    async fn until_outage(&self) {
+        let mut worked = Instant::now();
+        while worked.elapsed() < OUTAGE_MIN || !self.has_standby() {
+            if !self.lacks_leader() {
+                worked = Instant::now();
+            }
+            periodic::wait(RETRY_DELAY).await;
+        }
+    }
+
+    fn lacks_leader(&self) -> bool {
+        self.server.alarms().borrow().leaderless_shards().contains(&SYSTEM_SHARD)
+    }
+
+    async fn check_every(&self, interval: Duration) {
+        loop {
+            sleep(interval.min(CHECK_INTERVAL_MAX)).await;
+            if self.is_in_charge() {
+                self.check().await;
+            } else {
+                let has_standby = self.has_standby();
+                self.server.update_fencing(|own| (own.has_standby, own.error) = (has_standby, String::new())).await;
+            }
+        }
+    }
+
+    fn has_standby(&self) -> bool {
+        self.server.fencing().has_standby || self.server.fencing_of_others().iter().any(|(_, other)| other.has_standby)
+    }
+
+    /// Returns true unless another node leads the system shard, and its checks work.
+    fn is_in_charge(&self) -> bool {
+        let leader = self.server.directory.leader_of(SYSTEM_SHARD);
+        !self.server.fencing_of_others().iter().any(|(node, other)| Some(*node) == leader && other.error.is_empty())
+    }
+
+    /// Checks once, and publishes the outcome. Returns false if it is unknown whether a standby was promoted.
+    pub(super) async fn check(&self) -> bool {
+        let mut check = pin!(self.seal_if_succeeded());
+        if simulation::omits(Safeguard::PatientFencing) {
+            timeout(RETRY_DELAY, check).await.ok();
+            return true;
+        }
+        let checked = match timeout(REPORT_AFTER, &mut check).await {
+            Ok(checked) => checked,
+            Err(_) => {
+                self.report(format!("{} does not answer", self.storage)).await;
+                check.await
+            }
+        };
+        self.report(checked.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default()).await;
+        checked.is_ok()
+    }
+
+    async fn report(&self, error: String) {
+        if self.server.fencing().error.is_empty() && !error.is_empty() {
+            tracing::error!(error, "cannot check whether a standby was promoted");
+        }
+        self.server.update_fencing(|own| own.error = error).await;
+    }
+
+    async fn seal_if_succeeded(&self) -> anyhow::Result<()> {
+        let directory = &self.server.directory;
+        if self.server.successor().is_some() || !matches!(directory.read_only(), None | Some(ReadOnly::Sealed)) {
+            return Ok(());
+        }
+        let (access, primary) = (directory.access(), directory.uuid().context("the cluster has no UUID")?);
+        let claims = Claims { storage: &self.storage, primary: &primary };
+        let had_standby = self.has_standby();
+        let (has_standby, successor) = claims.standbys().await?;
+        if let Some(successor) = successor {
+            if !access.is_sealed() {
+                tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
+            }
+            let sealed = seal(&self.server, SealShard { number: access.seal_number | 1, successor }).await;
+            self.server.update_fencing(|own| own.has_standby = true).await;
+            return sealed;
+        }
+        self.server.update_fencing(|own| own.has_standby |= has_standby).await;
+        // A directory that is not mounted is empty, and shows no promotion either.
+        ensure!(
+            has_standby || !had_standby,
+            "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
+             create that object with any content",
+            self.storage,
+            claims.probe()
+        );
+        Ok(())
+    }
+}
+
+pub(super) async fn seal(server: &Server, seal: SealShard) -> anyhow::Result<()> {
+    let sealed = server.set_seal(seal, Instant::now() + SEAL_TIMEOUT).await;
+    sealed.map_err(|status| anyhow!("cannot seal the cluster: {}", status.message()))
+}

@@ -1,0 +1,283 @@
+//! Promotes a standby.
+//!
+//! A promotion has three steps: a claim in the primary's backup storage, the op `Cut` in the system shard, and the op
+//! `End` in every shard. Before the cut, the command can simply be repeated. After it, the system shard's leader
+//! completes the promotion by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure, Context};
+use everstep_base::simulation::{self, Safeguard};
+use everstep_cluster::failover::standby_error;
+use everstep_cluster::{ReadOnly, Server, Target, SYSTEM_SHARD};
+use futures::future::try_join_all;
+use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
+use statemachine::op::SealShard;
+use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
+use statemachine::tables::ShardRow;
+use statemachine::time::SECOND;
+use statemachine::Rule;
+use tokio::time::{sleep, timeout, Instant};
+
+use super::claims::{Claim, Claims, Restores, Succeeded};
+use super::follower::{commit, read_progress};
+use super::log_reader::segments_from;
+use crate::objects::{Progress, PROGRESS};
+use crate::storage::Inconclusive;
+use crate::{format_time, Storage};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a planned promotion waits for the primary's seal.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a promotion waits for the storage, and then for the shards, if it may ignore the storage.
+const BRIEFLY: Duration = Duration::from_secs(2);
+/// How long the shards may make no progress before a promotion gives up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a forced promotion looks for further log, from a primary that still runs.
+const ROUNDS_MAX: usize = 5;
+/// A storage that refuses all calls for this long counts as gone.
+const GONE_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A primary that ends this soon after its backup was restored may have been stopped for the restored cluster.
+const DRILL_OUTLIVED_BY: i64 = 3600 * SECOND;
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) async fn promote(
+    server: &Arc<Server>,
+    request: PromoteStandbyRequest,
+) -> anyhow::Result<PromoteStandbyResponse> {
+    server.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?;
+    let (before, force) = (row(server)?, request.force);
+    if request.forget_primary {
+        ensure!(
+            before.stage() == Stage::Promoted && !before.is_fenced,
+            "this cluster is not trying to tell its primary of a promotion"
+        );
+        commit(server, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await?;
+        return Ok(PromoteStandbyResponse { moment: before.reached, ..Default::default() });
+    }
+    if before.stage() == Stage::Promoted {
+        bail!("this standby was promoted already, at {}", format_time(before.promoted));
+    }
+    if server.directory.read_only() == Some(ReadOnly::AwaitsNodes) {
+        bail!(ReadOnly::AwaitsNodes.explain());
+    }
+    let mut claimed = None;
+    if before.stage() == Stage::Following {
+        let is_hasty = request.ignore_storage || simulation::omits(Safeguard::FullPromotion);
+        claimed = match force {
+            true => take_by_force(server, &before, is_hasty).await?,
+            false => Some(claim_seal(server, &before).await?),
+        };
+        cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
+    }
+    let row = row(server)?;
+    let is_resynced = row.aim != row.reached;
+    let is_complete = claimed.is_some() && (!force || claimed == server.primary_seal());
+    // A primary finds the claim in any format, but it needs a format with seals to act on it.
+    let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
+    open_shards(server, &row).await?;
+    tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
+    Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced })
+}
+
+fn row(server: &Server) -> anyhow::Result<Standby> {
+    server.standby().context("this cluster is no standby")
+}
+
+/// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number.
+async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<u32> {
+    let (backup, own) = (PrimaryBackup::open(before)?, own_claim(server)?);
+    // Without this, the second standby of a lost primary would be told to seal it.
+    if let Some(rival) = backup.claims().rival(Some(&own)).await? {
+        bail!(rival);
+    }
+    // A standby that is behind the storage may have a seal that the primary has undone since.
+    catch_up(server, Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?)).await?;
+    let deadline = Instant::now() + SEAL_TIMEOUT;
+    loop {
+        if let Some(number) = server.primary_seal() {
+            if backup.claims().take(number, &own).await? {
+                return Ok(number);
+            }
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "the primary is not sealed as of {}, the moment that this standby has reached: run `everstep cluster seal` \
+             there, or use --force if the primary is lost",
+            format_time(row(server)?.reached)
+        );
+        sleep(CHECK_INTERVAL * 5).await;
+    }
+}
+
+/// Claims the primary's next seal, and applies all that the storage has. Returns the seal's number, or `None` if the
+/// storage is gone or refuses the claim. Only a hasty promotion goes on beside a storage that is merely slow or silent.
+async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -> anyhow::Result<Option<u32>> {
+    let gives_up = Instant::now() + GONE_AFTER;
+    let fenced = async {
+        loop {
+            match claim_by_force(server, before).await {
+                Err(error) if !is_hasty && !error.is::<Succeeded>() && Instant::now() < gives_up => {
+                    sleep(RETRY_DELAY).await
+                }
+                claimed => return claimed,
+            }
+        }
+    };
+    let fenced = match is_hasty {
+        true => timeout(BRIEFLY, fenced).await.unwrap_or_else(|late| Err(late.into())),
+        false => fenced.await,
+    };
+    let claimed = match fenced {
+        Ok(number) => Some(number),
+        Err(error) if error.is::<Succeeded>() => return Err(error),
+        Err(error) if error.is::<Inconclusive>() && !is_hasty => bail!(
+            "{error:#}. The storage may have later writes, or name another standby that was promoted: try again, or add \
+             --ignore-storage"
+        ),
+        Err(_) => refuse_known_rival(server).await.map(|()| None)?,
+    };
+    let taken = take_log(server, before, claimed);
+    if is_hasty {
+        timeout(BRIEFLY * 2, taken).await.ok();
+    } else if let Err(error) = taken.await {
+        let seal = claimed.map_or("", |_| " The primary was already told to seal itself.");
+        bail!("{error:#}.{seal} Try again, or add --ignore-storage to lose the writes that the standby lacks");
+    }
+    Ok(claimed)
+}
+
+/// Claims the primary's first seal that was not undone. Returns its number.
+async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<u32> {
+    let (backup, own) = (PrimaryBackup::open(row)?, own_claim(server)?);
+    // The error of a read tells a bucket that is gone from one that is overloaded. That of a listing does not.
+    read_progress(&backup.storage, &backup.primary).await?;
+    let before = if row.stage() == Stage::Promoted { row.promoted } else { i64::MAX };
+    if let Some(rival) =
+        backup.claims().rival_among(Some(&own), Restores { before, outlived_by: DRILL_OUTLIVED_BY }).await?
+    {
+        bail!(rival);
+    }
+    backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await
+}
+
+async fn refuse_known_rival(server: &Arc<Server>) -> anyhow::Result<()> {
+    let mut known = server.status().await.nodes.into_iter().filter_map(|node| node.fencing);
+    match known.find(|fencing| !fencing.rival.is_empty()) {
+        Some(fencing) => bail!("the storage does not take a claim now, and has last said that {}", fencing.rival),
+        None => Ok(()),
+    }
+}
+
+/// Waits until the shards have all of the primary's log that can be read.
+async fn take_log(server: &Arc<Server>, before: &Standby, claimed: Option<u32>) -> anyhow::Result<()> {
+    for round in 0..ROUNDS_MAX {
+        let until = match async { PrimaryBackup::open(before)?.copied_until(claimed.is_some()).await }.await {
+            Err(error) if round == 0 && claimed.is_none() && !error.is::<Inconclusive>() => break,
+            until => until?,
+        };
+        if row(server)?.reached >= until || (claimed.is_some() && claimed == server.primary_seal()) {
+            break;
+        }
+        catch_up(server, until).await?;
+    }
+    Ok(())
+}
+
+/// Waits until all shards have reached a moment, for as long as they advance.
+async fn catch_up(server: &Arc<Server>, until: i64) -> anyhow::Result<()> {
+    let (mut reached, mut since) = (row(server)?.reached, Instant::now());
+    while reached < until {
+        if since.elapsed() >= CATCH_UP_TIMEOUT {
+            let (status, until, reached) = (server.status().await, format_time(until), format_time(reached));
+            let why = standby_error(&status).unwrap_or("it does not advance");
+            bail!("the storage has writes up to {until}, but this standby only up to {reached}: {why}");
+        }
+        sleep(CHECK_INTERVAL).await;
+        if std::mem::replace(&mut reached, row(server)?.reached) != reached {
+            since = Instant::now();
+        }
+    }
+    Ok(())
+}
+
+/// Decides the promotion as soon as all shards are at one moment. A forced cut does not wait long for that.
+async fn cut(server: &Server, cut: Cut) -> anyhow::Result<()> {
+    let deadline = Instant::now() + BRIEFLY * 2;
+    while Instant::now() < deadline {
+        let row = row(server)?;
+        // The op is refused if another round has begun meanwhile.
+        let at_one_moment = Kind::Cut(Cut { force: false, ..cut });
+        if row.aim == row.reached && commit(server, SYSTEM_SHARD, at_one_moment).await.is_ok() {
+            return Ok(());
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+    commit(server, SYSTEM_SHARD, Kind::Cut(cut)).await
+}
+
+pub(super) fn own_claim(server: &Server) -> anyhow::Result<Claim> {
+    Ok(Claim::Successor(server.directory.uuid().context("the cluster has no UUID")?))
+}
+
+/// The backup that a standby follows.
+struct PrimaryBackup {
+    primary: Primary,
+    storage: Storage,
+}
+
+impl PrimaryBackup {
+    fn open(row: &Standby) -> anyhow::Result<Self> {
+        let primary = row.primary.clone().unwrap_or_default();
+        Ok(Self { storage: Storage::open_existing(&primary.storage)?, primary })
+    }
+
+    fn claims(&self) -> Claims<'_> {
+        Claims { storage: &self.storage, primary: &self.primary.uuid }
+    }
+
+    /// Returns the moment up to which the storage has all of the primary's shards. A primary may have died between its
+    /// last segments and `progress.json`; if the storage can be written, this records them for the follower.
+    async fn copied_until(&self, is_writable: bool) -> anyhow::Result<i64> {
+        let (uuid, recorded) = (&self.primary.uuid, read_progress(&self.storage, &self.primary).await?);
+        let listed =
+            recorded.iter().enumerate().map(|(shard, &progress)| async move {
+                let next = progress.last.saturating_add(1);
+                let last = segments_from(&self.storage, &format!("{uuid}/{shard}"), next, 0).await?.pop();
+                anyhow::Ok(last.map_or(progress, |segment| Progress {
+                    last: segment.last,
+                    until: segment.time.max(progress.until),
+                }))
+            });
+        let listed = try_join_all(listed).await?;
+        if !is_writable || Progress::of_all(&listed) == Progress::of_all(&recorded) {
+            return Ok(Progress::of_all(&recorded));
+        }
+        self.storage.write(&format!("{uuid}/{PROGRESS}"), Progress::encode(&listed)?.into()).await?;
+        Ok(Progress::of_all(&listed))
+    }
+}
+
+/// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
+pub(super) async fn open_shards(server: &Server, row: &Standby) -> anyhow::Result<()> {
+    let end = End { resync: row.aim != row.reached, may_lack_entries: row.may_lack_entries };
+    let end = |shard| commit(server, shard, Kind::End(end));
+    try_join_all(server.directory.data_shards().into_iter().map(end)).await?;
+    end(SYSTEM_SHARD).await
+}
+
+/// Makes the claim that a forced promotion could not make, so that a primary that comes back seals itself. If another
+/// cluster has the claim, this one seals itself instead.
+pub(super) async fn fence_late(server: &Server, row: &Standby) -> anyhow::Result<()> {
+    let fenced = claim_by_force(server, row).await;
+    // An operator who has undone the seal has decided for this cluster.
+    let is_undecided = server.directory.access().seal_number == 0;
+    if let Some(rival) = fenced.as_ref().err().filter(|error| error.is::<Succeeded>() && is_undecided) {
+        tracing::error!(%rival, "another cluster has taken the primary's place first, so this cluster seals itself");
+        super::fence::seal(server, SealShard { number: 1, ..Default::default() }).await?;
+    }
+    fenced.context("the old primary cannot be told of the promotion")?;
+    commit(server, SYSTEM_SHARD, Kind::Fenced(Fenced {})).await
+}

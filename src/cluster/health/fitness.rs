@@ -1,0 +1,59 @@
+//! Makes a node that cannot do its work give up its shards and its clients.
+//!
+//! Raft does not see to that: a leader whose disk hangs, or which nobody can call, still sends its heartbeats. The node
+//! steps aside only where others can do better, so disks that are slow everywhere cause no election. It never exits, and
+//! takes part again once it has recovered. Nothing here touches the disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use everstep_base::periodic;
+use everstep_base::quorum::has_quorum;
+use everstep_storage::DiskState;
+use proto::everstep::admin::v1::DiskSpeed;
+
+use super::liveness::{connected, reaches, takes_entries, votes_in_time};
+use crate::Server;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until dropped.
+pub(super) async fn run(server: Arc<Server>) {
+    let mut was_stalled = false;
+    loop {
+        periodic::wait(CHECK_INTERVAL).await;
+        let is_stalled = server.groups.disk_speed() == DiskSpeed::Stalled;
+        metrics::gauge!("everstep_disk_stalled").set(u8::from(is_stalled));
+        let is_unfit = is_stalled || server.groups.disk() == DiskState::Full;
+        let (fit, silent) = (fit_nodes(&server), server.alarms.borrow().silent_nodes());
+        for group in server.groups.groups() {
+            let must_step_aside = (is_unfit || !silent.is_empty()) && {
+                let voters = group.status().voters;
+                has_quorum(&voters, &fit) && (is_unfit || !has_quorum(&voters, &(&voters - &silent)))
+            };
+            group.allow_leading(!must_step_aside);
+        }
+        let has_withdrawn = is_unfit && !fit.is_empty();
+        server
+            .alarms
+            .send_if_modified(|alarms| std::mem::replace(&mut alarms.has_withdrawn, has_withdrawn) != has_withdrawn);
+        // Logging comes last, because the log may be on the same disk.
+        if is_stalled && !was_stalled {
+            tracing::error!("the disk is stalled, and this node counts as down");
+        } else if was_stalled && !is_stalled {
+            tracing::info!("the disk works again");
+        }
+        was_stalled = is_stalled;
+    }
+}
+
+/// Returns other nodes that take entries, have a quick disk, and reach each other.
+fn fit_nodes(server: &Server) -> BTreeSet<u64> {
+    let others = server.latest_statuses();
+    let fit = others
+        .iter()
+        .map(|node| &**node)
+        .filter(|node| takes_entries(node) && votes_in_time(node) && node.disk_speed() == DiskSpeed::Normal);
+    connected(fit, reaches)
+}

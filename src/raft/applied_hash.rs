@@ -1,0 +1,136 @@
+//! The running hash of what a replica has applied, by which replicas find out that they have diverged.
+//!
+//! The hash covers the rows that each entry writes. It begins anew with each leader, so that a replica that comes from an
+//! earlier version can join in at the next election.
+//!
+//! Busy replicas are never at the same entry. So each keeps the hash at its latest entry, at its latest multiple of 8, of
+//! 64 and so on, and at the ends of its terms. Two replicas have some of these in common. Each also keeps the first write of
+//! every term, which differs if a node with an old disk image has won the same term twice.
+
+use bytes::Bytes;
+use proto::everstep::admin::v1::{AppliedHash, AppliedHashes};
+use proto::Message;
+
+use crate::storage::{LogId, Meta};
+
+const STRIDES: [u64; 6] = [1, 8, 64, 512, 4096, 32_768];
+/// Number of first and last entries of terms that are stored, and that a status has.
+const TERM_ENDS_KEPT: usize = 1536;
+const TERM_ENDS_REPORTED: usize = 16;
+const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Returns whether two entries cannot be in the same log, in which the leaders follow each other in order.
+pub fn exclude_each_other(a: LogId, b: LogId) -> bool {
+    let leaders = (a.term, a.leader).cmp(&(b.term, b.leader));
+    leaders.is_ne() && leaders != a.index.cmp(&b.index)
+}
+
+/// Returns an index up to which two replicas have applied different entries, or with different results.
+pub fn difference(ours: &[AppliedHash], theirs: &[AppliedHash]) -> Option<u64> {
+    let differ = |a: &AppliedHash, b: &AppliedHash| {
+        exclude_each_other(id(a), id(b)) || (a.index == b.index && a.hash.zip(b.hash).is_some_and(|(a, b)| a != b))
+    };
+    ours.iter().flat_map(|a| theirs.iter().filter(|b| differ(a, b)).map(|b| a.index.max(b.index))).min()
+}
+
+pub(super) fn id(entry: &AppliedHash) -> LogId {
+    LogId { term: entry.term, leader: entry.leader, index: entry.index }
+}
+
+pub(super) fn decode(stored: Option<&Bytes>) -> Vec<AppliedHash> {
+    stored.and_then(|bytes| AppliedHashes::decode(bytes.clone()).ok()).unwrap_or_default().entries
+}
+
+fn encode(entries: Vec<AppliedHash>) -> Option<Bytes> {
+    Some(AppliedHashes { entries }.encode_to_vec().into())
+}
+
+/// Returns the hashes for a replica's status.
+pub(super) fn reported(stored: &Meta) -> Vec<AppliedHash> {
+    let terms = decode(stored.terms.as_ref()).into_iter().rev().take(TERM_ENDS_REPORTED);
+    decode(stored.hashes.as_ref()).into_iter().chain(terms).collect()
+}
+
+/// Continues the hash after the entry `last` with further entries, each with the hash of its writes. Returns what has to
+/// be stored with their rows.
+pub(super) fn advance(last: Option<LogId>, stored: &Meta, entries: &[(LogId, u64)]) -> Meta {
+    let entry = |LogId { term, leader, index }, hash| AppliedHash { term, leader, index, hash };
+    let (mut recent, mut ends) = (decode(stored.hashes.as_ref()), Vec::new());
+    // An earlier version applies entries without updating the hashes.
+    if recent.first().map(id) != last {
+        recent = Vec::from_iter(last.map(|last| entry(last, None)));
+    }
+    for &(id, writes) in entries {
+        let before = recent.first().copied();
+        let in_term = before.filter(|before| (before.term, before.leader) == (id.term, id.leader));
+        let hash = in_term.map_or(Some(0), |before| before.hash);
+        let now = entry(id, hash.map(|hash| (hash.rotate_left(29) ^ writes).wrapping_mul(MULTIPLIER)));
+        if in_term.is_none() {
+            ends.extend(before.into_iter().chain([now]));
+        } else if in_term.is_some_and(|before| before.hash == Some(0)) && writes != 0 {
+            ends.push(now);
+        }
+        recent.resize(STRIDES.len(), now);
+        for (kept, _) in recent.iter_mut().zip(STRIDES).take_while(|(_, stride)| id.index.is_multiple_of(*stride)) {
+            *kept = now;
+        }
+    }
+    let mut written = Meta { hashes: encode(recent), ..Meta::default() };
+    if !ends.is_empty() {
+        let mut terms = [decode(stored.terms.as_ref()), ends].concat();
+        written.terms = encode(terms.split_off(terms.len().saturating_sub(TERM_ENDS_KEPT)));
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a log with a new term every 100 entries.
+    fn log(length: u64) -> Vec<(LogId, u64)> {
+        (0..length).map(|index| (LogId { term: index / 100, leader: 1, index }, index)).collect()
+    }
+
+    fn applied(mut last: Option<LogId>, log: &[(LogId, u64)], batch: usize) -> Vec<AppliedHash> {
+        let mut meta = Meta::default();
+        for entries in log.chunks(batch) {
+            meta.update(advance(last, &meta, entries));
+            last = entries.last().map(|(id, _)| *id);
+        }
+        reported(&meta)
+    }
+
+    #[test]
+    fn replicas_of_one_log_agree_whatever_their_batches_lag_and_first_entry() {
+        let log = log(350);
+        for at in 1..log.len() {
+            assert_eq!(difference(&applied(None, &log, 7), &applied(None, &log[..at], 3)), None);
+            assert_eq!(difference(&applied(None, &log, 7), &applied(Some(log[at - 1].0), &log[at..], 50)), None);
+        }
+    }
+
+    #[test]
+    fn one_other_write_shows_at_a_lagging_replica_and_after_elections() {
+        let (right, mut wrong) = (log(450), log(450));
+        wrong[110].1 = 0;
+        assert_eq!(difference(&applied(None, &right[..190], 9), &applied(None, &wrong[..140], 4)), Some(128));
+        assert_eq!(difference(&applied(None, &right, 9), &applied(None, &wrong, 4)), Some(199));
+    }
+
+    #[test]
+    fn a_term_that_was_won_twice_shows_without_its_log() {
+        let with_writes =
+            |writes| Vec::from_iter(log(190).into_iter().map(|(id, _)| (id, if id.index > 100 { writes } else { 0 })));
+        assert_eq!(
+            difference(&applied(None, &with_writes(1)[..103], 9), &applied(None, &with_writes(2), 9)),
+            Some(101)
+        );
+    }
+
+    #[test]
+    fn a_term_that_went_on_elsewhere_shows_without_a_common_entry() {
+        let longer: Vec<_> = log(105).into_iter().map(|(id, writes)| (LogId { term: 0, ..id }, writes)).collect();
+        assert_eq!(difference(&applied(None, &longer, 9), &applied(None, &log(450), 9)), Some(104));
+    }
+}

@@ -1,0 +1,64 @@
+//! Stops a node whose leader lacks entries that are committed here.
+//!
+//! Raft rules this out only while no disk forgets. If voters return with older copies of their data, they can elect a
+//! leader with another history. openraft would follow it: the rows would mix both histories, or a snapshot would replace
+//! the only copy of acknowledged writes. So each of a leader's messages is checked before openraft sees it.
+
+use everstep_base::simulation::{self, Safeguard};
+use openraft::raft::AppendEntriesRequest;
+use proto::everstep::peer::v1::SnapshotManifest;
+
+use super::applied_hash::{self, exclude_each_other};
+use super::types::{RaftVote, TypeConfig};
+use super::{codec, Group, Groups};
+use crate::storage::LogId;
+
+impl Groups {
+    /// Stops the process because a replica has diverged in the way that `what` says. The node does not start again.
+    pub fn stop_diverged(&self, what: &str) -> ! {
+        self.log_store().stop_diverged(&format!(
+            "{what}. This node may have the only copy of acknowledged writes: keep its data directory, and see \
+             docs/repair.md#a-node-has-diverged"
+        ))
+    }
+
+    pub(super) fn check_append(&self, group: &Group, request: &AppendEntriesRequest<TypeConfig>) {
+        let entries = request.entries.iter().map(|entry| &entry.log_id);
+        let ids = entries.chain(&request.prev_log_id).chain(&request.leader_commit);
+        self.check(group, &request.vote, ids.map(codec::log_id_to_store));
+    }
+
+    pub(super) fn check_snapshot(&self, group: &Group, vote: &RaftVote, manifest: &SnapshotManifest) {
+        let last = manifest.last.as_ref().map(|last| codec::log_id_to_store(&codec::log_id_from_peer(last)));
+        let terms = applied_hash::decode(Some(&manifest.terms));
+        self.check(group, vote, terms.iter().map(applied_hash::id).chain(last));
+        let difference = applied_hash::difference(&group.applied_hashes(), &terms);
+        if let Some(index) = difference.filter(|_| is_binding(group, vote)) {
+            let (leader, shard) = (vote.leader_id.node_id, group.shard);
+            self.stop_diverged(&format!(
+                "node {leader} leads shard {shard}, and its entries up to {index} differ from those applied here"
+            ));
+        }
+    }
+
+    /// Checks entries of the log of the leader with this `vote`.
+    fn check(&self, group: &Group, vote: &RaftVote, mut entries: impl Iterator<Item = LogId>) {
+        let applied = *group.applied.borrow();
+        let Some(committed) = group.log.committed().into_iter().chain(applied).max_by_key(|id| id.index) else {
+            return;
+        };
+        // The vote is read last, because it only grows.
+        if entries.any(|entry| exclude_each_other(entry, committed)) && is_binding(group, vote) {
+            self.stop_diverged(&format!(
+                "node {} leads shard {} without entry {}, which is committed here, so a voter has lost entries",
+                vote.leader_id.node_id, group.shard, committed.index
+            ));
+        }
+    }
+}
+
+/// Returns false for a deposed leader, which may lack what was committed after it.
+fn is_binding(group: &Group, vote: &RaftVote) -> bool {
+    let is_deposed = group.log.vote().is_some_and(|own| codec::vote_from_store(own).leader_id > vote.leader_id);
+    !is_deposed && !simulation::omits(Safeguard::DivergenceChecks)
+}

@@ -1,0 +1,167 @@
+//! A primary, its standby and a bucket that half works. The standby is promoted, and then only one cluster may write.
+
+use std::time::Duration;
+
+use everstep_backup::{RestoreOptions, Storage};
+use everstep_cluster::{failover, problems};
+use futures::future::join_all;
+use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
+use statemachine::testing::harness::START;
+use tokio::time::sleep;
+
+use crate::faults::{self, BucketFault, Fault};
+use crate::load::{self, Load};
+use crate::operator::{admin, bring_up, eventually, seconds, status, within};
+use crate::site::Site;
+use crate::workers::client;
+use crate::world::{self, percent, pick, require};
+use crate::{bucket, checks, machines};
+
+/// By this much a shard's time can be ahead of the clients'.
+const CLOCK_ERROR: Duration = Duration::from_millis(100);
+
+pub async fn run() {
+    let (primary, standby) = (Site::new(1..=3, Some(pick(&[1, 1, 5]))), Site::new(101..=pick(&[101, 103]), None));
+    bring_up(&primary).await;
+    let load = Load::start(&primary.nodes, 1500);
+    restore(&standby, true).await;
+    seconds(12).await;
+    let until = match world::random(|random| random.below(6)) {
+        0 => return beside_a_restored_primary(&primary, &standby).await,
+        1 => planned(&primary, &standby).await,
+        2 | 3 => beside_a_running_primary(&primary, &standby).await,
+        _ => after_a_disaster(&primary, &standby).await,
+    };
+    faults::heal();
+    bring_up(&primary).await;
+    require(!writes(&primary).await, "safety", || "both clusters write, and their status has no problem".into());
+    load.use_nodes(&standby.nodes);
+    bring_up(&standby).await;
+    checks::workflows_finish(&standby, &load, "progress").await;
+    match until {
+        Some(until) => checks::nothing_is_lost(&standby, &load, until).await,
+        None => checks::safety(&standby, &load).await,
+    }
+}
+
+fn storage() -> Storage {
+    Storage::open(bucket::LOCATION).expect("it is simulated")
+}
+
+async fn restore(site: &Site, standby: bool) {
+    let (config, options) = (site.config(site.nodes[0]), RestoreOptions { standby, ..Default::default() });
+    let restored =
+        async || everstep_backup::restore(&storage(), options, &config).await.map_err(|error| format!("{error:#}"));
+    eventually(60, "progress", restored).await;
+    bring_up(site).await;
+}
+
+async fn promote(standby: &Site, force: bool) -> Result<PromoteStandbyResponse, String> {
+    let request = PromoteStandbyRequest { force, ..Default::default() };
+    let answer = within(3600, admin(pick(&standby.running())).promote_standby(request)).await;
+    let answer = answer.map_err(|error| error.message().to_owned());
+    world::note(format!("the promotion answers {answer:?}"));
+    answer.inspect(|_| world::count("promotions"))
+}
+
+/// Returns whether any node acknowledges a start.
+async fn writes(site: &Site) -> bool {
+    let id = |node| format!("probe-{node}-{}", world::now().as_millis());
+    let starts =
+        site.nodes.iter().map(async |&node| load::start_order(client(node), &id(node), "nobody").await.is_ok());
+    join_all(starts).await.contains(&true)
+}
+
+fn slow_bucket(site: &Site) -> Vec<Fault> {
+    let millis = pick(&[0, 1100, 3000]);
+    site.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Slow(millis))).collect()
+}
+
+fn can_read_bucket(node: u64) -> bool {
+    ![BucketFault::Refuses, BucketFault::Hangs]
+        .iter()
+        .any(|fault| faults::current().contains(&Fault::Bucket(node, *fault)))
+}
+
+/// Returns the clients' time up to which the bucket has all writes.
+async fn copied_until() -> Option<Duration> {
+    let stored = everstep_backup::select(&storage(), None).await.expect("the bucket works for the operator");
+    Some(Duration::from_nanos((stored.latest().expect("it was restored before") - START).unsigned_abs()) - CLOCK_ERROR)
+}
+
+async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
+    faults::inject([slow_bucket(primary), slow_bucket(standby), vec![faults::crash(primary.nodes[0])]].concat()).await;
+    let seal = async || within(30, admin(primary.nodes[1]).seal_cluster(SealClusterRequest::default())).await;
+    eventually(60, "progress", async || seal().await.map_err(|error| error.to_string())).await;
+    let promoted = eventually(300, "progress", async || promote(standby, false).await).await;
+    require(promoted.is_complete && !writes(primary).await, "safety", || "a planned switch is not clean".into());
+    None
+}
+
+async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Duration> {
+    faults::inject([faults::of_bucket(&primary.nodes), slow_bucket(standby)].concat()).await;
+    sleep(world::up_to(10_000)).await;
+    let until = copied_until().await;
+    eventually(0, "progress", async || promote(standby, true).await).await;
+    seconds(40).await;
+    if writes(primary).await {
+        let is_cut_off = !primary.nodes.iter().any(|node| can_read_bucket(*node));
+        require(is_cut_off, "safety", || format!("both clusters write; {:?}", faults::current()));
+        let is_reported = status(primary.nodes[0]).await.is_ok_and(|status| !problems(&status).is_empty());
+        require(is_reported, "truth", || "the primary cannot be fenced, and its status has no problem".into());
+    }
+    until
+}
+
+/// The standby falls behind, the primary is lost, and it returns after the promotion.
+async fn after_a_disaster(primary: &Site, standby: &Site) -> Option<Duration> {
+    faults::inject(faults::of_bucket(&standby.nodes)).await;
+    seconds(pick(&[3, 40])).await;
+    sleep(world::up_to(1000)).await;
+    let survivors = pick(&[0, 1]);
+    faults::inject(primary.nodes.iter().skip(survivors).copied().map(faults::crash)).await;
+    seconds(20 * survivors as u64).await;
+    if standby.nodes.iter().all(|&node| faults::current().contains(&Fault::Bucket(node, BucketFault::Hangs))) {
+        require(promote(standby, true).await.is_err(), "safety", || "a silent bucket was taken for an answer".into());
+    }
+    faults::heal();
+    faults::inject(slow_bucket(standby)).await;
+    if standby.nodes.len() > 1 && percent(30) {
+        faults::inject([faults::crash(pick(&standby.nodes))]).await;
+    }
+    faults::inject(faults::of_bucket(&primary.nodes)).await;
+    let until = copied_until().await;
+    eventually(300, "progress", async || promote(standby, true).await).await;
+    seconds(20 * survivors as u64).await;
+    let image = bucket::image();
+    if percent(25) {
+        bucket::set_back(Default::default());
+    }
+    primary.start_all().await;
+    let end = world::now() + Duration::from_secs(45);
+    while world::now() < end {
+        require(!writes(primary).await, "safety", || format!("the returning primary writes; {:?}", faults::current()));
+        seconds(1).await;
+    }
+    bucket::set_back(image);
+    until
+}
+
+async fn beside_a_restored_primary(primary: &Site, standby: &Site) {
+    faults::inject(primary.nodes.iter().copied().map(faults::crash)).await;
+    faults::heal();
+    primary.nodes.iter().for_each(|&node| machines::remove(&machines::data_dir(node)));
+    restore(primary, false).await;
+    seconds(10).await;
+    let is_reported = status(standby.nodes[0]).await.is_ok_and(|status| failover::standby_error(&status).is_some());
+    require(is_reported, "truth", || "the standby follows a dead backup, and reports nothing".into());
+    if percent(60) {
+        faults::inject(faults::of_bucket(&standby.nodes)).await;
+    }
+    require(promote(standby, true).await.is_err(), "safety", || {
+        "the standby was promoted beside a restored primary".into()
+    });
+    require(writes(primary).await && !writes(standby).await, "safety", || {
+        "the restored primary is not the writer".into()
+    });
+}

@@ -1,0 +1,109 @@
+//! Changing majorities of the nodes run, and between two of them one node's disk forgets.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::load::Load;
+use crate::machines::{self, data_dir, exit_of};
+use crate::operator::{self, bring_up, seconds, serving};
+use crate::site::Site;
+use crate::world::{self, percent, pick, require};
+use crate::{checks, faults};
+
+/// Runs a random majority, or sometimes all nodes, for a while. Then all crash. Returns the last second before that:
+/// the replicas cannot know that its writes were committed.
+async fn run_some(site: &Site, load: &Load) -> std::ops::Range<Duration> {
+    let (mut nodes, count) =
+        (site.nodes.clone(), if percent(20) { site.nodes.len() } else { site.nodes.len() / 2 + 1 });
+    nodes.sort_by_cached_key(|_| world::random(sim::Random::word));
+    load.pause.set(300);
+    for &node in &nodes[..count] {
+        site.start(node).await;
+    }
+    sleep(world::up_to(pick(&[1500, 15_000, 15_000]))).await;
+
+    let calm = world::now().saturating_sub(Duration::from_secs(1));
+    load.pause.set(0);
+    faults::inject(site.running().into_iter().map(faults::crash)).await;
+    faults::heal();
+    calm..world::now()
+}
+
+/// One disk is emptied, perhaps while the cluster is being founded. Nothing may be lost.
+pub async fn emptied() {
+    if percent(15) {
+        return emptied_first_node().await;
+    }
+    let mut site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
+    let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
+    if percent(40) {
+        site.start_all().await;
+        sleep(world::up_to(1500)).await;
+        faults::inject([faults::crash(pick(&site.nodes))]).await;
+    }
+    for _ in 0..pick(&[1, 2]) {
+        run_some(&site, &load).await;
+    }
+    world::note(format!("the disk of n{victim} is emptied"));
+    machines::remove(&data_dir(victim));
+    run_some(&site, &load).await;
+    load.pause.set(1000);
+    site.start_all().await;
+    seconds(10).await;
+    if exit_of(victim).is_some() {
+        operator::replace(&mut site, victim).await;
+    }
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+/// The node from which the cluster has grown loses its disk. Its configuration names no other node.
+async fn emptied_first_node() {
+    let mut site = Site::new(1..=1, None);
+    site.nodes.extend([2, 3]);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 300);
+    faults::inject([faults::crash(1)]).await;
+    faults::heal();
+    sleep(world::up_to(30_000)).await;
+    machines::remove(&data_dir(1));
+    site.start(1).await;
+    seconds(10).await;
+    require(exit_of(1).is_some(), "safety", || "the emptied node has founded another cluster".into());
+    operator::replace(&mut site, 1).await;
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+/// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be
+/// missing only if a node has stopped to keep them.
+pub async fn set_back() {
+    let site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
+    bring_up(&site).await;
+    let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
+    let (disk, image) = (data_dir(victim), data_dir(victim).with_extension("image"));
+    run_some(&site, &load).await;
+    machines::copy(&disk, &image);
+    let first_end = run_some(&site, &load).await;
+    world::note(format!("the disk of n{victim} is set back"));
+    machines::copy(&image, &disk);
+    let second_end = run_some(&site, &load).await;
+    site.start_all().await;
+    seconds(checks::GRACE).await;
+    let exits = Vec::from_iter(site.nodes.iter().filter_map(|&node| Some((node, exit_of(node)?))));
+    for (node, why) in &exits {
+        world::count("nodes that stopped");
+        require(*node == victim || why.contains("only copy"), "no_exit", || format!("n{node} has ended: {why}"));
+    }
+    let nodes = serving(&site.nodes).await;
+    require(!exits.is_empty() || nodes == site.nodes, "progress", || {
+        format!("only {nodes:?} serve, and none has stopped")
+    });
+    if checks::working_majority(&site).await.is_some() {
+        checks::replicas_are_equal(&site.running()).await;
+        let mut lost = checks::lost_signals(site.running()[0], &load).await;
+        lost.retain(|(_, time)| !first_end.contains(time) && !second_end.contains(time));
+        require(lost.is_empty() || !exits.is_empty(), "safety", || format!("lost in silence: {lost:?}"));
+    }
+}

@@ -1,0 +1,124 @@
+//! A cluster of three to seven nodes lives through faults that lose no data, several at a time.
+
+use std::time::Duration;
+
+use everstep_base::clock;
+use proto::everstep::admin::v1::{DrainNodeRequest, SetSurvivalRequest};
+use statemachine::state::{Loss, Survival};
+use tokio::time::sleep;
+
+use crate::bucket;
+use crate::checks::{self, GRACE};
+use crate::faults::{self, DiskFault, Fault};
+use crate::load::Load;
+use crate::operator::{self, admin, bring_up, eventually, seconds, within};
+use crate::site::Site;
+use crate::world::{self, percent, pick, require};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Runs episodes whose faults last for one of these numbers of seconds.
+pub async fn run(lengths: &[u64]) {
+    let has_backup = percent(30);
+    let mut site = Site::new(1..=pick(&[3, 3, 3, 4, 4, 5, 5, 6, 7]), has_backup.then_some(20));
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 1000);
+    for _ in 0..pick(&[1, 2, 3]) {
+        load.pause.set(pick(&[200, 1000]));
+        let image = bucket::image();
+        operate(&mut site).await;
+        load.use_nodes(&site.nodes);
+        sleep(world::up_to(5000)).await;
+        if has_backup && percent(50) {
+            faults::inject(faults::of_bucket(&site.nodes)).await;
+        }
+        episode(&site, &load, pick(lengths)).await;
+        if has_backup && percent(20) {
+            bucket::set_back(if percent(50) { image } else { Default::default() });
+        }
+        faults::heal();
+        bring_up(&site).await;
+    }
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+    if has_backup {
+        backup_catches_up().await;
+    }
+}
+
+/// Sometimes begins a change, which the faults then meet.
+async fn operate(site: &mut Site) {
+    let (node_id, mut admin) = (pick(&site.nodes), admin(pick(&site.nodes)));
+    let survival = Some(Survival { goal: pick(&[Loss::Node, Loss::TwoNodes]).into(), ..Default::default() });
+    let answer = match world::random(|random| random.below(10)) {
+        0 => return operator::replace(site, node_id).await,
+        1 => within(20, admin.drain_node(DrainNodeRequest { node_id, undo: false })).await,
+        2 | 3 => within(20, admin.set_survival(SetSurvivalRequest { survival, ..Default::default() })).await,
+        _ => return,
+    };
+    world::note(format!("the operator is told {:?}", answer.map_err(|error| error.message().to_owned())));
+}
+
+async fn episode(site: &Site, load: &Load, length: u64) {
+    for _ in 0..pick(&[1, 1, 2, 3]) {
+        sleep(world::up_to(pick(&[0, 2000, 12_000]))).await;
+        faults::inject(faults::random(&site.nodes)).await;
+    }
+    let end = world::now() + Duration::from_secs(length);
+    if length < GRACE {
+        return sleep(world::up_to(length * 1000)).await;
+    }
+    seconds(10).await;
+    let hung = if let [Fault::Disk(node, DiskFault::Hangs(None))] = faults::current()[..] { Some(node) } else { None };
+    let leads = checks::shards(site).await.iter().any(|shard| Some(shard.leader) == hung);
+    require(!leads, "progress", || format!("{hung:?} leads 10 s after its disk has hung"));
+    seconds(GRACE - 10).await;
+    load.pause.set(length * 20);
+    while world::now() < end {
+        checks::progress(site, load).await;
+        sleep(end.saturating_sub(world::now()).min(CHECK_INTERVAL)).await;
+    }
+    if Duration::from_secs(length - GRACE) > site.replace_after() {
+        a_spare_has_the_votes(site).await;
+    }
+    checks::truth(site, load).await;
+}
+
+/// Requires that the only broken node, whose disk hangs or is full, votes in no shard that has a spare.
+async fn a_spare_has_the_votes(site: &Site) {
+    let [Fault::Disk(node, DiskFault::Hangs(None) | DiskFault::Full { .. })] = faults::current()[..] else { return };
+    for shard in checks::shards(site).await.iter().filter(|shard| shard.voters.len() < site.nodes.len()) {
+        require(!shard.voters.contains(&node), "progress", || format!("n{node} still votes in shard {}", shard.shard));
+    }
+}
+
+async fn backup_catches_up() {
+    let (storage, now) = (everstep_backup::Storage::open(bucket::LOCATION).expect("it is simulated"), clock::wall());
+    eventually(300, "progress", async || {
+        let stored = everstep_backup::select(&storage, None).await.map_err(|error| error.to_string())?;
+        stored.latest().filter(|latest| *latest >= now).ok_or_else(|| "the backup has not caught up".to_owned())
+    })
+    .await;
+}
+
+/// All disks are slow. No node may end, stop serving or give up a shard for that.
+pub async fn slow_disks_everywhere() {
+    let site = Site::new(1..=pick(&[3, 4, 5]), None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 3000);
+    seconds(15).await;
+    let terms = async || Vec::from_iter(checks::shards(&site).await.iter().map(|shard| shard.term));
+    let (before, slow) = (terms().await, DiskFault::Slow(pick(&[300, 1500, 4000, 9000])));
+    faults::inject(site.nodes.iter().map(|&node| Fault::Disk(node, slow))).await;
+    for _ in 0..20 {
+        seconds(3).await;
+        let (after, serving) = (terms().await, operator::serving(&site.nodes).await);
+        let is_calm = after == before && serving == site.nodes;
+        require(is_calm, "progress", || {
+            format!("with {slow:?}, terms {before:?} became {after:?}, and {serving:?} serve")
+        });
+    }
+    faults::heal();
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+}

@@ -1,0 +1,18 @@
+//! What happens in a run. The seed's last digit chooses the scenario, and the seed all its details.
+
+mod failover;
+mod lost_disks;
+mod mishaps;
+
+pub async fn of_seed(seed: u64) {
+    match seed % 10 {
+        0 => mishaps::run(&[3600]).await,
+        1 => mishaps::run(&[1, 4]).await,
+        2 | 3 => mishaps::run(&[25]).await,
+        4 => mishaps::run(&[4, 60, 400]).await,
+        5 => mishaps::slow_disks_everywhere().await,
+        6 => lost_disks::emptied().await,
+        7 => lost_disks::set_back().await,
+        _ => failover::run().await,
+    }
+}

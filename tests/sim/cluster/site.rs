@@ -1,0 +1,90 @@
+//! The nodes of one cluster, with settings that follow from the seed.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use everstep_base::config::Config;
+use tokio::time::sleep;
+
+use crate::bucket;
+use crate::machines::{self, data_dir, exit_of, is_running, Order};
+use crate::world::{self, pick, DISK_RESERVE_BYTES};
+
+pub const API_PORT: u16 = 7233;
+pub const PEER_PORT: u16 = 7234;
+
+pub fn address(node: u64, port: u16) -> String {
+    format!("10.0.0.{node}:{port}")
+}
+
+pub struct Site {
+    pub nodes: Vec<u64>,
+    founders: RangeInclusive<u64>,
+    settings: String,
+}
+
+impl Site {
+    /// `log_every` is the interval of the continuous backup in seconds, if there is one.
+    pub fn new(founders: RangeInclusive<u64>, log_every: Option<u64>) -> Self {
+        let mut settings = format!(
+            "data_shards = {}\nraft = {{ snapshot_log_bytes = {}, log_entries_kept = {} }}\n\
+             storage = {{ disk_reserve_bytes = {DISK_RESERVE_BYTES} }}\nplacement = {{ replace_after = '{}s' }}\n",
+            pick(&[1, 2, 2, 3]),
+            pick(&[32 << 10, 256 << 10, 64 << 20]),
+            pick(&[0, 50, 100_000]),
+            pick(&[10, 30, 300]),
+        );
+        settings.extend(
+            log_every.map(|every| format!("backup = {{ storage = '{}', log_every = '{every}s' }}", bucket::LOCATION)),
+        );
+        world::note(format!("nodes {founders:?}: {}", settings.replace('\n', "; ")));
+        Self { nodes: founders.clone().collect(), founders, settings }
+    }
+
+    pub fn zone(node: u64) -> u64 {
+        node % 3
+    }
+
+    pub fn config(&self, node: u64) -> Config {
+        let peer = |node| address(node, PEER_PORT);
+        let others = if self.founders.contains(&node) {
+            let founders = self.founders.clone().map(|id| format!("{{ id = {id}, address = '{}' }}, ", peer(id)));
+            format!("peers = [{}]", String::from_iter(founders))
+        } else {
+            format!("join = {:?}", Vec::from_iter(self.nodes.iter().copied().filter(|other| *other != node).map(peer)))
+        };
+        let text = format!(
+            "node_id = {node}\ndata_dir = {:?}\nlocation = 'eu.z{}'\n{others}\nlisten = {{ api = '{}', peer = '{}' }}\n{}",
+            data_dir(node),
+            Self::zone(node),
+            address(node, API_PORT),
+            peer(node),
+            self.settings
+        );
+        Config::parse(&text).expect("the settings are valid")
+    }
+
+    /// Starts a node, unless it runs or has ended by itself.
+    pub async fn start(&self, node: u64) {
+        if !is_running(node) && exit_of(node).is_none() {
+            machines::order(node, Order::Start(Box::new(self.config(node)))).await;
+            sleep(world::up_to(pick(&[0, 500]))).await;
+        }
+    }
+
+    pub async fn start_all(&self) {
+        let mut nodes = self.nodes.clone();
+        nodes.sort_by_cached_key(|_| world::random(sim::Random::word));
+        for node in nodes {
+            self.start(node).await;
+        }
+    }
+
+    pub fn running(&self) -> Vec<u64> {
+        self.nodes.iter().copied().filter(|node| is_running(*node)).collect()
+    }
+
+    pub fn replace_after(&self) -> Duration {
+        self.config(self.nodes[0]).placement.replace_after
+    }
+}
