@@ -149,6 +149,10 @@ impl Cluster {
                 Ok(format!("cut {name} off for {:.1} s", time.as_secs_f64()))
             }
             Fault::Delay(time) => self.delay_links(time, random).await,
+            Fault::BreakLink(time) => {
+                let (from, distance) = (random as usize % ids.len(), 1 + (random >> 16) as usize % (ids.len() - 1));
+                self.break_link(nth(from), nth(from + distance), (random >> 32).is_multiple_of(2), time).await
+            }
         }
     }
 
@@ -163,12 +167,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Breaks a link, and waits until the nodes have mended it by themselves.
+    async fn break_link(&self, from: u64, to: u64, is_one_way: bool, time: Duration) -> anyhow::Result<String> {
+        for (from, to) in [(from, to), (to, from)].into_iter().take(if is_one_way { 1 } else { 2 }) {
+            let (node, millis) = (self.node(from)?, u64::try_from(time.as_millis())?);
+            // Earlier versions, which know no fencing status, would ignore the request.
+            ensure!(node.fencing.is_some(), "node {from} runs version {}, which cannot break a link", node.version);
+            let request = admin::DelayLinksRequest { nodes: vec![to], millis, round_trip_millis: 0, is_broken: true };
+            self.connect(&node.peer_address).await?.delay_links(request).await?;
+        }
+        tokio::time::sleep(time).await;
+        Ok(format!(
+            "break the link {from} {} {to} for {:.1} s",
+            if is_one_way { "->" } else { "<->" },
+            time.as_secs_f64()
+        ))
+    }
+
     /// Adds a tenth to a third of the heartbeat interval to every round trip. The cluster is configured for that much.
     async fn delay_links(&self, time: Duration, random: u64) -> anyhow::Result<String> {
         let heartbeat = self.nodes.values().map(|node| node.heartbeat_micros / 1000).min().unwrap_or_default();
         let round_trip_millis = heartbeat * (10 + random % 24) / 100;
         let (nodes, millis) = (self.nodes.keys().copied().collect(), u64::try_from(time.as_millis())?);
-        let request = admin::DelayLinksRequest { nodes, millis, round_trip_millis };
+        let request = admin::DelayLinksRequest { nodes, millis, round_trip_millis, is_broken: false };
         for node in self.nodes.values() {
             self.connect(&node.peer_address).await?.delay_links(request.clone()).await?;
         }

@@ -28,6 +28,8 @@ pub enum Schedule {
     Regions,
     /// Slow down all links between nodes for 3 to 6 seconds; needs `chaos = true` on all nodes
     Delays,
+    /// Break the link between two nodes for 10 to 20 seconds, in one direction or both; needs `chaos = true` on all nodes
+    Links,
 }
 
 /// The kinds of faults that can be injected into the cluster under test.
@@ -55,6 +57,7 @@ pub enum Fault {
     /// Cuts the nth zone or region off.
     CutOffArea(Area, usize, Duration),
     Delay(Duration),
+    BreakLink(Duration),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +75,9 @@ impl Schedule {
             |area, count| format!("a cluster needs three {area}s to survive the loss of one; this one has {count}");
         match self {
             Self::KillLeaders | Self::Pauses if !possible.processes => Err(processes.into()),
-            Self::Partitions | Self::Zones | Self::Regions | Self::Delays if !possible.cuts => Err(cuts.into()),
+            Self::Partitions | Self::Zones | Self::Regions | Self::Delays | Self::Links if !possible.cuts => {
+                Err(cuts.into())
+            }
             Self::Zones if possible.zones < 3 => Err(too_few("zone", possible.zones)),
             Self::Regions if possible.regions < 3 => Err(too_few("region", possible.regions)),
             _ => Ok(Faults { schedule: self, possible, random: StdRng::seed_from_u64(seed), count: 0 }),
@@ -102,6 +107,7 @@ impl Iterator for Faults {
             Schedule::Zones => Fault::CutOffArea(Area::Zone, nth, self.cut_time()),
             Schedule::Regions => Fault::CutOffArea(Area::Region, nth, self.cut_time()),
             Schedule::Delays => Fault::Delay(self.cut_time()),
+            Schedule::Links => Fault::BreakLink(Duration::from_millis(self.random.random_range(10_000..=20_000))),
         })
     }
 }

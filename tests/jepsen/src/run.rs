@@ -12,11 +12,9 @@ use tokio_util::sync::CancellationToken;
 use crate::backup::{self, Disaster, Store};
 use crate::checker::{self, failover, Outages};
 use crate::cluster::{self, Cluster};
-use crate::disk;
 use crate::history::{self, History, Recorder};
 use crate::nemesis::plan::Step;
 use crate::nemesis::{self, Broken, Fault, Kind};
-use crate::observe;
 use crate::options::{NetMode, Run};
 use crate::report::stats::{self, Counts, Writes};
 use crate::report::{self, others, Leaders, Struck, Summary};
@@ -25,6 +23,7 @@ use crate::verdict::{Checked, Verdict, Violation};
 use crate::worker::Workers;
 use crate::workload::sdk::{self, Sdk};
 use crate::workload::{Context, Workload};
+use crate::{disk, observe};
 
 /// Time that clients get to finish their current operations after the load ends.
 const FINISH: Duration = Duration::from_secs(60);
@@ -278,6 +277,7 @@ fn judge(
     let mut checked = if broken.is_none() { checker::all(&history, &outages) } else { Vec::new() };
     checked.extend(revived);
     checked.push(processes(&broken, wrong, &log_lines));
+    checked.extend(broken.is_none().then(|| checker::progress::check(&faults, &history)));
     let writes = Writes::of(&history.ops, &shards);
     let faults = stats::strike(faults, &history.ops, &writes);
     checked.extend((options.failover_limits && broken.is_none()).then(|| failover::check(&faults, &history)));

@@ -16,6 +16,7 @@ mod digests;
 pub mod failover;
 mod lists;
 mod nexus;
+pub mod progress;
 mod reads;
 mod register;
 pub mod revived;

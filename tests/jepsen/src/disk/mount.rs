@@ -197,10 +197,10 @@ impl Filesystem for Kernel {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.0.read(number.0, offset, size as usize) {
+        self.0.when_responsive(move |volume| match volume.read(number.0, offset, size as usize) {
             Ok(data) => reply.data(&data),
             Err(error) => reply.error(error),
-        }
+        });
     }
 
     fn write(
@@ -215,10 +215,11 @@ impl Filesystem for Kernel {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.0.write(number.0, offset, data) {
+        let data = data.to_vec();
+        self.0.when_responsive(move |volume| match volume.write(number.0, offset, &data) {
             Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or_default()),
             Err(error) => reply.error(error),
-        }
+        });
     }
 
     /// The kernel calls this at each close. It does not sync anything.
@@ -240,11 +241,11 @@ impl Filesystem for Kernel {
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.sync(number.0, |result| empty(result, reply));
+        self.0.when_responsive(move |volume| volume.sync(number.0, |result| empty(result, reply)));
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.sync(number.0, |result| empty(result, reply));
+        self.0.when_responsive(move |volume| volume.sync(number.0, |result| empty(result, reply)));
     }
 
     fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {

@@ -27,6 +27,7 @@ struct State {
     tree: Tree,
     failing: Failing,
     stalled_until: Option<Instant>,
+    hangs: bool,
     bytes_max: Option<u64>,
     /// Number of power cuts so far. A stalled operation fails if this changes while it waits.
     cuts: u64,
@@ -50,7 +51,8 @@ pub struct Volume {
 impl Volume {
     pub fn new(backing: &Path) -> Self {
         let tree = Tree::new(backing);
-        let state = State { tree, failing: Failing::default(), stalled_until: None, bytes_max: None, cuts: 0 };
+        let state =
+            State { tree, failing: Failing::default(), stalled_until: None, hangs: false, bytes_max: None, cuts: 0 };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -70,6 +72,24 @@ impl Volume {
     /// Blocks all syncs for `duration`.
     pub fn stall(&self, duration: Duration) {
         self.state.lock().stalled_until = Some(Instant::now() + duration);
+    }
+
+    /// Blocks all reads, writes and syncs, or lets them go on.
+    pub fn hang(&self, hangs: bool) {
+        self.state.lock().hangs = hangs;
+        self.changed.notify_all();
+    }
+
+    /// Carries out an operation, on another thread and later if the disk hangs.
+    pub fn when_responsive(self: &Arc<Self>, operation: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        if !self.state.lock().hangs {
+            return operation(self);
+        }
+        let volume = self.clone();
+        std::thread::spawn(move || {
+            volume.changed.wait_while(&mut volume.state.lock(), |state| state.hangs);
+            operation(&volume);
+        });
     }
 
     /// Limits the free space to `room` bytes.

@@ -29,6 +29,7 @@ enum Back {
     Heal(Vec<Pair>),
     Undrain(u64),
     SetClock(u64),
+    Unhang(u64),
     /// Repairs the node's disk. The node then rejoins, or is replaced.
     Mend(u64, bool),
     /// Removes two members, selected by this random number.
@@ -53,6 +54,10 @@ pub fn aim(cluster: &Cluster, step: &Step, turn: usize, target: u64, nodes: &[u6
             std::iter::once(target).chain(others).take(nodes.len() / 2 + 1).collect()
         }
         Kind::Halves => nodes[..nodes.len() / 2].to_vec(),
+        Kind::OneLink => {
+            let others: Vec<u64> = nodes.iter().copied().filter(|&node| node != target).collect();
+            vec![target, others[step.choice as usize % others.len()]]
+        }
         _ => vec![target],
     }
 }
@@ -81,8 +86,9 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
         | Kind::Mute
         | Kind::Deaf
         | Kind::NoClients
+        | Kind::OneLink
         | Kind::CutArea => {
-            let pairs = pairs(step.kind, aimed, &nodes);
+            let pairs = pairs(step, aimed, &nodes);
             cut(cluster, &pairs).await?;
             Ok(done(format!("{}: {}", step.kind.name(), arrows(&pairs)), Back::Heal(pairs)))
         }
@@ -111,14 +117,10 @@ pub async fn act(cluster: &Cluster, recorder: &Recorder, step: &Step, aimed: &[u
         | Kind::LoseUnsyncedAll
         | Kind::DiskFull
         | Kind::Eio
-        | Kind::FsyncStall => {
-            let (what, back) = act_on_disk(cluster, step, aimed).await?;
-            Ok(done(what, back))
-        }
-        Kind::Corrupt => {
-            let what = damage::damage(cluster, one, step.choice).await?;
-            Ok(done(what, Back::Replace(one)))
-        }
+        | Kind::DiskHang
+        | Kind::FsyncStall => act_on_disk(cluster, step, aimed).await.map(|(what, back)| done(what, back)),
+        Kind::Corrupt => Ok(done(damage::damage(cluster, one, step.choice).await?, Back::Replace(one))),
+        Kind::OldImage => Ok(done(damage::set_back(cluster, one).await?, Back::Replace(one))),
         Kind::People => people::err(cluster, recorder, step, one).await.map(|what| done(what, Back::Nothing)),
         Kind::Resize => {
             let new = [cluster.admit().await?, cluster.admit().await?];
@@ -149,6 +151,7 @@ async fn act_on_disk(cluster: &Cluster, step: &Step, aimed: &[u64]) -> anyhow::R
             Ok((broken_disk::fill(cluster, one, step.choice >> 8).await?, Back::Mend(one, step.replaces())))
         }
         Kind::Eio => Ok((broken_disk::fail(cluster, one, step.choice >> 8).await?, Back::Mend(one, step.replaces()))),
+        Kind::DiskHang => Ok((broken_disk::hang(cluster, one).await?, Back::Unhang(one))),
         Kind::FsyncStall => {
             cluster.disk(one).volume()?.stall(step.hold);
             Ok((format!("no sync of {one} ends"), Back::Nothing))
@@ -177,6 +180,7 @@ pub async fn undo(cluster: &Cluster, done: &Done) -> anyhow::Result<()> {
             Ok(())
         }
         Back::Heal(pairs) => cluster.net.heal(pairs).await,
+        Back::Unhang(node) => cluster.disk(*node).volume().map(|volume| volume.hang(false)),
         Back::Undrain(node) => cluster.drain(*node, true).await,
         Back::SetClock(node) => cluster.set_clock(*node, 0),
         Back::Mend(node, false) => broken_disk::mend(cluster, *node).await,
@@ -219,9 +223,11 @@ async fn replace(cluster: &Cluster, step: &Step, old: u64) -> anyhow::Result<Str
     Ok(format!("node {old}, {}, replaced by node {new}", if dead { "killed" } else { "up" }))
 }
 
-fn pairs(kind: Kind, aimed: &[u64], nodes: &[u64]) -> Vec<Pair> {
+fn pairs(step: &Step, aimed: &[u64], nodes: &[u64]) -> Vec<Pair> {
     let one = aimed[0];
-    match kind {
+    match step.kind {
+        Kind::OneLink if (step.choice >> 32).is_multiple_of(2) => vec![(one, aimed[1])],
+        Kind::OneLink => grudge::all_pairs(aimed),
         Kind::CutArea => {
             grudge::apart(aimed, &nodes.iter().copied().filter(|node| !aimed.contains(node)).collect::<Vec<_>>())
         }

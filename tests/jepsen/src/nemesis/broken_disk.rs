@@ -11,6 +11,8 @@ use crate::disk::Failing;
 
 /// Time within which a node must give up all leaderships after its disk fails or fills up.
 const FENCED: Duration = Duration::from_secs(5);
+/// The same after its disk has begun to hang.
+const STALL_NOTICED: Duration = Duration::from_secs(10);
 /// The message that a node logs when it exits because of a disk failure (docs/repair.md).
 pub const SAID: &str = "storage failed; this node stops without acknowledging";
 /// Bytes left on a disk that is nearly full: less than the nodes' reserve (`cluster/layout.rs`).
@@ -52,20 +54,10 @@ pub async fn fail(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<S
 /// Fills a node's disk completely or nearly, and checks that the node gives up its leaderships or exits.
 pub async fn fill(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<String> {
     let from = cluster.log_end(node);
-    let began = Instant::now();
+
     let room = if choice.is_multiple_of(2) { 0 } else { NEARLY };
     cluster.disk(node).volume()?.fill(room);
-    loop {
-        if !cluster.leaders().await.values().any(|leader| *leader == node) {
-            break;
-        }
-        if began.elapsed() > FENCED {
-            cluster.complain(node, format!("it still leads {FENCED:?} after its disk was full"));
-            break;
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-    let after = began.elapsed();
+    let after = leads_nothing(cluster, node, FENCED, "was full").await;
     // A node checks its free space once a second, so give it time to log that the disk is full.
     tokio::time::sleep(FENCED.saturating_sub(after).min(Duration::from_secs(2))).await;
     let said = |line: &String| line.contains("disk full") || line.contains(SAID);
@@ -75,6 +67,26 @@ pub async fn fill(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result<S
     let full = if room == 0 { "full" } else { "nearly full" };
     let end = if cluster.alive().await.contains(&node) { "up" } else { "gone" };
     Ok(format!("disk of {node} {full}, leads nothing after {after:.1?}, {end}"))
+}
+
+/// Makes a node's disk hang, and checks that the node gives up its leaderships.
+pub async fn hang(cluster: &Cluster, node: u64) -> anyhow::Result<String> {
+    cluster.disk(node).volume()?.hang(true);
+    let after = leads_nothing(cluster, node, STALL_NOTICED, "began to hang").await;
+    Ok(format!("disk of {node} hangs, leads nothing after {after:.1?}"))
+}
+
+/// Waits until a node leads no shard, and returns how long that took. Complains after `limit`.
+async fn leads_nothing(cluster: &Cluster, node: u64, limit: Duration, what: &str) -> Duration {
+    let began = Instant::now();
+    while cluster.leaders().await.values().any(|leader| *leader == node) {
+        if began.elapsed() > limit {
+            cluster.complain(node, format!("it still leads {limit:?} after its disk {what}"));
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    began.elapsed()
 }
 
 /// Repairs a node's disk and frees its space. If the node has exited, restarts it with only its synced data.

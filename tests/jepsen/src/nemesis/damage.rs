@@ -59,6 +59,40 @@ pub async fn damage(cluster: &Cluster, node: u64, choice: u64) -> anyhow::Result
     Ok(format!("{name} of {node} {how}: {}", decided(cluster, node, from).await))
 }
 
+/// Takes an image of a node's disk, lets the node work on, and then restarts it with that image.
+pub async fn set_back(cluster: &Cluster, node: u64) -> anyhow::Result<String> {
+    let data = cluster.data(node);
+    let image = data.with_extension("image");
+    cluster.kill(node).await?;
+    copy_files(&data, &image)?;
+    cluster.start_node(node).await?;
+    cluster.await_leaders(DECIDED).await?;
+    tokio::time::sleep(FENCED).await;
+    cluster.kill(node).await?;
+    // The others elect their leaders first. With this node's vote they could lose writes, as tests/sim shows.
+    tokio::time::sleep(FENCED).await;
+    for folder in ["log", "state"] {
+        fs_err::remove_dir_all(data.join(folder))?;
+    }
+    copy_files(&image, &data)?;
+    fs_err::remove_dir_all(image)?;
+    let from = cluster.log_end(node);
+    cluster.start_node(node).await?;
+    Ok(format!("{node} has an old image: {}", decided(cluster, node, from).await))
+}
+
+fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs_err::create_dir_all(to)?;
+    for entry in fs_err::read_dir(from)? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => copy_files(&entry.path(), &to.join(entry.file_name()))?,
+            false => fs_err::write(to.join(entry.file_name()), fs_err::read(entry.path())?)?,
+        }
+    }
+    Ok(())
+}
+
 /// Waits until the restarted node is up or has exited, and describes the outcome.
 async fn decided(cluster: &Cluster, node: u64, from: u64) -> String {
     let up = async {

@@ -9,11 +9,10 @@ pub mod plan;
 mod run;
 
 use clap::ValueEnum;
+pub use run::{run, Broken};
 use serde::{Deserialize, Serialize};
 
 use crate::history::Nanos;
-
-pub use run::{run, Broken};
 
 /// Kinds of faults. Those that a run's plan may choose from are given on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -41,6 +40,8 @@ pub enum Kind {
     Mute,
     /// Blocks one node's incoming traffic from the other nodes.
     Deaf,
+    /// Cuts the link between two nodes for half a minute, in one direction or both.
+    OneLink,
     /// Clients do not reach one node.
     NoClients,
     /// Delays all traffic between nodes (proxy mode only).
@@ -75,6 +76,10 @@ pub enum Kind {
     Eio,
     /// One node's fsyncs block for seconds.
     FsyncStall,
+    /// One node's reads, writes and syncs block for half a minute or more. It must give up its shards.
+    DiskHang,
+    /// A node returns with an older image of its disk. It refuses to run or catches up, and is replaced.
+    OldImage,
     /// A stopped node's files are damaged. It refuses to start or recovers, and is replaced.
     Corrupt,
     /// Operator mistakes and everyday events: a wrong `peers` list, a copied data directory, a changed address, a low
@@ -95,13 +100,13 @@ impl Kind {
     /// Returns true if the fault affects the links between nodes.
     pub fn is_of_network(self) -> bool {
         let cuts = matches!(self, Self::Isolate | Self::Halves | Self::Bridge | Self::Ring | Self::Mute | Self::Deaf);
-        cuts || matches!(self, Self::Slow | Self::Lossy | Self::CutArea)
+        cuts || matches!(self, Self::Slow | Self::Lossy | Self::CutArea | Self::OneLink)
     }
 
     /// Returns true if the fault needs the harness's FUSE file system.
     pub fn is_of_disk(self) -> bool {
         let cuts = matches!(self, Self::LoseUnsynced | Self::LoseUnsyncedMajority | Self::LoseUnsyncedAll);
-        cuts || matches!(self, Self::DiskFull | Self::Eio | Self::FsyncStall | Self::People)
+        cuts || matches!(self, Self::DiskFull | Self::Eio | Self::FsyncStall | Self::DiskHang | Self::People)
     }
 
     pub fn moves_clocks(self) -> bool {
@@ -112,7 +117,8 @@ impl Kind {
     /// start of its injection, and any other fault from the end.
     pub fn is_gradual(self) -> bool {
         let members = matches!(self, Self::Replace | Self::Resize | Self::Transfer | Self::Drain);
-        let said = matches!(self, Self::DiskFull | Self::Eio | Self::Corrupt | Self::People);
+        let said =
+            matches!(self, Self::DiskFull | Self::Eio | Self::DiskHang | Self::OldImage | Self::Corrupt | Self::People);
         members || said || matches!(self, Self::Rolling | Self::Restart | Self::Switch)
     }
 
@@ -124,7 +130,7 @@ impl Kind {
             (Self::Clock | Self::ClockWrong, Self::Clock | Self::ClockWrong) => false,
             (Self::Clock | Self::ClockWrong | Self::NoClients, other) => self != other,
             // The required reaction to a full or corrupt disk depends on the other nodes being able to take over.
-            (_, Self::DiskFull | Self::Corrupt) => false,
+            (_, Self::DiskFull | Self::Corrupt | Self::DiskHang | Self::OldImage) => false,
             (network, other) if network.is_of_network() => !other.is_of_network(),
             // These faults leave no node for a second fault, or choose only at their end which nodes leave.
             (_, Self::KillAll | Self::LoseUnsyncedAll | Self::Rolling | Self::Resize) => false,

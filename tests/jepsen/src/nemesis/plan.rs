@@ -51,7 +51,7 @@ impl Step {
     pub fn replaces(&self) -> bool {
         match self.kind {
             Kind::Eio | Kind::DiskFull => self.choice.is_multiple_of(2),
-            kind => matches!(kind, Kind::Replace | Kind::Corrupt),
+            kind => matches!(kind, Kind::Replace | Kind::Corrupt | Kind::OldImage),
         }
     }
 
@@ -123,7 +123,8 @@ fn hold_millis(kind: Kind) -> Range<u64> {
         Kind::Clock | Kind::FsyncStall => 2_000..8_000,
         Kind::ClockWrong => 65_000..90_000,
         Kind::DiskFull => 4_000..9_000,
-        Kind::Resize | Kind::Corrupt => 2_000..6_000,
+        Kind::Resize | Kind::Corrupt | Kind::OldImage => 2_000..6_000,
+        Kind::OneLink | Kind::DiskHang => 30_000..60_000,
         Kind::Eio => 200..3_000,
         Kind::People => 1_000..5_000,
         Kind::KillArea | Kind::CutArea | Kind::KillTwo => 6_000..9_000,
