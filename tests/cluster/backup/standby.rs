@@ -133,7 +133,7 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     let rows = standby.router().read(Target::Shard(1), soon()).await.expect("it leads");
     assert!(statemachine::tables::shard_row(&rows).is_ok_and(|row| row.lost_at > 0), "workers' caches are distrusted");
     drop(rows);
-    until(&standby, "it finds no storage", |status| !status.nodes[0].standby_error.is_empty()).await;
+    until(&standby, "it tries the storage again", |status| status.nodes[0].standby_error.contains("told")).await;
     expect(&standby, "cluster status", false, "the old primary cannot be told");
 
     fs_err::rename(&aside, &storage).expect("the storage is back");
@@ -162,7 +162,7 @@ async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes(
     entries(&log).iter().for_each(|segment| fs_err::remove_file(segment).expect("it is lost"));
 
     let standby = Node::start(standby).await.expect("it starts");
-    until(&standby, "it finds the gap", |status| !status.nodes[0].standby_error.is_empty()).await;
+    until(&standby, "it finds the gap", |status| status.nodes[0].standby_error.contains("lacks log entry")).await;
     expect(&standby, "standby status", false, "shard 1: the primary's backup lacks log entry");
     let restored = Node::start(restored).await.expect("it starts");
     start_workflow(&restored, "order").await.expect("the seal was that of the original");
