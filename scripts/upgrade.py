@@ -299,15 +299,15 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> bool:
 async def switch_with_late_founder(cluster: Cluster, old: str, new: str) -> bool:
     """Switches the format under load although both programs have the same newest one.
 
-    A new cluster keeps format 1 until all its founders are up. The last one runs the old program, so both programs
-    apply the entries from before and after the switch.
+    The old program founds a cluster with most of its founders, and keeps format 1 until all are up. The last one runs
+    the new program, so both programs apply the entries from before and after the switch.
     """
-    await start(cluster, NODES[:-1], new)
+    await start(cluster, NODES[:-1], old)
     stop = asyncio.Event()
     loaded = asyncio.create_task(load(cluster, stop))
     await asyncio.sleep(CALM)
     before = after = await asyncio.to_thread(data_format, new, cluster.peer[1])
-    await start(cluster, NODES[-1:], old)
+    await start(cluster, NODES[-1:], new)
     deadline = time.monotonic() + STARTS_WITHIN
     while after == before and time.monotonic() < deadline:
         await asyncio.sleep(0.2)
