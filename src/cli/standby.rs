@@ -165,6 +165,9 @@ impl Promote {
             (false, false) => "The primary could NOT be told to seal itself: stop it, or keep all clients from it.\n",
         };
         let json = json!({ "moment": moment, "complete": is_complete, "fenced": is_fenced, "resynced": is_resynced });
+        if self.forget_primary {
+            text = "This cluster no longer tries to tell its old primary of the promotion.\n".into();
+        }
         output.print(&text, &json)
     }
 }

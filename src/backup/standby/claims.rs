@@ -20,6 +20,8 @@ const UNSEALED: &str = "unsealed";
 const RECOVERED: &str = "recovered";
 /// The object with which a new standby tries the storage.
 const PROBE: &str = "probe";
+/// A primary that ends this soon after its backup was restored may have been stopped for the restored cluster.
+const DRILL_OUTLIVED_BY: i64 = 3600 * SECOND;
 /// A restored cluster that backs up into the same storage is a rival until the original's backup is this much newer.
 const COPY_OUTLIVED_BY: i64 = 120 * SECOND;
 /// Number of the latest restores that are looked at, so that years of drills cost nothing.
@@ -59,13 +61,6 @@ impl Claim {
 pub struct Succeeded {
     what: String,
     object: String,
-}
-
-/// The restores that count as rivals: those `before` a time, until the primary has outlived them by so much.
-#[derive(Clone, Copy)]
-pub(super) struct Restores {
-    pub(super) before: i64,
-    pub(super) outlived_by: i64,
 }
 
 /// The claims of one primary.
@@ -114,15 +109,12 @@ impl Claims<'_> {
 
     /// Returns the error about a cluster that has taken the primary's place, unless its claim is `own`.
     pub(crate) async fn rival(&self, own: Option<&Claim>) -> anyhow::Result<Option<Succeeded>> {
-        self.rival_among(own, Restores { before: i64::MAX, outlived_by: 0 }).await
+        self.rival_before(own, i64::MAX).await
     }
 
-    pub(super) async fn rival_among(
-        &self,
-        own: Option<&Claim>,
-        counting: Restores,
-    ) -> anyhow::Result<Option<Succeeded>> {
-        let (taken, restored) = tokio::try_join!(self.taken(), self.restored(counting))?;
+    /// Like `rival`, but counts only the restores `before` a time.
+    pub(super) async fn rival_before(&self, own: Option<&Claim>, before: i64) -> anyhow::Result<Option<Succeeded>> {
+        let (taken, restored) = tokio::try_join!(self.taken(), self.restored(before))?;
         let has_claimed = taken.iter().any(|(_, claim)| Some(claim) == own);
         let rival = taken.into_iter().find(|(_, claim)| Some(claim) != own);
         Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored.filter(|_| !has_claimed)))
@@ -135,7 +127,7 @@ impl Claims<'_> {
     }
 
     /// Returns the error about a restored cluster, unless the primary has outlived it.
-    async fn restored(&self, counting: Restores) -> anyhow::Result<Option<Succeeded>> {
+    async fn restored(&self, before: i64) -> anyhow::Result<Option<Succeeded>> {
         let folder = format!("{}/restores", self.primary);
         let mut restores = self.storage.list(&folder).await?;
         restores.sort_by_key(|object| std::cmp::Reverse(object.modified));
@@ -144,8 +136,8 @@ impl Claims<'_> {
             let (object, original, copy) =
                 tokio::try_join!(self.storage.read(&path), self.copied_until(self.primary), self.copied_until(&uuid))?;
             let Ok(time) = String::from_utf8_lossy(&object.unwrap_or_default()).trim().parse::<i64>() else { continue };
-            if time < counting.before
-                && original <= time.saturating_add(counting.outlived_by).max(copy.saturating_add(COPY_OUTLIVED_BY))
+            if time < before
+                && original <= time.saturating_add(DRILL_OUTLIVED_BY).max(copy.saturating_add(COPY_OUTLIVED_BY))
             {
                 let what = format!(
                     "{} was restored as {uuid} at {}, which may have taken its place",

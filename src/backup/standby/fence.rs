@@ -73,10 +73,11 @@ impl Fence {
 
     /// Returns when a cluster with a standby has long lacked a leader, or this node was paused for as long.
     async fn until_outage(&self) {
-        let mut worked = Instant::now();
-        while worked.elapsed() < OUTAGE_MIN || !self.has_standby() {
-            if !self.lacks_leader() {
-                worked = Instant::now();
+        let (directory, mut has_begun) = (&self.server.directory, false);
+        while !directory.is_unchecked() {
+            if self.has_standby() && !(has_begun && self.lacks_leader()) {
+                directory.stay_checked_for(OUTAGE_MIN);
+                has_begun = true;
             }
             periodic::wait(RETRY_DELAY).await;
         }
@@ -155,7 +156,7 @@ impl Fence {
         ensure!(
             has_standby || !had_standby,
             "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
-             create that object with any content",
+             create that object with any content, and then all standbys again",
             self.storage,
             claims.probe()
         );

@@ -16,11 +16,10 @@ use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
 use statemachine::op::SealShard;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
-use statemachine::time::SECOND;
 use statemachine::Rule;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::claims::{Claim, Claims, Restores, Succeeded};
+use super::claims::{Claim, Claims, Succeeded};
 use super::follower::{commit, read_progress};
 use super::log_reader::segments_from;
 use crate::objects::{Progress, PROGRESS};
@@ -39,8 +38,6 @@ const ROUNDS_MAX: usize = 5;
 /// A storage that refuses all calls for this long counts as gone.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// A primary that ends this soon after its backup was restored may have been stopped for the restored cluster.
-const DRILL_OUTLIVED_BY: i64 = 3600 * SECOND;
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn promote(
@@ -155,9 +152,7 @@ async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<u32> {
     // The error of a read tells a bucket that is gone from one that is overloaded. That of a listing does not.
     read_progress(&backup.storage, &backup.primary).await?;
     let before = if row.stage() == Stage::Promoted { row.promoted } else { i64::MAX };
-    if let Some(rival) =
-        backup.claims().rival_among(Some(&own), Restores { before, outlived_by: DRILL_OUTLIVED_BY }).await?
-    {
+    if let Some(rival) = backup.claims().rival_before(Some(&own), before).await? {
         bail!(rival);
     }
     backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{ensure, Context};
+use anyhow::{bail, ensure, Context};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_cluster::Recovery;
@@ -14,6 +14,9 @@ pub(super) struct Recover {
     /// Configuration file of the surviving node. The node must be stopped.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
+    /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted.
+    #[arg(long)]
+    ignore_storage: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -33,7 +36,9 @@ impl Recover {
             let (uuid, seal_number) = recovery.earlier();
             match backup::claim_for_recovery(storage, uuid, seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
-                Err(error) => {
+                Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
+                    "cannot check whether the standby was promoted: {error:#}. Try again, or stop the standby and add --ignore-storage"),
+Err(error) => {
                     eprintln!("warning: cannot check for a standby in the backup storage: {error:#}");
                     self.confirm.ask("If a standby was or will be promoted, both clusters will accept writes.\n")?;
                 }

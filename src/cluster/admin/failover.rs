@@ -36,12 +36,13 @@ pub(crate) struct FailoverState {
 
 impl FailoverState {
     pub(crate) fn load(directory: &Path) -> Result<Self, StoreError> {
-        let (has_standby, rival) = (
-            Note::Standby.read(directory)?.is_some_and(|text| text == "true"),
-            Note::Rival.read(directory)?.unwrap_or_default(),
-        );
+        let (has_standby, rival) = (remembers_standby(directory)?, Note::Rival.read(directory)?.unwrap_or_default());
         Ok(Self { fencing: FencingStatus { has_standby, rival, ..Default::default() }, ..Self::default() })
     }
+}
+
+pub(crate) fn remembers_standby(directory: &Path) -> Result<bool, StoreError> {
+    Ok(Note::Standby.read(directory)?.is_some_and(|text| text == "true"))
 }
 
 #[tonic::async_trait]

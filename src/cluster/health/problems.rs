@@ -130,7 +130,8 @@ fn fencing_error(status: &ClusterStatusResponse) -> Option<String> {
 }
 
 fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
-    let error = failover::standby_error(status).filter(|_| failover::following(status).is_none())?;
+    let is_unfenced = !status.standby.as_ref()?.row.as_ref()?.is_fenced && failover::following(status).is_none();
+    let error = failover::standby_error(status).filter(|_| is_unfenced)?;
     Some(format!(
         "{error}. If the primary and all its other standbys are gone for good, run `everstep standby promote \
          --forget-primary`"

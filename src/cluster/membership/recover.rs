@@ -76,6 +76,10 @@ impl Recovery {
         (&self.earlier.0, self.earlier.1)
     }
 
+    pub fn has_standby(&self) -> Result<bool, BootstrapError> {
+        Ok(crate::failover::remembers_standby(&self.data_dir)?)
+    }
+
     /// Returns the index of the last log entry of each shard.
     pub fn ends(&self) -> Vec<u64> {
         self.replicas.iter().map(|replica| replica.last().unwrap_or_default()).collect()

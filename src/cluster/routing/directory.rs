@@ -4,7 +4,6 @@
 //! the router itself depends on.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -31,8 +30,8 @@ pub struct Directory {
     /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
     /// barrier.
     system_reader: OnceLock<Reader>,
-    /// Whether this node is [`ReadOnly::Unchecked`].
-    pub(super) is_unchecked: AtomicBool,
+    /// From when on this node is [`ReadOnly::Unchecked`].
+    pub(super) unchecked_from: RwLock<Option<tokio::time::Instant>>,
 }
 
 /// Rows of the system shard, as last read by this node.
@@ -62,7 +61,7 @@ impl Directory {
             groups: RwLock::default(),
             map: RwLock::default(),
             system_reader: OnceLock::new(),
-            is_unchecked: AtomicBool::new(false),
+            unchecked_from: RwLock::default(),
         })
     }
 

@@ -10,12 +10,13 @@
 //! or founded with the same `peers` list, only one can gather a majority and accept writes. A recovered node refuses to
 //! start with that list (see `origin`).
 
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use everstep_base::quorum::is_majority;
 use statemachine::op::op::Kind;
 use statemachine::tables::Access;
 use statemachine::{access, op, op_metadata, state, Reject};
+use tokio::time::Instant;
 
 use crate::membership::Rows;
 use crate::{Directory, RouteError};
@@ -81,13 +82,20 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 
 impl Directory {
     pub fn set_unchecked(&self, is_unchecked: bool) {
-        if self.is_unchecked.swap(is_unchecked, Ordering::Relaxed) != is_unchecked {
-            self.row_versions.cluster_changed();
+        *self.unchecked_from.write() = is_unchecked.then(Instant::now);
+        self.row_versions.cluster_changed();
+    }
+
+    /// Lets this node accept writes for only this much longer, so that none gets through when it wakes from a pause.
+    pub fn stay_checked_for(&self, time: Duration) {
+        let (mut from, now) = (self.unchecked_from.write(), Instant::now());
+        if from.is_none_or(|from| now < from) {
+            *from = Some(now + time);
         }
     }
 
-    pub(crate) fn is_unchecked(&self) -> bool {
-        self.is_unchecked.load(Ordering::Relaxed)
+    pub fn is_unchecked(&self) -> bool {
+        self.unchecked_from.read().is_some_and(|from| from <= Instant::now())
     }
 
     /// Returns the read-only state of the cluster, or else that of this node.

@@ -30,6 +30,7 @@ pub async fn run() {
         0 => return beside_a_restored_primary(&primary, &standby).await,
         1 => planned(&primary, &standby).await,
         2 | 3 => beside_a_running_primary(&primary, &standby).await,
+        4 if percent(50) => beside_a_paused_primary(&primary, &standby).await,
         _ => after_a_disaster(&primary, &standby).await,
     };
     faults::heal();
@@ -110,6 +111,22 @@ async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Dura
         let is_reported = status(primary.nodes[0]).await.is_ok_and(|status| !problems(&status).is_empty());
         require(is_reported, "truth", || "the primary cannot be fenced, and its status has no problem".into());
     }
+    until
+}
+
+/// All nodes of the primary are frozen, and find calls waiting when they wake.
+async fn beside_a_paused_primary(primary: &Site, standby: &Site) -> Option<Duration> {
+    faults::inject(primary.nodes.iter().copied().map(Fault::Paused)).await;
+    let until = copied_until().await;
+    eventually(0, "progress", async || promote(standby, true).await).await;
+    seconds(15).await;
+    let wake = async {
+        seconds(1).await;
+        faults::heal();
+        faults::inject(faults::of_bucket(&primary.nodes)).await;
+    };
+    let (has_written, ()) = tokio::join!(writes(primary), wake);
+    require(!has_written && !writes(primary).await, "safety", || "the woken primary writes".into());
     until
 }
 
