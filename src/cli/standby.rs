@@ -131,7 +131,9 @@ impl Promote {
             let state = to_text(&status).unwrap_or_default();
             self.confirm.ask(&format!(
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
-                 A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n"
+                 A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n\
+                 If it has `backup.lease`, the promotion waits up to a minute for that. Otherwise BOTH clusters write for as long\n\
+                 as the primary runs without reaching the storage.\n"
             ))?;
         }
         if self.forget_primary {
@@ -145,7 +147,7 @@ impl Promote {
                 forget_primary: self.forget_primary,
             })
             .await;
-        let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced } =
+        let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended } =
             promoted.map_err(refusal)?.into_inner();
         let moment = format_time(moment);
         let mut text = match is_complete {
@@ -159,12 +161,19 @@ impl Promote {
         }
         text += match (is_complete, is_fenced) {
             (true, _) => "",
+            (false, true) if has_lease_ended => "The primary's lease has ended, so it accepts no more writes.\n",
             (false, true) => {
                 "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
             }
             (false, false) => "The primary could NOT be told to seal itself: stop it, or keep all clients from it.\n",
         };
-        let json = json!({ "moment": moment, "complete": is_complete, "fenced": is_fenced, "resynced": is_resynced });
+        let json = json!({
+            "moment": moment,
+            "complete": is_complete,
+            "fenced": is_fenced,
+            "resynced": is_resynced,
+            "lease_ended": has_lease_ended,
+        });
         if self.forget_primary {
             text = "This cluster no longer tries to tell its old primary of the promotion.\n".into();
         }

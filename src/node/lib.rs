@@ -33,8 +33,8 @@ use everstep_batches::Batches;
 use everstep_cluster::lifecycle::Phase;
 use everstep_cluster::tasks::{Fatal, Tasks};
 use everstep_cluster::{
-    balance, bootstrap, drain, AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata, Peers,
-    Router, RouterOptions, Server,
+    balance, bootstrap, drain, lifecycle, AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata,
+    Peers, Router, RouterOptions, Server,
 };
 use everstep_effects::{
     count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
@@ -65,6 +65,15 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
 #[boxed]
 pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
+    let ended = run_until_stopped(config.clone(), stop).await;
+    if ended.as_ref().is_err_and(|error| error.is::<Removed>()) {
+        let neighbours = lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector);
+        lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await?;
+    }
+    ended
+}
+
+async fn run_until_stopped(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
     let node = tokio::select! {
         node = Node::start(config) => node.map_err(name_removal)?,
         () = stop.cancelled() => return Ok(()),
@@ -341,6 +350,9 @@ impl Backend {
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone());
         directory.set_unchecked(config.backup.storage.is_some());
+        if config.backup.lease && config.backup.storage.is_some() {
+            directory.require_lease();
+        }
         let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
         let homes = QueueHomes::new(directory.clone());
         let (requests, requested) = mpsc::channel(TASK_REQUESTS_MAX);

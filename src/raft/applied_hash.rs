@@ -33,7 +33,7 @@ pub fn difference(ours: &[AppliedHash], theirs: &[AppliedHash]) -> Option<u64> {
     ours.iter().flat_map(|a| theirs.iter().filter(|b| differ(a, b)).map(|b| a.index.max(b.index))).min()
 }
 
-pub(super) fn id(entry: &AppliedHash) -> LogId {
+pub fn id(entry: &AppliedHash) -> LogId {
     LogId { term: entry.term, leader: entry.leader, index: entry.index }
 }
 

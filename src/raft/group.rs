@@ -290,6 +290,12 @@ impl Group {
         super::applied_hash::reported(&self.store.progress().meta)
     }
 
+    /// Like [`Self::applied_hashes`], with all the terms that are stored.
+    pub fn all_applied_hashes(&self) -> Vec<AppliedHash> {
+        let meta = self.store.progress().meta;
+        [meta.hashes, meta.terms].iter().flat_map(|stored| super::applied_hash::decode(stored.as_ref())).collect()
+    }
+
     /// Records that a message from the group's leader has arrived. Messages from a deposed leader are ignored.
     pub(super) fn record_contact(&self, from: &RaftVote) {
         if self.log.vote().is_some_and(|own| codec::vote_from_store(own).leader_id > from.leader_id) {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use rocksdb::{Direction, IteratorMode, Options, DB};
 
 use super::generation::Generation;
-use super::log_rows::{decode_entry, entry_key, Payload, ENTRIES, META};
+use super::log_rows::{decode_entry, decode_log_id, entry_key, family, meta_key, Field, Payload, ENTRIES, META};
 use super::state_store::LIVE;
-use super::{ReadView, StoreError};
+use super::{LogId, ReadView, StoreError};
 
 /// Files of a node that is not running.
 pub struct StoppedNode {
@@ -64,6 +64,12 @@ impl StoppedNode {
             }
         }
         Ok(stored)
+    }
+
+    /// Returns the last entry of a shard that the node knew to be committed.
+    pub fn committed(&self, shard: u32) -> Result<Option<LogId>, StoreError> {
+        let stored = self.log.get_cf(family(&self.log, META)?, meta_key(shard, Field::Committed));
+        stored.map_err(|error| StoreError::io("reading the log", error))?.map(|value| decode_log_id(&value)).transpose()
     }
 
     /// Returns the rows of a shard, as far as they were flushed.

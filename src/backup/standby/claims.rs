@@ -20,12 +20,12 @@ const UNSEALED: &str = "unsealed";
 const RECOVERED: &str = "recovered";
 /// The object with which a new standby tries the storage.
 const PROBE: &str = "probe";
+/// The object with which a primary says that all its nodes have `backup.lease`.
+const LEASE: &str = "lease";
 /// A primary that ends this soon after its backup was restored may have been stopped for the restored cluster.
 const DRILL_OUTLIVED_BY: i64 = 3600 * SECOND;
 /// A restored cluster that backs up into the same storage is a rival until the original's backup is this much newer.
 const COPY_OUTLIVED_BY: i64 = 120 * SECOND;
-/// Number of the latest restores that are looked at, so that years of drills cost nothing.
-const RESTORES_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
@@ -61,6 +61,15 @@ impl Claim {
 pub struct Succeeded {
     what: String,
     object: String,
+}
+
+/// What the storage says about a primary's standbys.
+pub(super) struct Standbys {
+    /// One was created at some time, or the primary expects one.
+    pub(super) has_standby: bool,
+    pub(super) has_lease: bool,
+    /// The UUID of one that was promoted.
+    pub(super) successor: Option<String>,
 }
 
 /// The claims of one primary.
@@ -131,14 +140,21 @@ impl Claims<'_> {
         let folder = format!("{}/restores", self.primary);
         let mut restores = self.storage.list(&folder).await?;
         restores.sort_by_key(|object| std::cmp::Reverse(object.modified));
-        for Object { name: uuid, .. } in restores.into_iter().take(RESTORES_MAX) {
+        if restores.is_empty() {
+            return Ok(None);
+        }
+        let (original, backups) = tokio::try_join!(self.copied_until(self.primary), self.storage.folders())?;
+        let mut are_old = false;
+        for Object { name: uuid, .. } in restores {
+            // Years of drills cost no requests.
+            if are_old && !backups.contains(&uuid) {
+                continue;
+            }
             let path = format!("{folder}/{uuid}");
-            let (object, original, copy) =
-                tokio::try_join!(self.storage.read(&path), self.copied_until(self.primary), self.copied_until(&uuid))?;
+            let (object, copy) = tokio::try_join!(self.storage.read(&path), self.copied_until(&uuid))?;
             let Ok(time) = String::from_utf8_lossy(&object.unwrap_or_default()).trim().parse::<i64>() else { continue };
-            if time < before
-                && original <= time.saturating_add(DRILL_OUTLIVED_BY).max(copy.saturating_add(COPY_OUTLIVED_BY))
-            {
+            are_old = original > time.saturating_add(DRILL_OUTLIVED_BY);
+            if time < before && (!are_old || original <= copy.saturating_add(COPY_OUTLIVED_BY)) {
                 let what = format!(
                     "{} was restored as {uuid} at {}, which may have taken its place",
                     self.primary,
@@ -158,15 +174,24 @@ impl Claims<'_> {
 
     /// Returns the UUID of a standby that was promoted.
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
-        Ok(self.standbys().await?.1)
+        Ok(self.standbys().await?.successor)
     }
 
-    /// Returns whether a standby was ever created, and the UUID of one that was promoted.
-    pub(crate) async fn standbys(&self) -> anyhow::Result<(bool, Option<String>)> {
+    pub(super) async fn standbys(&self) -> anyhow::Result<Standbys> {
         let listed = self.storage.list(&self.folder()).await?;
-        let was_created = listed.iter().any(|object| object.name == PROBE);
+        let [has_standby, has_lease] = [PROBE, LEASE].map(|name| listed.iter().any(|object| object.name == name));
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
-        Ok((was_created, self.read_taken(listed).await?.into_iter().find_map(uuid)))
+        Ok(Standbys { has_standby, has_lease, successor: self.read_taken(listed).await?.into_iter().find_map(uuid) })
+    }
+
+    pub(super) async fn announce_lease(&self, has_lease: bool) -> anyhow::Result<()> {
+        let path = format!("{}/{LEASE}", self.folder());
+        if !has_lease {
+            return self.storage.delete(&path).await;
+        }
+        // The primary remembers the probe, and so takes no lease from a folder that is not mounted.
+        self.check_storage().await?;
+        self.storage.write(&path, Claim::Unsealed.encode()).await
     }
 
     fn error(&self, path: &str, claim: &Claim) -> Succeeded {
@@ -286,6 +311,22 @@ mod tests {
         assert_eq!(claims.undo(1).await.ok(), Some(Some("s".into())));
         claims.undo_by_force(1).await.expect("it is writable");
         assert_eq!(claims.undo(1).await.ok(), Some(None));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn later_drills_do_not_hide_a_restored_cluster_that_runs() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
+        let claims = Claims { storage: &storage, primary: "p" };
+        for uuid in ["real", "a", "b", "c", "d"] {
+            claims.record_restore(uuid).await.expect("it is writable");
+        }
+        let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY };
+        for (uuid, has_rival) in [("p", false), ("real", true)] {
+            let progress = Progress::encode(&[later]).expect("it is JSON");
+            storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");
+            assert_eq!(claims.rival(None).await.expect("it is readable").is_some(), has_rival);
+        }
     }
 
     #[tokio::test]

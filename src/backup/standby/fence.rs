@@ -14,7 +14,7 @@ use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
 use statemachine::op::SealShard;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::claims::Claims;
+use super::claims::{Claims, Standbys};
 use crate::Storage;
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -22,6 +22,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// After an outage of this length, an operator may have promoted a standby.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
+/// For this long after the beginning of a successful check, a cluster with `backup.lease` accepts writes.
+pub(super) const LEASE: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +42,8 @@ impl Fence {
             loop {
                 // A check during an outage says nothing about the rest of it.
                 let had_leader = !self.lacks_leader();
-                if (self.check().await && had_leader) || !self.has_standby() {
+                let is_checked = (self.check().await && had_leader) || !self.has_standby();
+                if is_checked && !self.server.directory.has_lease_ended() {
                     return;
                 }
                 sleep(RETRY_DELAY).await;
@@ -48,9 +51,10 @@ impl Fence {
         };
         let is_needless = async {
             sleep(RETRY_DELAY).await;
-            while self.server.directory.read_only() != Some(ReadOnly::Sealed)
-                && (self.lacks_leader() || !self.server.fencing_of_others().iter().any(|(_, other)| other.is_serving))
-            {
+            let is_serving =
+                || !self.lacks_leader() && self.server.fencing_of_others().iter().any(|(_, other)| other.is_serving);
+            let directory = &self.server.directory;
+            while directory.read_only() != Some(ReadOnly::Sealed) && (!is_serving() || directory.has_lease_ended()) {
                 sleep(RETRY_DELAY).await;
             }
         };
@@ -135,14 +139,15 @@ impl Fence {
     }
 
     async fn seal_if_succeeded(&self) -> anyhow::Result<()> {
-        let directory = &self.server.directory;
+        let (directory, lease_end) = (&self.server.directory, Instant::now() + LEASE);
         if self.server.successor().is_some() || !matches!(directory.read_only(), None | Some(ReadOnly::Sealed)) {
+            directory.extend_lease(lease_end);
             return Ok(());
         }
         let (access, primary) = (directory.access(), directory.uuid().context("the cluster has no UUID")?);
         let claims = Claims { storage: &self.storage, primary: &primary };
         let had_standby = self.has_standby();
-        let (has_standby, successor) = claims.standbys().await?;
+        let Standbys { has_standby, has_lease, successor } = claims.standbys().await?;
         if let Some(successor) = successor {
             if !access.is_sealed() {
                 tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
@@ -158,9 +163,21 @@ impl Fence {
             "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
              create that object with any content, and then all standbys again",
             self.storage,
-            claims.probe()
-        );
+            claims.probe());
+        if let Some(wanted) = self.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
+            claims.announce_lease(wanted).await?;
+        }
+        directory.extend_lease(lease_end);
         Ok(())
+    }
+
+    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer.
+    fn do_all_need_the_lease(&self) -> Option<bool> {
+        let (directory, others) = (&self.server.directory, self.server.fencing_of_others());
+        match directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some()) {
+            true => (others.len() + 1 == directory.peers.nodes().len()).then_some(true),
+            false => Some(false),
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use statemachine::Rule;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::claims::{Claim, Claims, Succeeded};
+use super::fence::LEASE;
 use super::follower::{commit, read_progress};
 use super::log_reader::segments_from;
 use crate::objects::{Progress, PROGRESS};
@@ -60,13 +61,19 @@ pub(super) async fn promote(
     if server.directory.read_only() == Some(ReadOnly::AwaitsNodes) {
         bail!(ReadOnly::AwaitsNodes.explain());
     }
-    let mut claimed = None;
+    let (mut claimed, mut has_lease_ended) = (None, false);
     if before.stage() == Stage::Following {
         let is_hasty = request.ignore_storage || simulation::omits(Safeguard::FullPromotion);
         claimed = match force {
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
         };
+        if claimed.is_some() && force && !is_hasty && PrimaryBackup::open(&before)?.claims().standbys().await?.has_lease
+        {
+            outwait_lease(server, claimed).await;
+            take_log(server, &before, claimed).await?;
+            has_lease_ended = true;
+        }
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }
     let row = row(server)?;
@@ -76,7 +83,7 @@ pub(super) async fn promote(
     let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
     open_shards(server, &row).await?;
     tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
-    Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced })
+    Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced, has_lease_ended })
 }
 
 fn row(server: &Server) -> anyhow::Result<Standby> {
@@ -144,6 +151,16 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
         bail!("{error:#}.{seal} Try again, or add --ignore-storage to lose the writes that the standby lacks");
     }
     Ok(claimed)
+}
+
+/// Waits until a primary whose seal is claimed has sealed itself, or has no lease any more.
+async fn outwait_lease(server: &Server, claimed: Option<u32>) {
+    // The margin is for writes that were under way, and for clocks that run at different speeds.
+    let end = Instant::now() + LEASE.mul_f64(1.1);
+    tracing::info!("waiting until the primary's lease has ended");
+    while Instant::now() < end && server.primary_seal() != claimed {
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Claims the primary's first seal that was not undone. Returns its number.

@@ -130,7 +130,9 @@ impl Server {
 
     pub fn fencing(&self) -> FencingStatus {
         let is_serving = self.backup_status().is_some() && !self.directory.is_unchecked();
-        FencingStatus { is_serving, ..self.failover.lock().fencing.clone() }
+        let lease_left =
+            self.directory.lease_left().map(|left| if self.successor().is_some() { 0 } else { left.as_nanos() as u64 });
+        FencingStatus { is_serving, lease_left, ..self.failover.lock().fencing.clone() }
     }
 
     /// Returns what the other nodes have last said about fencing.

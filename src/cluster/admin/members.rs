@@ -34,7 +34,11 @@ impl AdminService {
             self.server.links.note_start(node, request.started);
         }
         let cluster = self.server.directory.cluster();
+        let hashes = |shard| {
+            Some((shard, admin::AppliedHashes { entries: self.server.groups.group(shard)?.all_applied_hashes() }))
+        };
         Ok(admin::GreetResponse {
+            hashes: self.server.shards().filter(|_| request.wants_hashes).filter_map(hashes).collect(),
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),

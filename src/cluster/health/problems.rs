@@ -95,7 +95,9 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems = lacking_redundancy(status);
         problems.extend(missing_link(status));
     }
-    problems.extend([fencing_error(status), unfenced_primary(status), lost_writes(status)].into_iter().flatten());
+    problems.extend(
+        [fencing_error(status), rival(status), unfenced_primary(status), lost_writes(status)].into_iter().flatten(),
+    );
     let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
     problems.extend(
         missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
@@ -127,6 +129,12 @@ fn fencing_error(status: &ClusterStatusResponse) -> Option<String> {
     let mut errors = status.nodes.iter().filter_map(|node| Some((node.node_id, &node.fencing.as_ref()?.error)));
     let (node, error) = errors.find(|(_, error)| !error.is_empty())?;
     Some(format!("node {node} cannot check whether a standby was promoted: {error}"))
+}
+
+fn rival(status: &ClusterStatusResponse) -> Option<String> {
+    failover::following(status)?;
+    let mut rivals = status.nodes.iter().filter_map(|node| Some(&node.fencing.as_ref()?.rival));
+    rivals.find(|rival| !rival.is_empty()).map(|rival| format!("this standby cannot be promoted: {rival}"))
 }
 
 fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {

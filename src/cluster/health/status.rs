@@ -149,6 +149,9 @@ impl Server {
         let status = match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
+                if let Some(left @ 1..) = status.fencing.as_ref().and_then(|fencing| fencing.lease_left) {
+                    self.directory.extend_lease(asked + std::time::Duration::from_nanos(left));
+                }
                 admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
             }
             Ok(Err(_)) | Err(_) => admin::NodeStatus {

@@ -105,6 +105,7 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
         incarnation: server.metadata.incarnation.clone(),
         started: server.metadata.started,
         origin: server.directory.peers.identity().origin().to_string(),
+        wants_hashes: false,
     };
     match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
         Ok(Ok(answer)) => Answer::Greeting(answer.into_inner()),

@@ -32,6 +32,7 @@ pub struct Directory {
     system_reader: OnceLock<Reader>,
     /// From when on this node is [`ReadOnly::Unchecked`].
     pub(super) unchecked_from: RwLock<Option<tokio::time::Instant>>,
+    pub(super) lease_end: RwLock<Option<tokio::time::Instant>>,
 }
 
 /// Rows of the system shard, as last read by this node.
@@ -62,6 +63,7 @@ impl Directory {
             map: RwLock::default(),
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
+            lease_end: RwLock::default(),
         })
     }
 

@@ -27,7 +27,7 @@ pub enum ReadOnly {
     AwaitsNodes,
     Standby,
     Sealed,
-    /// This node alone, until it knows that no standby was promoted while it or the cluster was down.
+    /// This node alone, until it knows that no standby was promoted while it or the cluster was down, or had no lease.
     Unchecked,
 }
 
@@ -52,8 +52,8 @@ impl ReadOnly {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined: start them with \
                  empty data directories"
             }
-            Self::Unchecked => "the cluster was down, and waits for its backup storage to say whether a standby was promoted",
-Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
+            Self::Unchecked => "the cluster waits for its backup storage to say whether a standby was promoted",
+            Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
             Self::Sealed => "the cluster is sealed for a switch to its standby, and answers only reads",
         }
     }
@@ -95,7 +95,28 @@ impl Directory {
     }
 
     pub fn is_unchecked(&self) -> bool {
-        self.unchecked_from.read().is_some_and(|from| from <= Instant::now())
+        self.unchecked_from.read().is_some_and(|from| from <= Instant::now()) || self.has_lease_ended()
+    }
+
+    /// Makes this node accept writes only while the cluster has a lease from its backup storage.
+    pub fn require_lease(&self) {
+        *self.lease_end.write() = Some(Instant::now());
+    }
+
+    pub fn extend_lease(&self, until: Instant) {
+        let before = self.lease_end.write().as_mut().map(|end| std::mem::replace(end, until.max(*end)));
+        if before.is_some_and(|end| (end..until).contains(&Instant::now())) {
+            self.row_versions.cluster_changed();
+        }
+    }
+
+    /// Returns `None` if this node needs no lease.
+    pub fn lease_left(&self) -> Option<Duration> {
+        self.lease_end.read().map(|end| end.saturating_duration_since(Instant::now()))
+    }
+
+    pub fn has_lease_ended(&self) -> bool {
+        self.lease_left() == Some(Duration::ZERO)
     }
 
     /// Returns the read-only state of the cluster, or else that of this node.

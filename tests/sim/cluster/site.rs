@@ -34,11 +34,17 @@ impl Site {
             pick(&[0, 50, 100_000]),
             pick(&[10, 30, 300]),
         );
-        settings.extend(
-            log_every.map(|every| format!("backup = {{ storage = '{}', log_every = '{every}s' }}", bucket::LOCATION)),
-        );
+        if let Some(every) = log_every {
+            settings += &format!("[backup]\nstorage = '{}'\nlog_every = '{every}s'\n", bucket::LOCATION);
+        }
         world::note(format!("nodes {founders:?}: {}", settings.replace('\n', "; ")));
         Self { nodes: founders.clone().collect(), founders, settings }
+    }
+
+    /// Sets `backup.lease` for a cluster that has a backup.
+    pub fn with_lease(mut self, has_lease: bool) -> Self {
+        self.settings += &format!("lease = {has_lease}");
+        self
     }
 
     pub fn zone(node: u64) -> u64 {

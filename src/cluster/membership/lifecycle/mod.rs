@@ -14,11 +14,13 @@ mod entry;
 mod exit;
 mod init;
 mod neighbours;
+mod only_copy;
 mod service;
 
 pub use entry::{find_place, is_obsolete};
 pub use exit::wait_until_dispensable;
 pub use init::{check_all_empty, init};
 pub use neighbours::Neighbours;
+pub use only_copy::refuse_only_copy;
 pub use proto::everstep::lifecycle::v1::Phase;
 pub use service::{InitCall, LifecycleService};

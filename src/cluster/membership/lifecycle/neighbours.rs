@@ -1,8 +1,7 @@
-//! A client for the nodes listed in `join`. It works before this node has a node id or any data.
+//! A client for the nodes listed in `join` or `peers`. It works before this node has a node id or any data.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use everstep_base::config::Config;
 use everstep_base::tls::Connector;
 use futures::future::join_all;
@@ -30,7 +29,8 @@ pub struct Neighbours {
 
 impl Neighbours {
     pub fn new(config: &Config, connector: Connector) -> Self {
-        let (cluster_id, addresses) = (config.cluster_id.clone(), config.join.clone());
+        let peers = config.peers.iter().map(|peer| &peer.address);
+        let (cluster_id, addresses) = (config.cluster_id.clone(), config.join.iter().chain(peers).cloned().collect());
         Self { connector, cluster_id, own: config.advertised_peer_address(), addresses }
     }
 
@@ -65,8 +65,11 @@ impl Neighbours {
     /// Returns what the node at `address` knows about `node_id`. `None` if that node does not respond or has no
     /// cluster.
     pub(super) async fn greet(&self, address: &str, node_id: u64) -> Option<GreetResponse> {
+        self.greet_with(address, GreetRequest { node_id, ..GreetRequest::default() }).await
+    }
+
+    pub(super) async fn greet_with(&self, address: &str, request: GreetRequest) -> Option<GreetResponse> {
         let mut client = AdminClient::new(self.connect(address).await.ok()?);
-        let request = GreetRequest { node_id, incarnation: Bytes::new(), ..GreetRequest::default() };
         let answer = timeout(ANSWER_TIMEOUT, client.greet(request)).await.ok()?.ok()?.into_inner();
         Some(answer).filter(|answer| !answer.cluster_id.is_empty())
     }

@@ -22,6 +22,7 @@ const CLOCK_ERROR: Duration = Duration::from_millis(100);
 
 pub async fn run() {
     let (primary, standby) = (Site::new(1..=3, Some(pick(&[1, 1, 5]))), Site::new(101..=pick(&[101, 103]), None));
+    let primary = primary.with_lease(percent(40));
     bring_up(&primary).await;
     let load = Load::start(&primary.nodes, 1500);
     restore(&standby, true).await;
@@ -102,8 +103,22 @@ async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
 async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject([faults::of_bucket(&primary.nodes), slow_bucket(standby)].concat()).await;
     sleep(world::up_to(10_000)).await;
+    let has_lease = primary.config(primary.nodes[0]).backup.lease;
+    if has_lease && percent(30) {
+        seconds(90).await;
+        let is_connected = primary.nodes.iter().any(|node| can_read_bucket(*node));
+        require(writes(primary).await == is_connected, "progress", || {
+            format!("the lease is wrong; {:?}", faults::current())
+        });
+    }
     let until = copied_until().await;
-    eventually(0, "progress", async || promote(standby, true).await).await;
+    let promoted = eventually(0, "progress", async || promote(standby, true).await).await;
+    if has_lease {
+        world::count("leases");
+        require(promoted.has_lease_ended && !writes(primary).await, "safety", || {
+            "the primary writes without its lease".into()
+        });
+    }
     seconds(40).await;
     if writes(primary).await {
         let is_cut_off = !primary.nodes.iter().any(|node| can_read_bucket(*node));

@@ -79,6 +79,9 @@ async fn emptied_first_node() {
 /// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be
 /// missing only if a node has stopped to keep them.
 pub async fn set_back() {
+    if percent(15) {
+        return replaced_only_copy().await;
+    }
     let site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
     bring_up(&site).await;
     let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
@@ -106,4 +109,28 @@ pub async fn set_back() {
         lost.retain(|(_, time)| !first_end.contains(time) && !second_end.contains(time));
         require(lost.is_empty() || !exits.is_empty(), "safety", || format!("lost in silence: {lost:?}"));
     }
+}
+
+/// The node with the only copy of some writes is replaced before it returns.
+async fn replaced_only_copy() {
+    let mut site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    let (_load, image) = (Load::start(&site.nodes, 300), data_dir(3).with_extension("image"));
+    faults::inject([2, 3].map(faults::crash)).await;
+    faults::heal();
+    machines::copy(&data_dir(3), &image);
+    site.start(3).await;
+    seconds(15).await;
+    faults::inject([1, 3].map(faults::crash)).await;
+    faults::heal();
+    machines::copy(&image, &data_dir(3));
+    for node in [2, 3] {
+        site.start(node).await;
+    }
+    operator::replace(&mut site, 1).await;
+    bring_up(&site).await;
+    site.start(1).await;
+    seconds(10).await;
+    world::count("replaced nodes that returned");
+    require(exit_of(1).is_some_and(|why| why.contains("only copy")), "safety", || format!("n1 says {:?}", exit_of(1)));
 }

@@ -1,0 +1,39 @@
+//! Checks the data of a node that was removed while it was away. No leader calls such a node, so nothing else would
+//! notice that its cluster has gone back to an old disk image.
+
+use std::path::Path;
+
+use anyhow::ensure;
+use everstep_base::{blocking, boxed};
+use everstep_raft::applied_hash::{exclude_each_other, id};
+use everstep_raft::Origin;
+use everstep_storage::{identity, LogId, StoppedNode, StoreError};
+use futures::future::join_all;
+use proto::everstep::admin::v1::GreetRequest;
+
+use super::Neighbours;
+
+/// Fails if the data directory has a committed entry that its cluster lacks. Returns false if no member answers.
+#[boxed]
+pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<bool> {
+    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
+    let ask = |address| neighbours.greet_with(address, GreetRequest { wants_hashes: true, ..Default::default() });
+    let answers = join_all(neighbours.others().map(String::as_str).map(ask)).await.into_iter().flatten();
+    let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
+    // A log that cannot be read is the copy of nothing.
+    for (shard, committed) in blocking::in_place(|| committed(directory)).unwrap_or_default() {
+        let mut applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);
+        ensure!(
+            !applied.any(|entry| exclude_each_other(id(entry), committed)),
+            "this node was removed, but its cluster lacks entry {} of shard {shard}, which is committed here. This node may \
+             have the only copy of acknowledged writes: keep its data directory, and see docs/repair.md#a-node-has-diverged",
+            committed.index
+        );
+    }
+    Ok(!answers.is_empty())
+}
+
+fn committed(directory: &Path) -> Result<Vec<(u32, LogId)>, StoreError> {
+    let node = StoppedNode::open(directory)?;
+    Ok(node.shards()?.into_iter().filter_map(|shard| Some((shard, node.committed(shard).ok()??))).collect())
+}
