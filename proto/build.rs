@@ -72,6 +72,7 @@ const INTERNAL: &[&str] = &[
     "migration.proto",
     "migration_service.proto",
     "temporal_admin.proto",
+    "temporal/api/nexusservices/workerservice/v1/request_response.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

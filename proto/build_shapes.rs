@@ -9,6 +9,8 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 const SHAPES: &[(&str, &str)] = &[
     ("OP", ".everstep.op.v1.Op"),
     ("HISTORY", ".temporal.api.history.v1.History"),
+    ("EVENT", ".temporal.api.history.v1.HistoryEvent"),
+    ("EXTERNAL_PAYLOAD", ".temporal.api.common.v1.Payload.ExternalPayloadDetails"),
     ("RUN", ".everstep.state.v1.Run"),
     ("ACTIVITY", ".everstep.state.v1.Activity"),
     ("BUFFERED_EVENT", ".everstep.state.v1.BufferedEvent"),
@@ -48,6 +50,12 @@ pub fn generate(files: &FileDescriptorSet) -> String {
             format!("Field {{ number: {}, weight: {}, message: {shape:?} }},", field.number(), weight(field, &messages))
         });
         code += &format!("&[{}],\n", fields.collect::<String>());
+    }
+    code += "];\nstatic REQUESTS: &[(&str, usize)] = &[\n";
+    for service in
+        files.file.iter().filter(|file| file.package().starts_with("temporal.api.")).flat_map(|file| &file.service)
+    {
+        code.extend(service.method.iter().map(|rpc| format!("({:?}, {}),\n", rpc.name(), index(rpc.input_type()))));
     }
     code += "];\nimpl Shape {\n";
     for (constant, name) in SHAPES {

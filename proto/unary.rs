@@ -6,6 +6,7 @@
 
 use std::future::{ready, Future};
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::client::GrpcService;
@@ -56,6 +57,11 @@ impl Server {
     }
 }
 
+/// A request with the extension `Arc<dyn Check>` is decoded only if its message passes the check.
+pub trait Check: Send + Sync {
+    fn check(&self, encoded: &[u8]) -> Result<(), Status>;
+}
+
 /// Decodes a request, and starts to handle it.
 struct Handler(Box<dyn FnMut(Request<Bytes>) -> Result<Handling, Status> + Send>);
 
@@ -64,7 +70,9 @@ impl UnaryService<Bytes> for Handler {
     type Future = Handling;
 
     fn call(&mut self, request: Request<Bytes>) -> Handling {
-        (self.0)(request).unwrap_or_else(|status| Box::pin(ready(Err(status))))
+        let checked =
+            request.extensions().get::<Arc<dyn Check>>().map_or(Ok(()), |check| check.check(request.get_ref()));
+        checked.and_then(|()| (self.0)(request)).unwrap_or_else(|status| Box::pin(ready(Err(status))))
     }
 }
 

@@ -26,12 +26,26 @@ impl Shape {
     /// Returns the weight of an encoded message of this type, up to its first malformed field.
     pub fn weigh(self, encoded: &[u8]) -> u64 {
         let mut weight = 0;
-        add(FIELDS[self.0], encoded, DEPTH_MAX, &mut weight);
+        walk(FIELDS[self.0], encoded, DEPTH_MAX, &mut |field, _| weight += u64::from(field.weight));
         weight
+    }
+
+    /// Returns the type of the request of one of Temporal's RPCs.
+    pub fn of_request(method: &str) -> Option<Self> {
+        REQUESTS.iter().find(|(name, _)| *name == method).map(|(_, index)| Self(*index))
+    }
+
+    /// Visits each message of the type `wanted` in an encoded message of this type.
+    pub fn find(self, encoded: &[u8], wanted: Self, visit: &mut dyn FnMut(&[u8])) {
+        walk(FIELDS[self.0], encoded, DEPTH_MAX, &mut |field, value| {
+            if field.message == Some(wanted.0) {
+                visit(value);
+            }
+        });
     }
 }
 
-fn add(fields: &[Field], mut rest: &[u8], depth: u32, weight: &mut u64) -> Option<()> {
+fn walk(fields: &[Field], mut rest: &[u8], depth: u32, visit: &mut impl FnMut(&Field, &[u8])) -> Option<()> {
     while !rest.is_empty() {
         let (number, wire_type) = decode_key(&mut rest).ok()?;
         if wire_type != WireType::LengthDelimited {
@@ -42,9 +56,9 @@ fn add(fields: &[Field], mut rest: &[u8], depth: u32, weight: &mut u64) -> Optio
         let (value, after) = rest.split_at_checked(length)?;
         rest = after;
         let Ok(at) = fields.binary_search_by_key(&number, |field| field.number) else { continue };
-        *weight += u64::from(fields[at].weight);
+        visit(&fields[at], value);
         if let Some(message) = fields[at].message {
-            add(FIELDS[message], value, depth.checked_sub(1)?, weight)?;
+            walk(FIELDS[message], value, depth.checked_sub(1)?, visit)?;
         }
     }
     Some(())

@@ -1,13 +1,15 @@
 //! Builds the rows of a case in memory, by the ops that clients and workers would send.
 
-use proto::temporal::api::command::v1::{command::Attributes, Command};
+use proto::temporal::api::command::v1::command::Attributes;
+use proto::temporal::api::command::v1::Command;
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::*;
 use proto::Message;
 use statemachine::limits::Limits;
-use statemachine::op::{self, answer, op::Kind, Op, Poller, Proposal};
+use statemachine::op::op::Kind;
+use statemachine::op::{self, answer, Op, Poller, Proposal};
 use statemachine::tables::{self, ReadyKey};
 use statemachine::testing::harness::apply_to;
 use statemachine::testing::Harness;
@@ -162,6 +164,6 @@ impl Shard {
             request_id: "reset".into(),
             ..Default::default()
         });
-        Kind::ResetWorkflow(op::ResetWorkflow { namespace: self.namespace(), request })
+        Kind::ResetWorkflow(op::ResetWorkflow { namespace: self.namespace(), request, ..Default::default() })
     }
 }

@@ -61,6 +61,11 @@ impl Authorization {
         grant(request, access, caller)
     }
 
+    /// Returns the name of a known caller.
+    pub fn name_of<B>(&self, request: &Request<B>) -> Option<String> {
+        Some(self.authenticator.as_ref()?.authenticate(&credentials(request)).ok()?.name.clone())
+    }
+
     /// Makes the final decision on a request that [`Self::admit`] refused. An unknown API key or signing key may just
     /// be new, so it is looked up at its source first. Refusals are logged, and a known caller's refused changes are
     /// audited.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::Extensions;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 /// Longest accepted client timeout; longer ones are shortened to it.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -16,6 +16,7 @@ pub struct Call<T> {
     /// Deadline set by the client, if any.
     pub deadline: Option<Instant>,
     pub client_name: String,
+    pub client_version: Option<AsciiMetadataValue>,
     /// True if the client's SDK follows a closed run to its successor by itself (the feature `follows-next-run-id`).
     pub follows_next_run: bool,
     pub extensions: Extensions,
@@ -27,10 +28,11 @@ impl<T> Call<T> {
         let deadline = timeout_of(request.metadata()).map(|timeout| received + timeout);
         let name = request.metadata().get("client-name").and_then(|name| name.to_str().ok());
         let client_name = name.unwrap_or_default().to_owned();
+        let client_version = request.metadata().get("client-version").cloned();
         let features = request.metadata().get("supported-features").and_then(|features| features.to_str().ok());
         let follows_next_run = features.is_some_and(|all| all.split(',').any(|one| one == "follows-next-run-id"));
         let (_, extensions, message) = request.into_parts();
-        Self { message, received, deadline, client_name, follows_next_run, extensions }
+        Self { message, received, deadline, client_name, client_version, follows_next_run, extensions }
     }
 
     /// Returns the client's deadline, but at most `timeout` from now.

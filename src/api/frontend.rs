@@ -5,12 +5,13 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use everstep_auth::{Access, Authenticator, Grant, Refusal};
 use everstep_base::audit::{self, AuditLog};
 use everstep_base::config::Config;
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
-use everstep_base::token::{bad_task_token, TokenKind, Tokens};
+use everstep_base::token::{as_text, bad_task_token, QueryRef, TokenKind, Tokens};
 use everstep_cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Server, Target};
 use everstep_effects::{Watch, Watchers};
 use everstep_matching::Matching;
@@ -36,6 +37,7 @@ use super::quotas::Quotas;
 use super::searches::Searches;
 use super::stored_usage::StoredUsage;
 use super::validate;
+use super::workflow_service::deployment::NewVersions;
 
 /// Timeout for proposing an op or reading, unless the client's deadline is earlier.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,7 +73,8 @@ pub struct Frontend {
     pub searches: Searches,
     pub stored_usage: StoredUsage,
     authenticator: Option<Arc<Authenticator>>,
-    audit: Option<Arc<AuditLog>>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
+    pub(crate) new_versions: NewVersions,
     tokens: OnceLock<Tokens>,
 }
 
@@ -96,6 +99,7 @@ impl Frontend {
             stored_usage: StoredUsage::default(),
             authenticator,
             audit,
+            new_versions: NewVersions::default(),
             tokens: OnceLock::new(),
         }
     }
@@ -175,10 +179,8 @@ impl Frontend {
     fn admit<T: Message>(&self, call: &Call<T>, namespace: &Namespace) -> Result<(), ApiError> {
         self.quotas.admit(namespace, Instant::now())?;
         let max = namespace.limits.map_or(0, |limits| limits.request_bytes);
-        if max > 0 && call.message.encoded_len() as u64 > max {
-            // SDKs recognise this exact text, and fail the task instead of resending the oversized request.
-            let text = format!("grpc: received message larger than max ({} vs. {max})", call.message.encoded_len());
-            return Err(Reject::new(code::RESOURCE_EXHAUSTED, text).into());
+        if max > 0 {
+            limit_message(call.message.encoded_len(), max as usize)?;
         }
         Ok(())
     }
@@ -228,6 +230,10 @@ impl Frontend {
     }
 
     // ---- ops ----
+
+    pub fn has(&self, rule: Rule) -> bool {
+        self.router.directory.format().has(rule)
+    }
 
     /// Refuses a request for a feature that the cluster's current data format does not support yet.
     pub fn require(&self, feature: &str, rule: Rule) -> Result<(), ApiError> {
@@ -296,6 +302,12 @@ impl Frontend {
         Ok(futures::future::try_join_all(reads).await?)
     }
 
+    /// Returns the token of a query or a Nexus task.
+    pub fn query_token(&self, kind: TokenKind, namespace_id: &str, query: &QueryRef) -> Result<Bytes, ApiError> {
+        let token = self.tokens()?.seal(kind, namespace_id, query);
+        Ok(if self.has(Rule::TextTokens) { as_text(&token) } else { token })
+    }
+
     pub fn tokens(&self) -> Result<&Tokens, ApiError> {
         if let Some(tokens) = self.tokens.get() {
             return Ok(tokens);
@@ -303,6 +315,12 @@ impl Frontend {
         let cluster = self.router.directory.cluster().ok_or_else(|| self.router.not_ready())?;
         Ok(self.tokens.get_or_init(|| Tokens::new(&cluster.token_key)))
     }
+}
+
+/// SDKs recognise the text of this error, and fail the task instead of resending the oversized request.
+pub fn limit_message(bytes: usize, max: usize) -> Result<(), Reject> {
+    let text = || format!("grpc: received message larger than max ({bytes} vs. {max})");
+    (bytes <= max).then_some(()).ok_or_else(|| Reject::new(code::RESOURCE_EXHAUSTED, text()))
 }
 
 /// Unless `is_permitted`, logs the caller and the namespace and returns PermissionDenied.

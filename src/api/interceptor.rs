@@ -18,8 +18,8 @@ use super::authorization::Authorization;
 use super::errors::ApiError;
 use super::{compression, memory, versions};
 
-/// The client's version is checked only for RPCs whose path has this prefix.
-const CHECKED_PREFIX: &str = "/temporal.api.";
+/// Begins the paths of Temporal's own RPCs.
+pub(super) const TEMPORAL_PREFIX: &str = "/temporal.api.";
 /// Error messages of the generated stubs and of tonic's decoder.
 const STUB_MESSAGE: &str = "Not yet implemented";
 const TOO_LARGE: &str = "Error, decoded message length too large";
@@ -108,7 +108,7 @@ where
 }
 
 fn admit(path: &str, headers: &HeaderMap) -> Result<(), Reject> {
-    if !path.starts_with(CHECKED_PREFIX) {
+    if !path.starts_with(TEMPORAL_PREFIX) {
         return Ok(());
     }
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -16,6 +16,8 @@ macro_rules! serve {
                 request: tonic::Request<service::$request>,
             ) -> Result<tonic::Response<service::$response>, tonic::Status> {
                 let mut call = $crate::call::Call::new(request);
+                let method = everstep_base::audit::method_of::<service::$request>();
+                let timed = everstep_base::telemetry::requests::Timed::begin(method, &mut call.extensions);
                 let record = self.frontend.record(service::$module::SERVICE_NAME, &call);
                 let (grant, received) = (call.extensions.get::<everstep_auth::Grant>().cloned(), call.received);
                 let memory = &self.frontend.memory;
@@ -30,7 +32,9 @@ macro_rules! serve {
                     }
                 };
                 let result = self.frontend.unless_revoked(grant.as_ref(), received, result);
-                $crate::serve::answer(record, result).map(|response| memory.count(response))
+                let result = $crate::serve::answer(record, result);
+                timed.into_iter().for_each(|timed| timed.end($crate::errors::code_of(&result)));
+                result.map(|response| memory.count(response))
             })*
         }
     };

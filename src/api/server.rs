@@ -51,16 +51,26 @@ const MIGRATION_OVERHEAD_BYTES: usize = 1 << 20;
 #[boxed]
 pub async fn serve(
     parts: ApiParts,
+    frontend: Arc<Frontend>,
     listener: Listener,
     http_listener: Option<Listener>,
     serving: watch::Receiver<bool>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let (healthy, seen) = watch::channel(false);
-    let frontend = Arc::new(Frontend::new(parts.clone()));
+
     let routes = routes(&parts, frontend.clone(), seen)?;
     let (shared, authorization) = (frontend.clone(), Authorization::new(&parts));
-    let routed = tower::service_fn(move |request| memory::route(routes.clone(), shared.clone(), request));
+    let completion_bytes = parts.config.limits.completion_bytes().max(parts.config.frontend.message_bytes_max);
+    let completions = Routes::new(workflow_service(frontend.clone(), completion_bytes)).prepare();
+    let routed = tower::service_fn(move |request: ::http::Request<_>| {
+        let (routes, bytes_max) = match request.uri().path().ends_with(".WorkflowService/RespondWorkflowTaskCompleted")
+        {
+            true => (&completions, completion_bytes),
+            false => (&routes, shared.config.frontend.message_bytes_max),
+        };
+        memory::route(routes.clone(), shared.clone(), request, bytes_max)
+    });
     let interceptor = InterceptorLayer { authorization: authorization.clone() };
     let service = MetricsLayer::default().layer(interceptor.layer(routed));
     let gateway =
@@ -106,16 +116,16 @@ async fn update_health(parts: &ApiParts, mut serving: watch::Receiver<bool>, hea
     }
 }
 
-fn workflow_service(parts: &ApiParts, frontend: Arc<Frontend>) -> WorkflowServiceServer<WorkflowService> {
+fn workflow_service(frontend: Arc<Frontend>, bytes_max: usize) -> WorkflowServiceServer<WorkflowService> {
     WorkflowServiceServer::new(WorkflowService::new(frontend))
         .accept_compressed(CompressionEncoding::Gzip)
-        .max_decoding_message_size(parts.config.frontend.message_bytes_max)
+        .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(ANSWER_BYTES_MAX)
 }
 
 fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bool>) -> anyhow::Result<Routes> {
     let message_bytes_max = parts.config.frontend.message_bytes_max;
-    let workflow = workflow_service(parts, frontend.clone());
+    let workflow = workflow_service(frontend.clone(), message_bytes_max);
     let migration = MigrationServiceServer::new(MigrationService(frontend.clone()))
         .max_decoding_message_size(message_bytes_max.saturating_add(MIGRATION_OVERHEAD_BYTES));
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))

@@ -52,6 +52,21 @@ pub fn check(client: Client<'_>) -> Result<(), Reject> {
     }
 }
 
+/// Returns whether a client is known to be able to ask for a standalone activity's last failure and heartbeat details.
+pub fn can_ask_for_activity_details(name: &str, version: &str) -> bool {
+    let first = match name {
+        "temporal-cli" => [1, 9, 1],
+        "temporal-go" => [1, 49, 0],
+        "temporal-java" => [1, 39, 0],
+        "temporal-python" => [1, 33, 0],
+        "temporal-rust" => [0, 7, 0],
+        "temporal-typescript" => [1, 24, 0],
+        "temporal-ui" => [2, 52, 0],
+        _ => return false,
+    };
+    Version::parse_whole(version) >= Some(Version(first))
+}
+
 fn client_not_supported(client: Client<'_>, supported: &str) -> Reject {
     let Client { name, version, .. } = client;
     Reject::with_detail(

@@ -62,7 +62,8 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     if !cluster.can_restore(moment) {
         return Err(cannot_restore(&cluster, &format!(" to {}", format_time(moment)), &[]));
     }
-    let standbys = Claims { storage, primary: &cluster.uuid }.standbys().await;
+    let standbys =
+        Claims { storage, primary: &cluster.uuid }.standbys().await.map(|found| (found.has_standby, found.successor));
     let (uuid, accepts_writes) = (uuid::Uuid::new_v4().to_string(), !options.frozen && !options.standby);
     let resumes = accepts_writes && options.moment.is_none() && config.backup.storage == Some(storage.to_string());
     if let (true, Ok((_, Some(successor)))) = (resumes, &standbys) {

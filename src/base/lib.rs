@@ -1,6 +1,7 @@
 //! What the server's packages share: settings, logs and metrics, TLS, connections, clocks and encodings. Nothing here
 //! knows of storage, Raft or the cluster.
 
+pub mod abridge;
 pub mod audit;
 pub mod blocking;
 pub mod client;

@@ -17,8 +17,8 @@ pub fn descriptor(full_name: &str) -> Option<MessageDescriptor> {
 /// Returns the message as JSON; `null` for a message that is not part of Temporal's API.
 pub fn to_json<M: proto::Message + prost::Name>(message: &M) -> Value {
     let Some(descriptor) = descriptor(&M::full_name()) else { return Value::Null };
-    let decoded = DynamicMessage::decode(descriptor, proto::Message::encode_to_vec(message).as_slice());
-    decoded.ok().and_then(|message| serde_json::to_value(message).ok()).unwrap_or(Value::Null)
+    let text = crate::http_json::write(descriptor, proto::Message::encode_to_vec(message).into(), false);
+    text.ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(Value::Null)
 }
 
 /// Reads a message from protobuf JSON. The error says what is wrong with the text.

@@ -6,6 +6,9 @@
 //! ```
 //! The body is a protobuf message that depends on the kind. Never change its field numbers: tokens outlive an upgrade.
 
+use std::borrow::Cow;
+
+use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use proto::Message;
@@ -83,7 +86,8 @@ impl Tokens {
     }
 
     pub fn open<M: Message + Default>(&self, kind: TokenKind, namespace_id: &str, token: &[u8]) -> Result<M, BadToken> {
-        let namespace = self.authenticate(kind, token)?;
+        let token = binary(token);
+        let namespace = self.authenticate(kind, &token)?;
         if namespace != namespace_bytes(namespace_id) {
             return Err(BadToken::OtherNamespace);
         }
@@ -97,7 +101,7 @@ impl Tokens {
 
     /// Verifies a token and returns its namespace id, for requests that carry a token but name no namespace.
     pub fn namespace_of(&self, kind: TokenKind, token: &[u8]) -> Result<String, BadToken> {
-        self.authenticate(kind, token).map(|id| tables::id_text(&id))
+        self.authenticate(kind, &binary(token)).map(|id| tables::id_text(&id))
     }
 
     fn authenticate(&self, kind: TokenKind, token: &[u8]) -> Result<[u8; 16], BadToken> {
@@ -113,6 +117,18 @@ impl Tokens {
         mac.update(&token[..18]);
         mac.update(&token[HEADER_BYTES..]);
         mac
+    }
+}
+
+/// Returns a token as text. Some SDKs print the tokens that happen to be text on Temporal, and fail on others.
+pub fn as_text(token: &[u8]) -> Bytes {
+    BASE64_URL_SAFE_NO_PAD.encode(token).into()
+}
+
+fn binary(token: &[u8]) -> Cow<'_, [u8]> {
+    match token.first() {
+        Some(&VERSION) => token.into(),
+        _ => BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default().into(),
     }
 }
 

@@ -5,12 +5,12 @@ use proto::temporal::api::batch::v1::BatchOperationReset;
 use proto::temporal::api::common::v1::{reset_options, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, ResetType};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
-use statemachine::op::{op::Kind, ResetWorkflow};
+use statemachine::op::op::Kind;
+use statemachine::op::ResetWorkflow;
 use statemachine::reject::Decided;
-use statemachine::tables;
 use statemachine::time::nanos_of_timestamp;
 use statemachine::workflow::run::{self, Run};
-use statemachine::{Kv, Reject};
+use statemachine::{tables, Kv, Reject};
 
 /// Number of history batches read at a time.
 const BATCHES_PAGE: usize = 100;
@@ -44,7 +44,9 @@ pub(super) fn op(
         identity: operation.identity.clone(),
         ..Default::default()
     };
-    Ok(Kind::ResetWorkflow(ResetWorkflow { namespace: start.namespace.clone(), request: Some(request) }))
+    let is_by_query = start.request.as_ref().is_some_and(|request| !request.visibility_query.is_empty());
+    let latest_run_id = if is_by_query || options.current_run_only { base.row.run_id } else { String::new() };
+    Ok(Kind::ResetWorkflow(ResetWorkflow { latest_run_id, namespace: start.namespace.clone(), request: Some(request) }))
 }
 
 /// Returns the run and the event to reset to.

@@ -13,7 +13,8 @@ use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::ReservationAnswer;
 use statemachine::quarantine::{describe, Quarantine, Refusal};
 use statemachine::{state, tables, Effect, QueueKey, TaskType};
-use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::mpsc::{self};
 
 use super::ready_tasks::ready_task;
 use super::recover::{LedShard, ShardLeader};
@@ -126,26 +127,15 @@ impl EffectDispatcher {
             }
             Effect::EntryRefused(refusal) => report_refusal(shard, *refusal),
             Effect::Quarantined(row) => self.report_quarantine(shard, *row),
-            Effect::BatchReady => {
+            Effect::CancelActivity { control_queue, task } => {
                 if let Some(leader) = leader {
-                    leader.batches();
+                    leader.cancel_activity((control_queue, task));
                 }
             }
-            Effect::CallbackReady => {
-                if let Some(leader) = leader {
-                    leader.callbacks();
-                }
-            }
-            Effect::NexusReady => {
-                if let Some(leader) = leader {
-                    leader.nexus();
-                }
-            }
-            Effect::OutboxReady { .. } => {
-                if let Some(leader) = leader {
-                    leader.outbox();
-                }
-            }
+            Effect::BatchReady => leader.into_iter().for_each(ShardLeader::batches),
+            Effect::CallbackReady => leader.into_iter().for_each(ShardLeader::callbacks),
+            Effect::NexusReady => leader.into_iter().for_each(ShardLeader::nexus),
+            Effect::OutboxReady { .. } => leader.into_iter().for_each(ShardLeader::outbox),
         }
     }
 }

@@ -39,6 +39,7 @@ mod sweep;
 mod task_proposals;
 mod task_source;
 mod watch;
+mod worker_commands;
 
 pub use backlog::report_backlogs;
 pub use callbacks::CallbackSender;

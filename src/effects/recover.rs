@@ -19,6 +19,7 @@ use super::outbox::deliver;
 use super::postings::make_postings;
 use super::ready_tasks::offer_ready_tasks;
 use super::sweep::sweep;
+use super::worker_commands::{self, Cancellation};
 use super::{CallbackSender, NexusSender};
 
 /// Maximum number of ready tasks queued between the apply thread and matching. The scan of the ready table finds the
@@ -29,6 +30,7 @@ const READY_MAX: usize = 16_384;
 pub(super) struct ShardLeader {
     alarm: Arc<Alarm>,
     ready: mpsc::Sender<Task>,
+    commands: mpsc::Sender<Cancellation>,
     outbox: Arc<Notify>,
     callbacks: Arc<Notify>,
     nexus: Arc<Notify>,
@@ -45,6 +47,7 @@ pub struct LedShard {
     shard: u32,
     alarm: Arc<Alarm>,
     ready: mpsc::Receiver<Task>,
+    commands: mpsc::Receiver<Cancellation>,
     outbox: Arc<Notify>,
     callbacks: Arc<Notify>,
     nexus: Arc<Notify>,
@@ -60,7 +63,9 @@ impl ShardLeader {
     /// started are buffered.
     pub(super) fn new(shard: u32, tasks: &Tasks) -> (Self, LedShard) {
         let (sender, ready) = mpsc::channel(READY_MAX);
+        let (commands, waiting) = mpsc::channel(worker_commands::WAITING_MAX);
         let led = LedShard {
+            commands: waiting,
             shard,
             alarm: Arc::default(),
             ready,
@@ -76,6 +81,7 @@ impl ShardLeader {
         let leader = Self {
             alarm: led.alarm.clone(),
             ready: sender,
+            commands,
             outbox: led.outbox.clone(),
             callbacks: led.callbacks.clone(),
             nexus: led.nexus.clone(),
@@ -125,6 +131,10 @@ impl ShardLeader {
         }
     }
 
+    pub(super) fn cancel_activity(&self, cancellation: Cancellation) {
+        self.commands.try_send(cancellation).ok();
+    }
+
     pub(super) fn ready(&self, task: Task) {
         // If the channel is full, a scan of the ready table finds the task later. The channel closes only when the node
         // stops.
@@ -165,6 +175,7 @@ impl LedShard {
             self.start(&stop, &tasks, &context);
             tokio::select! {
                 () = offer_ready_tasks(self.shard, &context, &mut self.ready) => return,
+                () = worker_commands::send_all(&context, &mut self.commands) => return,
                 () = directory.until_read_only() => stop.cancel(),
             }
         }

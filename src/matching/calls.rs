@@ -29,6 +29,7 @@ pub enum Call {
     ForgetPolls(peer::ForgetPollsRequest),
     DescribeQueue(peer::DescribeQueueRequest),
     FindWorkers(peer::FindWorkersRequest),
+    TakePage(peer::TakePageRequest),
 }
 
 /// The response to the [`Call`] variant of the same name.
@@ -44,6 +45,7 @@ pub enum Reply {
     ForgetPolls(peer::ForgetPollsResponse),
     DescribeQueue(Box<peer::DescribeQueueResponse>),
     FindWorkers(peer::FindWorkersResponse),
+    TakePage(peer::TakePageResponse),
 }
 
 /// Sends one request to the peer port of a node.
@@ -62,6 +64,7 @@ pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
             Reply::DescribeQueue(Box::new(client.describe_queue(request).await?.into_inner()))
         }
         Call::FindWorkers(request) => Reply::FindWorkers(client.find_workers(request).await?.into_inner()),
+        Call::TakePage(request) => Reply::TakePage(client.take_page(request).await?.into_inner()),
     })
 }
 

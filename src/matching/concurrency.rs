@@ -148,19 +148,14 @@ impl Concurrency {
             limited.running = count.running;
             limited.next_count = now + ((now - limited.last_dispatch) / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
         }
-        // The versions take turns at being the first to fill the free places.
-        let mut waiting = std::mem::take(&mut limited.waiting);
-        let turn = usize::from(!waiting.is_empty());
-        waiting.rotate_left(turn);
-        waiting
+        std::mem::take(&mut limited.waiting)
     }
 }
 
 impl Core {
     pub(super) fn end_count(&mut self, now: i64, count: Count) {
-        for key in self.concurrency.end_count(now, count) {
-            self.revisit(now, &key);
-        }
+        let waiting = self.concurrency.end_count(now, count);
+        self.revisit_in_turn(now, waiting);
     }
 }
 

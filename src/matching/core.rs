@@ -8,14 +8,17 @@
 //! limits. *Shard time* is the wall-clock time in tasks' ready times and queries' deadlines, and equals `now + skew`.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use statemachine::{op, QueueKey, TaskType};
 
 use super::concurrency::Concurrency;
 use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome};
 use super::namespace_usage::NamespaceUsage;
+use super::pages::Pages;
 use super::queue::{Listing, Queue};
-use super::rate_limits::Settings;
+use super::rate_limits::{Buckets, Settings};
 use super::reservations::{Holder, Reserved};
 use super::stranded::HeldElsewhere;
 use super::types::{span, Exhausted, LaneKey, Limits, Place, Task};
@@ -48,7 +51,10 @@ pub(super) struct Core {
     pub(super) epoch: u32,
     /// Task queue configurations, including those of queues that are not in this node's memory.
     pub(super) settings: HashMap<QueueKey, Settings>,
+    /// The token buckets of each task queue that has a queue in memory.
+    buckets: HashMap<QueueKey, Arc<Mutex<Buckets>>>,
     pub(super) concurrency: Concurrency,
+    pub(super) pages: Pages,
     /// For each worker that was shut down (by namespace id and instance key), the time until which its polls return
     /// empty.
     pub(super) stopped_workers: HashMap<(String, String), i64>,
@@ -80,7 +86,9 @@ impl Core {
             reservations: HashMap::new(),
             epoch: 1,
             settings: HashMap::new(),
+            buckets: HashMap::new(),
             concurrency: Concurrency::default(),
+            pages: Pages::default(),
             stopped_workers: HashMap::new(),
             due: BTreeSet::new(),
             buffered: 0,
@@ -427,12 +435,10 @@ impl Core {
         for poller in moved {
             self.end(now, poller, Delivery::Moved);
         }
-        self.share_rate_limits(now);
+        self.buckets.retain(|_, buckets| Arc::strong_count(buckets) > 1);
         self.concurrency.tick(now);
-        waiting.sort_unstable();
-        for key in waiting {
-            self.revisit(now, &key);
-        }
+        self.pages.prune(now);
+        self.revisit_in_turn(now, waiting);
         match self.buffered < self.limits.buffered {
             true => self.drop_queues(|queue| queue.idle(now)),
             false => self.drop_queues(|queue| queue.is_abandoned(now)),
@@ -446,13 +452,21 @@ impl Core {
 
     /// Revisits the queues that are due, for example because their rate limit allows the next task.
     pub(super) fn wake(&mut self, now: i64) {
+        let mut due = Vec::new();
         while self.next_wake().is_some_and(|time| time <= now) {
             let (_, key) = self.due.pop_first().expect("it was just there");
             if let Some(queue) = self.queues.get_mut(&key) {
                 queue.due = None;
-                self.revisit(now, &key);
+                due.push(key);
             }
         }
+        self.revisit_in_turn(now, due);
+    }
+
+    /// Revisits queues in the order in which the versions of a task queue get what its limits allow.
+    pub(super) fn revisit_in_turn(&mut self, now: i64, keys: Vec<QueueKey>) {
+        let turns = BTreeSet::from_iter(keys.into_iter().map(|key| (self.queues.get(&key).map(Queue::turn), key)));
+        turns.iter().for_each(|(_, key)| self.revisit(now, key));
     }
 
     // ---- state ----
@@ -469,7 +483,10 @@ impl Core {
         self.queues.entry(key.clone()).or_insert_with(|| {
             self.queues_by_namespace.add(&key.namespace_id);
             let mut queue = Queue::new(now);
-            if let Some(settings) = self.settings.get(key.without_version().as_ref().unwrap_or(key)) {
+            let task_queue = key.without_version().unwrap_or_else(|| key.clone());
+            let settings = self.settings.get(&task_queue);
+            queue.rate_limits.buckets = self.buckets.entry(task_queue).or_default().clone();
+            if let Some(settings) = settings {
                 queue.rate_limits.configure(now, settings.clone());
             }
             queue

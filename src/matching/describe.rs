@@ -6,12 +6,13 @@ use everstep_base::boxed;
 use futures::future::join_all;
 use proto::everstep::peer::v1 as peer;
 pub use proto::everstep::peer::v1::describe_queue_response::{Level as QueueLevel, Poller as PollerInfo};
-use statemachine::QueueKey;
+use statemachine::{QueueKey, TaskType};
 use tokio::time::timeout;
 
 use super::calls::{Call, Reply, CALL_TIMEOUT};
 use super::core::Core;
 use super::service::Matching;
+use super::types::DEFAULT_PRIORITY;
 use super::wire;
 
 /// Maximum number of queues that one request describes concurrently.
@@ -65,6 +66,13 @@ impl Core {
             for (priority, dispatch_rate) in queue.dispatched.rates(now) {
                 levels.add(QueueLevel { priority, dispatch_rate, ..Default::default() });
             }
+            if key.task_type == TaskType::Nexus {
+                // Nexus tasks wait like queries, and in no ready table.
+                let (tasks, oldest) =
+                    (queue.backlog.loaded() as i64, queue.backlog.next_ready_time().unwrap_or_default());
+                let rates = std::mem::take(&mut levels).total();
+                levels.add(QueueLevel { priority: DEFAULT_PRIORITY, tasks, oldest, ..rates });
+            }
             view.pollers = queue.poller_history.describe(now, self.skew);
             view.last_poll = queue.last_poll(now).map_or(0, |last_poll| last_poll + self.skew);
             view.asked_rate = queue.rate_limits.requested().filter(|_| queue.is_home());
@@ -83,17 +91,27 @@ impl Matching {
     /// Describes several queues as one, such as a task queue's queues of all versions.
     #[boxed]
     pub async fn describe_together(&self, queues: &[QueueKey]) -> QueueInfo {
+        self.merged(queues, false).await
+    }
+
+    /// Returns when a worker has last polled one of these queues, unless it has shut down since.
+    #[boxed]
+    pub async fn last_poll(&self, queues: &[QueueKey]) -> Option<i64> {
+        self.merged(queues, true).await.pollers.iter().map(|poller| poller.last_access).max()
+    }
+
+    async fn merged(&self, queues: &[QueueKey], polls_only: bool) -> QueueInfo {
         let mut views = Vec::new();
         for some in queues.chunks(DESCRIBED_AT_ONCE) {
-            views.extend(join_all(some.iter().map(|queue| self.views(queue))).await.into_iter().flatten());
+            views.extend(join_all(some.iter().map(|queue| self.views(queue, polls_only))).await.into_iter().flatten());
         }
         merge(views.into_iter())
     }
 
-    async fn views(&self, queue: &QueueKey) -> Vec<peer::DescribeQueueResponse> {
-        let request = peer::DescribeQueueRequest { queue: Some(wire::queue(queue)), polls_only: false };
+    async fn views(&self, queue: &QueueKey, polls_only: bool) -> Vec<peer::DescribeQueueResponse> {
+        let request = peer::DescribeQueueRequest { queue: Some(wire::queue(queue)), polls_only };
         let (here, others) =
-            tokio::join!(self.describe_here(queue, false), self.call_others(Call::DescribeQueue(request)));
+            tokio::join!(self.describe_here(queue, polls_only), self.call_others(Call::DescribeQueue(request)));
         let view = |reply| if let Reply::DescribeQueue(response) = reply { Some(*response) } else { None };
         [here].into_iter().chain(others.into_iter().filter_map(view)).collect()
     }

@@ -111,6 +111,13 @@ impl MatchingRpc for PeerService {
         Ok(Response::new(self.matching.describe_here(&queue, request.polls_only).await))
     }
 
+    async fn take_page(
+        &self,
+        request: Request<peer::TakePageRequest>,
+    ) -> Result<Response<peer::TakePageResponse>, Status> {
+        Ok(Response::new(peer::TakePageResponse { page: self.matching.take_page_here(request.get_ref()) }))
+    }
+
     async fn find_workers(
         &self,
         request: Request<peer::FindWorkersRequest>,

@@ -23,7 +23,7 @@ use super::types::{span, Exhausted, Task};
 pub type QueryAnswer = RespondQueryTaskCompletedRequest;
 
 const STICKY_WINDOW: Duration = Duration::from_nanos(span::STICKY_WINDOW as u64);
-const QUERY_WINDOW: Duration = Duration::from_nanos(span::QUERY_WINDOW as u64);
+pub const QUERY_WINDOW: Duration = Duration::from_nanos(span::QUERY_WINDOW as u64);
 /// A sticky worker must get at least this long to answer a query before a timeout makes the run drop its sticky queue.
 const STICKY_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Interval for checking whether the sticky worker has gone.
@@ -100,17 +100,20 @@ impl Matching {
         }
     }
 
-    /// Sends a Nexus task to a worker and waits for the reply.
+    /// Sends a Nexus task to a worker and waits for the reply. A worker that comes after `wait_max` does not get the task.
     #[boxed]
     pub async fn nexus_task(
         &self,
         queue: &QueueKey,
         request: NexusRequest,
+        wait_max: Option<Duration>,
         deadline: Instant,
     ) -> Result<NexusReply, QueryError> {
         let mut pending = self.register_query()?;
         let asking_node = self.shared.topology.this_node();
-        let mut task = peer::QueryTask { asking_node, id: pending.id, nexus: Some(request), ..Default::default() };
+        let start_by = wait_max.map_or(0, |wait| self.time() + wait.as_nanos() as i64);
+        let mut task =
+            peer::QueryTask { asking_node, start_by, id: pending.id, nexus: Some(request), ..Default::default() };
         match self.query_at(queue, &mut task, deadline, &mut pending).await {
             QueryOutcome::Answered(answer) => Ok(answer.nexus.unwrap_or_default()),
             _ if self.has_recent_poller(queue, STICKY_WINDOW).await => Err(QueryError::Deadline),

@@ -64,6 +64,7 @@ pub(super) struct Queue {
     /// Sticky queues only: the earliest time at which a poll may check the normal queue for a more urgent task.
     pub(super) next_look: i64,
     created: i64,
+    last_dispatch: Option<i64>,
     last_poll: Option<i64>,
     pub(super) last_use: i64,
     /// The worker of this sticky queue was shut down or its node is draining, and nobody has polled since.
@@ -167,11 +168,17 @@ impl Queue {
         self.last_poll
     }
 
+    /// Orders the versions of a task queue: the most urgent task goes first, and then the version that has waited longest.
+    pub(super) fn turn(&self) -> (Option<i32>, Option<i64>) {
+        (self.backlog.upcoming().next().map(|task| task.priority), self.last_dispatch)
+    }
+
     /// Counts a task that is dispatched to a poller.
     pub(super) fn count_dispatched(&mut self, now: i64, task: &Task) {
         self.rate_limits.count(now, task, 1.0);
         self.dispatched.count(now, task.priority);
         self.recent_tasks.insert(now, task.key());
+        self.last_dispatch = Some(now);
         self.last_use = now;
     }
 

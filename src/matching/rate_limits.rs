@@ -1,9 +1,11 @@
 //! Rate limits for a queue and its fairness keys. A queue's configured limit overrides the limit that its workers
-//! request.
+//! request. All versions of a task queue have the same home, and take from the same token buckets.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use everstep_base::rate_limit::{Limit, TokenBucket};
+use parking_lot::Mutex;
 use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
 
 use super::types::{LaneKey, Task};
@@ -48,23 +50,26 @@ impl Settings {
 }
 
 #[derive(Debug, Default)]
+pub(super) struct Buckets {
+    queue: Option<TokenBucket<i64>>,
+    keys: HashMap<String, TokenBucket<i64>>,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct RateLimits {
     settings: Settings,
     /// `max_tasks_per_second` of the latest poll.
     requested: Option<f64>,
-    queue: Option<TokenBucket<i64>>,
-    keys: HashMap<String, TokenBucket<i64>>,
-    /// Number of other versions' queues that get an equal share of the limits.
-    other_versions: u32,
-    /// Set if a task was dispatched since the shares were last set.
-    was_used: bool,
+    pub(super) buckets: Arc<Mutex<Buckets>>,
 }
 
 impl RateLimits {
     pub(super) fn configure(&mut self, now: i64, settings: Settings) {
+        if self.settings.key_rate.is_some_and(|rate| Some(rate) != settings.key_rate) {
+            self.buckets.lock().keys.clear();
+        }
         self.settings = settings;
-        self.keys.clear();
-        self.update_bucket(now);
+        self.with_queue(now, |_| ());
     }
 
     pub(super) fn has_other_weights(&self, settings: &Settings) -> bool {
@@ -73,7 +78,7 @@ impl RateLimits {
 
     pub(super) fn request(&mut self, now: i64, per_second: Option<f64>) {
         self.requested = per_second;
-        self.update_bucket(now);
+        self.with_queue(now, |_| ());
     }
 
     /// Returns the rate limit requested by workers. It applies while none is configured.
@@ -81,82 +86,77 @@ impl RateLimits {
         self.requested
     }
 
-    pub(super) fn was_used(&self) -> bool {
-        self.was_used
-    }
-
-    pub(super) fn share_with(&mut self, now: i64, other_versions: u32) {
-        self.was_used = false;
-        if std::mem::replace(&mut self.other_versions, other_versions) != other_versions {
-            self.update_bucket(now);
-        }
-    }
-
-    fn share(&self) -> f64 {
-        1.0 / f64::from(self.other_versions + 1)
-    }
-
-    fn update_bucket(&mut self, now: i64) {
-        let requested = self.requested.filter(|rate| *rate < RATE_UNLIMITED);
-        match (self.settings.rate.or(requested).map(|rate| rate * self.share()), &mut self.queue) {
-            (Some(rate), Some(bucket)) => bucket.set_limit_from(now, Limit::per_second(rate)),
-            (Some(rate), none) => *none = Some(TokenBucket::full(now, Limit::per_second(rate))),
-            (None, queue) => *queue = None,
-        }
+    fn rate(&self) -> Option<f64> {
+        self.settings.rate.or(self.requested.filter(|rate| *rate < RATE_UNLIMITED))
     }
 
     /// Returns whether the queue or its fairness keys have a rate or concurrency limit. A limit applies across all
     /// nodes, so only the home dispatches a limited queue's tasks.
     pub(super) fn is_limited(&self) -> bool {
-        self.queue.is_some() || self.settings.has_limit()
+        self.rate().is_some() || self.settings.has_limit()
     }
 
     /// Returns whether a rate of zero holds back all tasks.
     pub(super) fn is_paused(&self) -> bool {
-        self.settings.rate.or(self.requested) == Some(0.0) || self.settings.key_rate == Some(0.0)
+        self.rate() == Some(0.0) || self.settings.key_rate == Some(0.0)
     }
 
     /// Returns whether the queue-wide rate limit allows a task now.
-    pub(super) fn allows(&mut self, now: i64) -> bool {
-        self.queue.as_mut().is_none_or(|bucket| bucket.has_token(now))
+    pub(super) fn allows(&self, now: i64) -> bool {
+        self.with_queue(now, |bucket| bucket.has_token(now)).unwrap_or(self.rate().is_none())
     }
 
     /// Returns whether the lane's per-key rate limit allows a task now. Queries are never delayed.
-    pub(super) fn allows_lane(&mut self, now: i64, lane: &LaneKey, weight: f32) -> bool {
+    pub(super) fn allows_lane(&self, now: i64, lane: &LaneKey, weight: f32) -> bool {
         *lane == LaneKey::QUERIES
-            || self.key(now, &lane.fairness_key, weight).is_none_or(|bucket| bucket.has_token(now))
+            || self.with_key(now, &lane.fairness_key, weight, |bucket| bucket.has_token(now)).unwrap_or(true)
     }
 
     /// Charges a task to the rate limits. `count` is 1 for a dispatch, and -1 to refund a task that turned out not to
     /// exist.
-    pub(super) fn count(&mut self, now: i64, task: &Task, count: f64) {
-        self.was_used = true;
-        self.queue.iter_mut().for_each(|bucket| bucket.take(count));
+    pub(super) fn count(&self, now: i64, task: &Task, count: f64) {
+        self.with_queue(now, |bucket| bucket.take(count));
         if task.query.is_none() {
-            self.key(now, &task.fairness_key, task.fairness_weight).into_iter().for_each(|bucket| bucket.take(count));
+            self.with_key(now, &task.fairness_key, task.fairness_weight, |bucket| bucket.take(count));
         }
     }
 
-    fn key(&mut self, now: i64, key: &str, weight: f32) -> Option<&mut TokenBucket<i64>> {
-        let rate = self.settings.key_rate? * f64::from(weight) * self.share();
-        if self.keys.len() >= KEYS_MAX && !self.keys.contains_key(key) {
-            self.keys.clear();
+    /// A version whose workers request no limit, or a rate of zero, leaves the bucket to the other versions.
+    fn with_queue<T>(&self, now: i64, work: impl FnOnce(&mut TokenBucket<i64>) -> T) -> Option<T> {
+        let (limit, mut buckets) = (Limit::per_second(self.rate().filter(|rate| *rate > 0.0)?), self.buckets.lock());
+        let bucket = buckets.queue.get_or_insert_with(|| TokenBucket::full(now, limit));
+        bucket.set_limit_from(now, limit);
+        Some(work(bucket))
+    }
+
+    fn with_key<T>(
+        &self,
+        now: i64,
+        key: &str,
+        weight: f32,
+        work: impl FnOnce(&mut TokenBucket<i64>) -> T,
+    ) -> Option<T> {
+        let limit = Limit::per_second(self.settings.key_rate? * f64::from(weight));
+        let keys = &mut self.buckets.lock().keys;
+        if keys.len() >= KEYS_MAX && !keys.contains_key(key) {
+            keys.clear();
         }
-        let bucket = self.keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::full(now, Limit::per_second(rate)));
-        bucket.set_limit_from(now, Limit::per_second(rate));
-        Some(bucket)
+        let bucket = keys.entry(key.to_owned()).or_insert_with(|| TokenBucket::full(now, limit));
+        bucket.set_limit_from(now, limit);
+        Some(work(bucket))
     }
 
     /// Returns the time at which the limits allow a task of one of these fairness keys.
     pub(super) fn next<'k>(&self, now: i64, waiting: impl Iterator<Item = &'k String>) -> Option<i64> {
-        let queue = match &self.queue {
-            Some(bucket) => Some(bucket.next_token(now)?),
+        let queue = match self.rate() {
+            Some(_) => Some(self.with_queue(now, |bucket| bucket.next_token(now))??),
             None => None,
         };
+        let keys = &self.buckets.lock().keys;
         let keys = match self.settings.key_rate {
-            Some(_) if self.keys.is_empty() => Some(now),
+            Some(_) if keys.is_empty() => Some(now),
             Some(_) => {
-                Some(waiting.filter_map(|key| self.keys.get(key).map_or(Some(now), |one| one.next_token(now))).min()?)
+                Some(waiting.filter_map(|key| keys.get(key).map_or(Some(now), |one| one.next_token(now))).min()?)
             }
             None => None,
         };

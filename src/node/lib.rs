@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
-use everstep_api::{self as api, ApiParts};
+use everstep_api::{self as api, ApiParts, Frontend};
 use everstep_auth::LoginProvider;
 use everstep_backup::{self as backup, Source, Storage, Switch};
 use everstep_base::audit::AuditLog;
@@ -158,17 +158,15 @@ impl Node {
             authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
             audit,
         };
-        serve_operators(&config, files, &parts, admin, &certificates, &stop_api).await?;
+        let frontend = Arc::new(Frontend::new(parts.clone()));
+        backend.nexus.set_system_handler(Arc::<Frontend>::downgrade(&frontend));
+        serve_operators(&frontend, files, &parts, admin, &certificates, &stop_api).await?;
         let api_address = listeners.api.local_addr()?;
         let http_address = listeners.http.as_ref().map(Listener::local_addr).transpose()?;
-        let api = tokio::spawn(serve_api(
-            parts,
-            listeners.api,
-            listeners.http,
-            seen,
-            stop_api.clone(),
-            backend.tasks.clone(),
-        ));
+        let served = api::serve(parts, frontend, listeners.api, listeners.http, seen, stop_api.clone());
+        let tasks = backend.tasks.clone();
+        let api =
+            tokio::spawn(served.unwrap_or_else(move |error| tasks.fail(format!("the API server ended: {error}"))));
 
         let start = bootstrap(&backend.server, &plan)
             .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone()).map(Ok));
@@ -333,6 +331,7 @@ struct Backend {
     matching: Matching,
     dispatcher: Arc<EffectDispatcher>,
     homes: Arc<QueueHomes>,
+    nexus: Arc<NexusSender>,
     tasks: Tasks,
 }
 
@@ -390,10 +389,16 @@ impl Backend {
         let config = Arc::new(config.clone());
         let callbacks = CallbackSender::new(router.clone(), config.clone());
         let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
-        let context =
-            LeaderContext { router: router.clone(), matching: matching.clone(), callbacks, nexus, batches, config };
+        let context = LeaderContext {
+            router: router.clone(),
+            matching: matching.clone(),
+            callbacks,
+            nexus: nexus.clone(),
+            batches,
+            config,
+        };
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
-        Ok(Self { groups, peers, router, server, matching, dispatcher, homes, tasks })
+        Ok(Self { groups, peers, router, server, matching, dispatcher, homes, nexus, tasks })
     }
 
     /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.
@@ -482,28 +487,16 @@ fn plan(config: &Config) -> Bootstrap {
     }
 }
 
-async fn serve_api(
-    parts: ApiParts,
-    listener: Listener,
-    http_listener: Option<Listener>,
-    serving: watch::Receiver<bool>,
-    stop: CancellationToken,
-    tasks: Tasks,
-) {
-    if let Err(error) = api::serve(parts, listener, http_listener, serving, stop).await {
-        tasks.fail(format!("the API server ended: {error}"));
-    }
-}
-
 /// Starts the configured listeners for metrics and the web UI.
 async fn serve_operators(
-    config: &Config,
+    frontend: &Arc<Frontend>,
     files: Files,
     parts: &ApiParts,
     admin: Arc<AdminService>,
     certificates: &Certificates,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
+    let config = &parts.config;
     let bind = async |name, address| -> anyhow::Result<Listener> {
         Ok(Listener::bind(name, address, files.operators).await?.with_tls(certificates.clients.clone()))
     };
@@ -515,7 +508,7 @@ async fn serve_operators(
         let listener = bind("listen.web", address).await?;
         web::serve(
             listener,
-            pages::services(parts, admin, stop),
+            pages::services(parts, frontend.clone(), admin, stop),
             config.web.clone(),
             LoginProvider::new(&config.login),
             stop.clone(),

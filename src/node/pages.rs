@@ -17,8 +17,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 /// Builds the web UI's services, and starts a task that records the backlog history until `stop` is cancelled.
-pub(super) fn services(parts: &ApiParts, admin: Arc<AdminService>, stop: &CancellationToken) -> Services {
-    let frontend = Arc::new(Frontend::new(parts.clone()));
+pub(super) fn services(
+    parts: &ApiParts,
+    frontend: Arc<Frontend>,
+    admin: Arc<AdminService>,
+    stop: &CancellationToken,
+) -> Services {
     let backlogs = Arc::new(BacklogHistory::default());
     tokio::spawn(stop.clone().run_until_cancelled_owned(backlogs.clone().record(parts.router.clone())));
     Services {
@@ -29,6 +33,7 @@ pub(super) fn services(parts: &ApiParts, admin: Arc<AdminService>, stop: &Cancel
         authenticator: parts.authenticator.clone(),
         audit: parts.audit.clone(),
         caches: Default::default(),
+        memory: everstep_web::Memory::new(parts.memory.bytes),
     }
 }
 

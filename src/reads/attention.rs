@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use statemachine::deployment::version;
 use statemachine::quarantine::SubjectKind;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, List, RunKey};
@@ -45,10 +46,16 @@ pub enum Reason {
         activity_type: String,
         pattern: String,
     },
+    OperationRetries {
+        endpoint: String,
+        pattern: String,
+    },
     /// Tasks wait in this queue. The caller asks matching whether it has workers.
     NoWorker {
         queue: String,
         task_type: TaskType,
+        /// `deployment:build`, or empty for unversioned workers.
+        version: String,
     },
 }
 
@@ -177,20 +184,49 @@ fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, Optio
         let reason = Reason::ActivityRetries { activity_type, pattern: pattern.unwrap_or_default() };
         return Ok(Some((reason, message, activity.attempt)));
     }
+    let operations = if run.pending_nexus_operations > 0 { tables::nexus_operations(rows, key)? } else { Vec::new() };
+    for operation in operations.into_iter().filter(|operation| operation.started_time == 0) {
+        // Behind an open circuit breaker, an operation makes no attempts.
+        let attempts = operation.start_attempts.unwrap_or_default();
+        if attempts.count + 1 >= RETRYING_ATTEMPT || now - operation.scheduled_time > POLL_AGE_MAX {
+            let (pattern, message) = attempts.last_failure.as_ref().map(summarise).unzip();
+            let reason =
+                Reason::OperationRetries { endpoint: operation.endpoint, pattern: pattern.unwrap_or_default() };
+            return Ok(Some((reason, message, attempts.count + 1)));
+        }
+    }
     let task = run.task.as_ref().filter(|task| task.queued);
-    let task = task.map(|task| (task.scheduled_time, &run.task_queue, TaskType::Workflow));
+    let task = task.map(|task| (task.scheduled_time, &run.task_queue, TaskType::Workflow, &task.queued_for));
     let queued = activities.iter().filter(|activity| activity.queued).map(|activity| {
-        (activity.attempt_scheduled_time.max(activity.scheduled_time), &activity.task_queue, TaskType::Activity)
+        (
+            activity.attempt_scheduled_time.max(activity.scheduled_time),
+            &activity.task_queue,
+            TaskType::Activity,
+            &activity.queued_for,
+        )
     });
-    let longest = queued.chain(task).min().filter(|(since, ..)| now - since >= WAIT_MIN);
-    Ok(longest.map(|(_, queue, task_type)| (Reason::NoWorker { queue: queue.clone(), task_type }, None, 0)))
+    let longest = queued.chain(task).min_by_key(|(since, ..)| *since).filter(|(since, ..)| now - since >= WAIT_MIN);
+    Ok(longest.map(|(_, queue, task_type, version)| {
+        (
+            Reason::NoWorker {
+                queue: queue.clone(),
+                task_type,
+                version: version.as_ref().map(version::text).unwrap_or_default(),
+            },
+            None,
+            0,
+        )
+    }))
 }
 
 /// Returns the pattern by which a failure is grouped, and the message of its root cause.
 fn summarise(failure: &Failure) -> (String, FailureMessage) {
     let cause = root_cause(failure);
     match FailureMessage::of(cause) {
-        FailureMessage::Text(text) => (pattern(&text), FailureMessage::Text(truncate(&text, MESSAGE_BYTES_MAX).into())),
+        FailureMessage::Text(text) => {
+            let text = failure_type(cause).map(|kind| format!("{kind}: ")).unwrap_or_default() + &text;
+            (pattern(&text), FailureMessage::Text(truncate(&text, MESSAGE_BYTES_MAX).into()))
+        }
         // No pattern of a text begins with a space, so encoded and plain failures never share a group.
         encoded => (format!(" {}", truncate(failure_type(cause).unwrap_or_default(), MESSAGE_BYTES_MAX)), encoded),
     }
@@ -228,7 +264,10 @@ mod tests {
         (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
         assert_eq!((found.count(), found.failing.runs, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
         for queue in 0..=GROUPS_MAX {
-            found.add(Reason::NoWorker { queue: queue.to_string(), task_type: TaskType::Activity }, run.clone());
+            found.add(
+                Reason::NoWorker { version: String::new(), queue: queue.to_string(), task_type: TaskType::Activity },
+                run.clone(),
+            );
         }
         assert_eq!((found.groups.len(), found.is_partial), (1 + GROUPS_MAX, true));
     }
@@ -256,7 +295,7 @@ mod tests {
         let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), None, 0));
         for number in 0..2 * RUNS_MAX {
             let queue = (number % GROUPS_MAX).to_string();
-            found.add(Reason::NoWorker { queue, task_type: TaskType::Activity }, run.clone());
+            found.add(Reason::NoWorker { version: String::new(), queue, task_type: TaskType::Activity }, run.clone());
         }
         (0..3).for_each(|_| found.add(Reason::Quarantined, run.clone()));
         assert_eq!(found.groups[&Reason::Quarantined].runs.len(), 3);

@@ -4,9 +4,8 @@ use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CallbackState, PendingActivityState, PendingWorkflowTaskState, TaskQueueKind};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::workflow::v1::callback_info::{
-    trigger::Variant, Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed,
-};
+use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
+use proto::temporal::api::workflow::v1::callback_info::{Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed};
 use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::{Manual, PausedBy};
 use proto::temporal::api::workflow::v1::pending_activity_info::PauseInfo;
 use proto::temporal::api::workflow::v1::{
@@ -136,6 +135,8 @@ fn info(run: &state::Run) -> WorkflowExecutionInfo {
         task_queue: run.task_queue.clone(),
         state_transition_count: run.state_transitions,
         history_size_bytes: run.history_size,
+        external_payload_count: run.external_payloads,
+        external_payload_size_bytes: run.external_payload_bytes,
         most_recent_worker_version_stamp: run.worker_version.clone(),
         execution_duration: closed.then(|| duration(run.close_time - run.execution_time)),
         // Only child workflows have a root other than themselves.
@@ -334,3 +335,7 @@ fn options(activity: &state::Activity) -> ActivityOptions {
 #[cfg(test)]
 #[path = "describe_test.rs"]
 mod tests;
+
+/// Extension of a reset request from the web UI: the run that was the latest when the user decided.
+#[derive(Clone)]
+pub struct LatestRun(pub String);

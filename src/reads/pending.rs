@@ -1,10 +1,13 @@
 //! Details of an open run that DescribeWorkflowExecution lacks: its timers, and why its workflow task keeps failing.
 
+use std::collections::BTreeMap;
+
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use statemachine::deployment::{route, Version};
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
 use statemachine::text::pascal_case;
@@ -25,22 +28,29 @@ pub struct Pending {
     pub first_events: Vec<HistoryEvent>,
     /// The latest recorded workflow task failure, if the task keeps failing.
     pub task_failure: Option<Failure>,
+    /// The version that gets the run's workflow tasks and queries.
+    pub version: Option<Version>,
+    /// The versions for which activities wait, by activity id.
+    pub activity_versions: BTreeMap<String, Version>,
 }
 
 pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Pending> {
     let (key, run) = resolve(kv, namespace_id, workflow_id, run_id)?;
+    let version = route::of_workflow(&route::Stored(kv), &run)?;
     if run.close_time != 0 {
-        return Ok(Pending::default());
+        return Ok(Pending { version, ..Pending::default() });
     }
     let mut timers = tables::timers(kv, key)?;
     timers.sort_by_key(|timer| timer.due);
     let mut ids: Vec<i64> = timers.iter().map(|timer| timer.started_event_id).collect();
-    ids.extend(tables::activities(kv, key)?.iter().map(|activity| activity.scheduled_event_id));
+    let activities = tables::activities(kv, key)?;
+    ids.extend(activities.iter().map(|activity| activity.scheduled_event_id));
     ids.extend(tables::children(kv, key)?.iter().map(|child| child.initiated_event_id));
     ids.sort_unstable();
     let first_events = ids.into_iter().take(FIRST_EVENTS_MAX).map(|id| tables::event(kv, key, id));
     let first_events = first_events.collect::<Result<_, _>>()?;
-    Ok(Pending { timers, first_events, task_failure: task_failure(kv, key, &run)? })
+    let activity_versions = activities.into_iter().filter_map(|it| Some((it.activity_id, it.queued_for?))).collect();
+    Ok(Pending { timers, version, activity_versions, first_events, task_failure: task_failure(kv, key, &run)? })
 }
 
 /// Returns why the workflow task of a run keeps failing, if it does.

@@ -32,7 +32,7 @@ const WRITTEN_BYTES_PER_STEP: u64 = 48;
 const COPIES_OF_WRITES: u64 = 3;
 /// Estimated memory of a decoded message, in bytes per unit of weight. Weight measures how many parts an encoded
 /// message has (`proto::weight`).
-const BYTES_PER_WEIGHT: u64 = 160;
+pub const BYTES_PER_WEIGHT: u64 = 160;
 /// The cost of decoding rows is counted only after an entry has spent this many bytes. Most entries never do.
 const UNWEIGHED_BYTES: u64 = 32 << 10;
 
@@ -188,11 +188,18 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Resu
     if encoded.len() as u64 * 3 <= most || matches!(op.kind, Some(Kind::Standby(_))) {
         return Ok(());
     }
-    match Shape::OP.weigh(encoded) {
-        weight if weight <= most => Ok(()),
-        weight => Err(Reject::invalid_argument(format!(
-            "the request has too many parts, such as payloads, fields and commands: its weight is {weight}, and the limit is {most} (it grows with limits.entry_steps)")).at_limit(Limit::OpWeight)),
+    limit_weight(Shape::OP.weigh(encoded), most)
+}
+
+pub fn limit_weight(weight: u64, most: u64) -> Result<(), Reject> {
+    if weight <= most {
+        return Ok(());
     }
+    let text = format!(
+        "the request has too many parts, such as payloads, fields and commands: its weight is {weight}, and the limit is \
+         {most} (it grows with limits.entry_steps)"
+    );
+    Err(Reject::invalid_argument(text).at_limit(Limit::OpWeight))
 }
 
 /// Returns whether a Reject comes from [`check_weight`].

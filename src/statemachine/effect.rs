@@ -107,6 +107,11 @@ pub enum Effect {
     CallbackReady,
     /// A request of a Nexus operation is ready to be sent.
     NexusReady,
+    /// A running activity should stop. If this is lost, the activity learns that from its next heartbeat.
+    CancelActivity {
+        control_queue: String,
+        task: Box<TaskRef>,
+    },
     /// A batch operation has targets to process.
     BatchReady,
     /// An entry was refused because no replica could apply it. Used only for logging and metrics, like `Quarantined`.

@@ -208,6 +208,30 @@ rules! {
     Standby since V3;
     /// A data shard knows its slots and refuses the ops of others. A task queue's home follows the slot map.
     SlotRanges since V3;
+
+    // Large workflow tasks
+    /// A workflow task's activities start after its last command, and only if they and their run are still open.
+    CommandsTakeEffectTogether since V4;
+    /// A completion may come in pages or have large update results, and a large command ends its history batch.
+    LargeCompletions since V4;
+    /// If the answers to several updates are too large for one completion, the run goes on with one update per task.
+    UpdatesSentSingly since V4;
+    /// A run counts the payloads that its events keep in external storage.
+    ExternalPayloadsCounted since V4;
+
+    // Workers and Nexus
+    /// An activity records the queue on which its worker takes commands.
+    WorkerCommands since V4;
+    /// A workflow can signal-with-start another, through Temporal's system endpoint.
+    SystemEndpoint since V4;
+    /// The tokens of queries and Nexus tasks are text.
+    TextTokens since V4;
+    /// The number of a run's callbacks is a limit that the proposal carries.
+    CallbackLimit since V4;
+    /// A deployment's routing has each build id once, and a version that lacks a refused queue is not promoted.
+    CompactRouting since V4;
+    /// A reset can name the run that must still be the latest.
+    ConditionalReset since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.
@@ -220,12 +244,13 @@ pub enum Format {
     V2 = 2,
     /// Released with version 0.3.0.
     V3 = 3,
+    V4 = 4,
 }
 
 impl Format {
-    pub const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
+    pub const ALL: [Self; 4] = [Self::V1, Self::V2, Self::V3, Self::V4];
     pub const OLDEST: Self = Self::V1;
-    pub const NEWEST: Self = Self::V3;
+    pub const NEWEST: Self = Self::V4;
 
     pub fn has(self, rule: Rule) -> bool {
         self >= rule.since()
@@ -246,9 +271,11 @@ impl Format {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::{op::Kind, Tick};
+    use crate::op::op::Kind;
+    use crate::op::Tick;
     use crate::tables::{self, ShardRow};
-    use crate::testing::{harness::apply_to, Harness};
+    use crate::testing::harness::apply_to;
+    use crate::testing::Harness;
 
     fn after_tick(harness: &mut Harness, format: Format) -> ShardRow {
         harness.format = format;

@@ -40,6 +40,7 @@ limits! {
     pending_signals: i32 = 2000;
     pending_cancels: i32 = 2000;
     pending_nexus_operations: i32 = 30;
+    callbacks: i32 = 1000;
     buffered_events: i32 = 100;
     buffered_bytes: i64 = 2 << 20;
     signals: i64 = 10_000;

@@ -4,28 +4,24 @@
 //! validation, RBAC and audit log. `Api` attaches the user's `Grant` to each request, and refuses the request if the
 //! user has no role that could allow it.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_auth::{Access, Authenticator, Caller, Grant, Refusal};
 use everstep_base::audit::{method_of, AuditLog};
 use everstep_base::listener::Client;
-use everstep_reads::history::FromEvent;
 use prost::Name;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::admin_server::Admin;
-use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorService;
 use proto::temporal::api::workflowservice::v1 as workflow;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowService;
 use proto::Message;
-use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::inspect::{Caches, Inspect};
+use super::memory::{Memory, Turn};
 
 const WORKFLOWS: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATORS: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -41,6 +37,7 @@ pub struct Services {
     pub admin: Arc<dyn Admin>,
     pub inspect: Arc<dyn Inspect>,
     pub caches: Caches,
+    pub memory: Memory,
     /// `None` if authentication is off, so that every user may do everything.
     pub authenticator: Option<Arc<Authenticator>>,
     /// `None` if no audit log is configured.
@@ -54,12 +51,18 @@ pub(super) struct Api {
     /// The logged-in user, or `None` if authentication is off.
     caller: Option<Arc<Caller>>,
     client: Option<Client>,
+    pub(super) turn: Arc<Turn>,
 }
 
 impl Api {
     /// Returns the API for an anonymous user, or `None` if the server requires a login.
     pub(super) fn open(services: &Arc<Services>, client: Option<Client>) -> Option<Self> {
-        services.authenticator.is_none().then(|| Self { services: services.clone(), caller: None, client })
+        services.authenticator.is_none().then(|| Self {
+            services: services.clone(),
+            caller: None,
+            client,
+            turn: Arc::default(),
+        })
     }
 
     /// Authenticates an API key, token or session, and returns the API for its user.
@@ -72,7 +75,7 @@ impl Api {
             services.authenticator.as_ref().ok_or_else(|| Refusal::Denied("nobody needs a login".into()))?;
         let from = client.as_ref().and_then(|client| client.address);
         let caller = authenticator.user(secret).await.inspect_err(|refusal| refusal.log("a login", "", from))?;
-        Ok(Self { services: services.clone(), caller: Some(caller), client })
+        Ok(Self { services: services.clone(), caller: Some(caller), client, turn: Arc::default() })
     }
 
     /// Returns the identity, such as `joe@web`, that workflow histories record for this user's changes.
@@ -130,36 +133,6 @@ impl Api {
             log.begin(message, &caller.name, self.client.as_ref()).end(Code::PermissionDenied);
         }
         Status::permission_denied("Request unauthorized.")
-    }
-
-    /// Returns a run's history events whose ids are in `range`, reading as many pages as needed.
-    pub(super) async fn events(
-        &self,
-        namespace: &str,
-        run: &WorkflowExecution,
-        range: RangeInclusive<i64>,
-    ) -> Result<Vec<HistoryEvent>, Status> {
-        let (mut events, mut next) = (Vec::new(), *range.start().max(&1));
-        while next <= *range.end() {
-            let message = workflow::GetWorkflowExecutionHistoryRequest {
-                namespace: namespace.to_owned(),
-                execution: Some(run.clone()),
-                maximum_page_size: i32::try_from((range.end() - next).saturating_add(1)).unwrap_or(i32::MAX),
-                ..Default::default()
-            };
-            let mut request = self.workflow_request(message)?;
-            // Identify as Temporal's UI, so that the history omits the unstored events of a transient workflow task.
-            request.metadata_mut().insert("client-name", MetadataValue::from_static("temporal-ui"));
-            request.extensions_mut().insert(FromEvent(next));
-            let page = self.services.workflows.get_workflow_execution_history(request).await?.into_inner();
-            let found = page.history.unwrap_or_default().into_events();
-            let found = found.map_err(|error| Status::internal(error.to_string()))?;
-            let last = found.last().map(|last| last.event_id).filter(|_| !page.next_page_token.is_empty());
-            events.extend(found.into_iter().filter(|event| range.contains(&event.event_id)));
-            let Some(last) = last else { break };
-            next = last + 1;
-        }
-        Ok(events)
     }
 
     /// Returns the cluster's status. The user needs the cluster-wide read role, as for `GetClusterInfo`.
@@ -221,7 +194,6 @@ calls! { workflows, WORKFLOWS, workflow {
     request_cancel_activity_execution(RequestCancelActivityExecutionRequest) -> RequestCancelActivityExecutionResponse;
     request_cancel_workflow_execution(RequestCancelWorkflowExecutionRequest) -> RequestCancelWorkflowExecutionResponse;
     reset_activity(ResetActivityRequest) -> ResetActivityResponse;
-    reset_workflow_execution(ResetWorkflowExecutionRequest) -> ResetWorkflowExecutionResponse;
     set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest) -> SetWorkerDeploymentCurrentVersionResponse;
     set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest) -> SetWorkerDeploymentRampingVersionResponse;
     signal_workflow_execution(SignalWorkflowExecutionRequest) -> SignalWorkflowExecutionResponse;
@@ -241,8 +213,10 @@ calls! { operators, OPERATORS, operator {
     add_search_attributes(AddSearchAttributesRequest) -> AddSearchAttributesResponse;
     create_nexus_endpoint(CreateNexusEndpointRequest) -> CreateNexusEndpointResponse;
     delete_nexus_endpoint(DeleteNexusEndpointRequest) -> DeleteNexusEndpointResponse;
+    get_nexus_endpoint(GetNexusEndpointRequest) -> GetNexusEndpointResponse;
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse;
     remove_search_attributes(RemoveSearchAttributesRequest) -> RemoveSearchAttributesResponse;
+    update_nexus_endpoint(UpdateNexusEndpointRequest) -> UpdateNexusEndpointResponse;
 } }
 
 calls! { admin, ADMIN, admin {

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use everstep_base::abridge::real_size;
 use everstep_base::proto_json;
 use maud::{html, Escaper, Markup, PreEscaped};
 use proto::temporal::api::common::v1::Payload;
@@ -53,16 +54,21 @@ pub(super) fn value(payload: &Payload) -> Value {
 
 fn description(payload: &Payload) -> String {
     let encoding = String::from_utf8_lossy(encoding(payload));
-    format!("({}, {})", truncate(&encoding, LINE_BYTES_MAX), bytes(payload.data.len() as i64))
+    format!(
+        "({}, {})",
+        truncate(&encoding, LINE_BYTES_MAX),
+        bytes(real_size(payload).unwrap_or(payload.data.len()) as i64)
+    )
 }
 
 /// Renders a payload, truncated to `bytes_max`. The browser adds a copy button only to payloads that are not truncated.
 pub(super) fn show(payload: &Payload, bytes_max: usize) -> Markup {
+    let is_whole = real_size(payload).is_none();
     html! {
         @match json_text(payload) {
-            Some(text) if text.len() <= bytes_max => span data-json { (text) },
+            Some(text) if is_whole && text.len() <= bytes_max => span data-json { (text) },
             Some(text) => { (truncate(&text, bytes_max)) "… " (description(payload)) },
-            None if payload.data.len() <= bytes_max => span data-payload=(proto_json::to_json(payload).to_string()) { (description(payload)) },
+            None if is_whole && payload.data.len() <= bytes_max => span data-payload=(proto_json::to_json(payload).to_string()) { (description(payload)) },
             None => (description(payload)),
         }
     }

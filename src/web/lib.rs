@@ -33,6 +33,7 @@ mod api;
 mod assets;
 mod cache;
 pub mod decode;
+mod events;
 pub mod format;
 mod frame;
 pub mod headers;
@@ -43,6 +44,7 @@ pub mod link;
 mod live;
 mod login;
 pub mod markdown;
+mod memory;
 mod notice;
 mod page;
 mod pages;
@@ -51,6 +53,7 @@ mod routes;
 
 pub use api::Services;
 pub use inspect::Inspect;
+pub use memory::Memory;
 
 /// Time allowed to build a page; after it the browser gets an error page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -83,7 +86,8 @@ fn run(listener: Listener, app: Router, stop: CancellationToken) {
 
 fn router(login: Login, settings: Arc<Web>) -> Router {
     let guard = Guard { settings: settings.clone(), needs_login: login.services.authenticator.is_some() };
-    let pages = routes::pages()
+    let pages = routes::pages(login.services.memory.file_bytes_max)
+        .layer(middleware::from_fn(memory::wait_if_large))
         .route("/codec-token", get(login::codec_token))
         .fallback(async || pages::error::not_found("There is no such page."))
         .method_not_allowed_fallback(async || pages::error::wrong_method())

@@ -10,16 +10,13 @@ use super::pages::{
     settings, task_queues, workers, workflow, workflows,
 };
 
-/// Maximum size of an uploaded history file.
-const FILE_BYTES_MAX: usize = 64 << 20;
-
 /// Maximum size of a submitted form. It leaves space for the largest payload after URL encoding.
 const FORM_BYTES_MAX: usize = 8 << 20;
 /// Tabs of a run in Temporal's UI whose content is on the run's overview page here. Their URLs show that page.
 const OTHER_VIEWS: [&str; 6] =
     ["/pending-activities", "/workers", "/relationships", "/user-metadata", "/search-attributes", "/memo"];
 
-pub(super) fn pages() -> Router<Login> {
+pub(super) fn pages(file_bytes_max: usize) -> Router<Login> {
     let in_namespace = Router::new()
         .route("/", get(overview::page))
         .route("/attention", get(attention::page))
@@ -52,7 +49,7 @@ pub(super) fn pages() -> Router<Login> {
         .nest("/namespaces/{namespace}", in_namespace.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
         .route("/cluster", get(cluster::page).post(cluster::change))
         .route("/endpoints", get(endpoints::list).post(endpoints::change))
-        .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(FILE_BYTES_MAX)))
+        .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(file_bytes_max)))
 }
 
 /// Routes below the URL of a workflow run.

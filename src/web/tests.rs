@@ -16,9 +16,8 @@ use proto::everstep::admin::v1::{NodeStatus, ShardReplica, ShardStatus};
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
-use proto::temporal::api::deployment::v1::{
-    worker_deployment_info::WorkerDeploymentVersionSummary, WorkerDeploymentInfo,
-};
+use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
+use proto::temporal::api::deployment::v1::WorkerDeploymentInfo;
 use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -283,6 +282,7 @@ fn services() -> Services {
     let hostile = Arc::new(Hostile);
     Services {
         workflows: hostile.clone(),
+        memory: crate::Memory::new(4 << 30),
         operators: hostile.clone(),
         admin: hostile.clone(),
         inspect: hostile,

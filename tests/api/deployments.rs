@@ -6,10 +6,13 @@ use everstep::config::Config;
 use proto::temporal::api::batch::v1::BatchOperationUpdateWorkflowExecutionOptions;
 use proto::temporal::api::deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion};
 use proto::temporal::api::enums::v1::{
-    VersioningBehavior, WorkerDeploymentVersionStatus as Status, WorkerVersioningMode,
+    DescribeTaskQueueMode, TaskQueueType, VersioningBehavior, WorkerDeploymentVersionStatus as Status,
+    WorkerVersioningMode,
 };
+use proto::temporal::api::schedule::v1::{schedule_action, Schedule, ScheduleAction};
+use proto::temporal::api::taskqueue::v1::TaskQueueVersionSelection;
 use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride, PinnedOverrideBehavior};
-use proto::temporal::api::workflow::v1::{VersioningOverride, WorkflowExecutionOptions};
+use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, VersioningOverride, WorkflowExecutionOptions};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::*;
 use tonic::Code;
@@ -33,10 +36,19 @@ fn worker(build_id: &str) -> Option<WorkerDeploymentOptions> {
     Some(WorkerDeploymentOptions { deployment_name: "shop".into(), build_id: build_id.into(), worker_versioning_mode })
 }
 
-async fn poll(mut client: Client, build_id: &str) -> Result<PollWorkflowTaskQueueResponse, tonic::Status> {
+async fn poll(client: Client, build_id: &str) -> Result<PollWorkflowTaskQueueResponse, tonic::Status> {
+    poll_on(client, build_id, "orders").await
+}
+
+async fn poll_on(
+    mut client: Client,
+    build_id: &str,
+    name: &str,
+) -> Result<PollWorkflowTaskQueueResponse, tonic::Status> {
     let request = PollWorkflowTaskQueueRequest {
         namespace: "default".into(),
-        task_queue: queue("orders"),
+        task_queue: queue(name),
+        identity: build_id.into(),
         deployment_options: worker(build_id),
         ..Default::default()
     };
@@ -68,15 +80,18 @@ async fn pin_next(client: &mut Client, build_id: &str) {
     client.respond_workflow_task_completed(request).await.expect("it completes");
 }
 
-async fn make_current(client: &mut Client, build_id: &str) {
-    let request = SetWorkerDeploymentCurrentVersionRequest {
+fn promotion(build_id: &str) -> SetWorkerDeploymentCurrentVersionRequest {
+    SetWorkerDeploymentCurrentVersionRequest {
         namespace: "default".into(),
         deployment_name: "shop".into(),
         build_id: build_id.into(),
         identity: "operator".into(),
         ..Default::default()
-    };
-    client.set_worker_deployment_current_version(request).await.expect("it becomes current");
+    }
+}
+
+async fn make_current(client: &mut Client, build_id: &str) {
+    client.set_worker_deployment_current_version(promotion(build_id)).await.expect("it becomes current");
 }
 
 async fn status(mut client: Client, build_id: &str) -> Result<Status, Code> {
@@ -223,5 +238,112 @@ async fn a_workflow_can_be_pinned_to_a_version_as_soon_as_that_is_described() {
         client.start_workflow_execution(request).await.expect("it starts");
         polling.abort();
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_stays_while_a_schedule_is_pinned_to_it() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let (node, channel) = node(directory.path(), |config| {
+        impatient(config);
+        config.deployments.versions = 2;
+    })
+    .await;
+    let mut client = Client::new(channel);
+    register(&client, &["1"]).await;
+    let pinned = PinnedOverride { behavior: PinnedOverrideBehavior::Pinned as i32, version: version("1") };
+    let workflow = NewWorkflowExecutionInfo {
+        workflow_id: "report".into(),
+        workflow_type: Some(proto::temporal::api::common::v1::WorkflowType { name: "Report".into() }),
+        task_queue: queue("orders"),
+        versioning_override: Some(VersioningOverride {
+            r#override: Some(Override::Pinned(pinned)),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let action = Some(ScheduleAction { action: Some(schedule_action::Action::StartWorkflow(workflow)) });
+    let request = CreateScheduleRequest {
+        namespace: "default".into(),
+        schedule_id: "reports".into(),
+        schedule: Some(Schedule { spec: Some(Default::default()), action, ..Default::default() }),
+        request_id: "reports".into(),
+        ..Default::default()
+    };
+    client.create_schedule(request).await.expect("it is created");
+    register(&client, &["2"]).await;
+    register(&client, &["3"]).await;
+    assert_eq!(status(client.clone(), "2").await, Err(Code::NotFound), "although 1 is older");
+    assert_eq!(delete(&mut client, "1").await, Err(Code::FailedPrecondition));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_task_queues_of_an_unused_version_make_room_for_new_ones() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let (node, channel) = node(directory.path(), |config| {
+        impatient(config);
+        config.frontend.poll_timeout = Duration::from_secs(1);
+    })
+    .await;
+    let client = Client::new(channel);
+    // Each release has queues of its own, whose long names soon fill the deployment.
+    for release in 1..=11 {
+        let build_id = release.to_string();
+        let names = Vec::from_iter((0..100).map(|pod| format!("{release}-{pod:0900}")));
+        let polls = names.iter().map(|name| poll_on(client.clone(), &build_id, name));
+        futures::future::try_join_all(polls).await.expect("all queues are registered");
+        if status(client.clone(), "1").await.is_err() {
+            break;
+        }
+    }
+    assert_eq!(status(client, "1").await, Err(Code::NotFound));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_with_a_refused_task_queue_is_promoted_only_by_force() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let (node, channel) = node(directory.path(), |config| {
+        impatient(config);
+        config.deployments.queues_per_version = 1;
+    })
+    .await;
+    let mut client = Client::new(channel);
+    register(&client, &["1"]).await;
+    let refused = poll_on(client.clone(), "1", "refunds").await.expect_err("one queue too many");
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    let refused = client.set_worker_deployment_current_version(promotion("1")).await.expect_err("a queue is missing");
+    assert!(refused.code() == Code::FailedPrecondition && refused.message().contains("'refunds'"), "{refused}");
+    let forced = SetWorkerDeploymentCurrentVersionRequest { ignore_missing_task_queues: true, ..promotion("1") };
+    client.set_worker_deployment_current_version(forced).await.expect("it becomes current");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(deprecated, reason = "clients still ask in the older way")]
+async fn a_task_queue_is_described_for_each_selected_version() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let (node, channel) = node(directory.path(), impatient).await;
+    let mut client = Client::new(channel);
+    register(&client, &["1", "2"]).await;
+    make_current(&mut client, "1").await;
+    start(&mut client, "default", "order").await;
+    let ids = ["shop:1", "shop:2", "unknown"];
+    let request = DescribeTaskQueueRequest {
+        namespace: "default".into(),
+        task_queue: queue("orders"),
+        api_mode: DescribeTaskQueueMode::Enhanced as i32,
+        versions: Some(TaskQueueVersionSelection { build_ids: ids.map(String::from).into(), ..Default::default() }),
+        report_stats: true,
+        report_pollers: true,
+        ..Default::default()
+    };
+    let versions = client.describe_task_queue(request).await.expect("a description").into_inner().versions_info;
+    let shown = ids.map(|id| {
+        let info = &versions[id].types_info[&(TaskQueueType::Workflow as i32)];
+        (info.stats.expect("asked for").approximate_backlog_count, info.pollers.len())
+    });
+    assert_eq!((shown, versions.len()), ([(1, 1), (0, 1), (0, 0)], 3));
     node.shutdown().await;
 }

@@ -10,13 +10,15 @@ use proto::temporal::api::enums::v1::{
     ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope, UpdateWorkflowExecutionLifecycleStage as Stage,
 };
 use proto::temporal::api::errordetails::v1::ResourceExhaustedFailure;
+use proto::temporal::api::query::v1::WorkflowQuery;
 use proto::temporal::api::update::v1::{Input, Meta, Request, UpdateRef, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, PollWorkflowExecutionUpdateRequest, PollWorkflowTaskQueueRequest,
-    RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
+    QueryWorkflowRequest, RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
 };
 use proto::Message;
-use statemachine::op::{op::Kind, Op, SetNamespaceLimits};
+use statemachine::op::op::Kind;
+use statemachine::op::{Op, SetNamespaceLimits};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
@@ -210,5 +212,23 @@ async fn a_request_with_too_many_parts_never_reaches_the_log() {
     client.respond_workflow_task_completed(request).await.expect_err("too many commands");
     let history = client.poll_workflow_task_queue(poll).await.expect("the next attempt").into_inner().history;
     assert!(format!("{:?}", history.unwrap_or_default().events[3]).contains("too many parts"));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_with_too_many_parts_is_refused_even_if_it_only_reads() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    for (parts, why) in [(10_000, "not found"), (200_000, "too many parts")] {
+        let query_args = Some(Payloads { payloads: vec![Payload::default(); parts] });
+        let request = QueryWorkflowRequest {
+            namespace: "default".into(),
+            execution: Some(WorkflowExecution { workflow_id: "w".into(), run_id: String::new() }),
+            query: Some(WorkflowQuery { query_type: "state".into(), query_args, ..Default::default() }),
+            ..Default::default()
+        };
+        let refused = Client::new(channel.clone()).query_workflow(request).await.expect_err("there is no workflow");
+        assert!(refused.message().contains(why), "{refused}");
+    }
     node.shutdown().await;
 }

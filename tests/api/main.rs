@@ -4,6 +4,7 @@ mod abuse;
 mod batches;
 mod commands;
 mod compat;
+mod completions;
 mod compression;
 mod deep_failures;
 mod deployments;

@@ -1,24 +1,27 @@
 //! Tests the fields that Temporal 1.31 lacks, so that no golden scenario has them: each is honoured, or refused by name.
 
-use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
-use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::command::v1::command::Attributes;
+use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
+use proto::temporal::api::common::v1::payload::ExternalPayloadDetails;
+use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CommandType, EventType, TaskQueueType, WorkflowTaskFailedCause};
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 use proto::temporal::api::history::v1::history_event::Attributes as Event;
 use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
-use proto::temporal::api::session::v1::{activity_session_options::Placement, ActivitySessionOptions};
+use proto::temporal::api::session::v1::activity_session_options::Placement;
+use proto::temporal::api::session::v1::ActivitySessionOptions;
 use proto::temporal::api::taskqueue::v1::ConcurrencyLimit;
 use proto::temporal::api::workflowservice::v1::{self as service, update_task_queue_config_request as update};
 use proto::Message;
 use tonic::Code;
 
-use crate::support::{node, queue, start, start_request, Client};
+use crate::support::{node, queue, start, start_request, terminate, Client};
 
-fn execution() -> Option<WorkflowExecution> {
+pub(crate) fn execution() -> Option<WorkflowExecution> {
     Some(WorkflowExecution { workflow_id: "order".into(), run_id: String::new() })
 }
 
-fn poll_request() -> service::PollWorkflowTaskQueueRequest {
+pub(crate) fn poll_request() -> service::PollWorkflowTaskQueueRequest {
     service::PollWorkflowTaskQueueRequest {
         namespace: "default".into(),
         task_queue: queue("orders"),
@@ -27,12 +30,12 @@ fn poll_request() -> service::PollWorkflowTaskQueueRequest {
 }
 
 /// Takes the next workflow task, and returns a completion without commands for it.
-async fn take_task(client: &mut Client) -> service::RespondWorkflowTaskCompletedRequest {
+pub(crate) async fn take_task(client: &mut Client) -> service::RespondWorkflowTaskCompletedRequest {
     let task = client.poll_workflow_task_queue(poll_request()).await.expect("a task").into_inner();
     service::RespondWorkflowTaskCompletedRequest { task_token: task.task_token, ..Default::default() }
 }
 
-async fn history(client: &mut Client) -> Vec<Event> {
+pub(crate) async fn history(client: &mut Client) -> Vec<Event> {
     let request = service::GetWorkflowExecutionHistoryRequest {
         namespace: "default".into(),
         execution: execution(),
@@ -108,7 +111,7 @@ async fn a_description_leads_from_a_signals_request_id_to_its_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_and_completions_in_pages_are_refused() {
+async fn sessions_and_empty_pages_are_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -127,7 +130,7 @@ async fn sessions_and_completions_in_pages_are_refused() {
     let done = take_task(&mut client).await;
     let page = service::RespondWorkflowTaskCompletedRequest { intermediate_page: true, ..done.clone() };
     let paged = client.respond_workflow_task_completed(page).await.expect_err("it is refused");
-    assert_eq!(paged.message(), "workflow task completions in pages are not supported");
+    assert_eq!(paged.message(), "intermediate workflow task page must carry at least one command");
     let session_options = Some(ActivitySessionOptions { placement: Some(Placement::WorkflowSession(())) });
     let activity = ScheduleActivityTaskCommandAttributes { session_options, ..Default::default() };
     let command = Command {
@@ -190,5 +193,38 @@ async fn a_concurrency_limit_is_validated_and_reported() {
         assert_eq!(shown.concurrency_limit.map(|limit| limit.concurrent_tasks), limit);
         assert_eq!(shown.metadata.expect("always sent").reason, "the database is small");
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn external_payloads_are_counted() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| {}).await;
+    let mut client = Client::new(channel);
+    let external = |size_bytes| {
+        let external_payloads = vec![ExternalPayloadDetails { size_bytes }];
+        Some(Payloads { payloads: vec![Payload { external_payloads, ..Default::default() }, Payload::default()] })
+    };
+    let request = service::StartWorkflowExecutionRequest { input: external(1000), ..start_request("default", "order") };
+    client.start_workflow_execution(request).await.expect("it starts");
+    let done = take_task(&mut client).await;
+    let signal = service::SignalWorkflowExecutionRequest {
+        namespace: "default".into(),
+        workflow_execution: execution(),
+        signal_name: "paid".into(),
+        input: external(20),
+        ..Default::default()
+    };
+    client.signal_workflow_execution(signal).await.expect("it is buffered");
+    client.respond_workflow_task_completed(done).await.expect("it completes");
+    let request = service::DescribeWorkflowExecutionRequest { namespace: "default".into(), execution: execution() };
+    let described = client.describe_workflow_execution(request).await.expect("it exists").into_inner();
+    let info = described.workflow_execution_info.expect("always sent");
+    assert_eq!((info.external_payload_count, info.external_payload_size_bytes), (2, 1020));
+
+    terminate(&mut client, "default", "order").await;
+    let query = "TemporalExternalPayloadCount = 2 AND TemporalExternalPayloadSizeBytes = 1020".into();
+    let count = service::CountWorkflowExecutionsRequest { namespace: "default".into(), query };
+    assert_eq!(client.count_workflow_executions(count).await.expect("a count").into_inner().count, 1);
     node.shutdown().await;
 }

@@ -6,10 +6,13 @@ use std::net::SocketAddr;
 use everstep::config::{AllowedAddress, Config};
 use everstep::node::Node;
 use prost::Message;
-use proto::everstep::admin::v1::{admin_client::AdminClient, AllowCallersRequest};
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::everstep::admin::v1::AllowCallersRequest;
 use proto::everstep::nexus::v1::AllowCallers;
 use proto::temporal::api::common::v1::{callback, ActivityType, Callback, Payload, Payloads, WorkflowExecution};
-use proto::temporal::api::enums::v1::{NexusOperationWaitStage, UpdateWorkflowExecutionLifecycleStage};
+use proto::temporal::api::enums::v1::{
+    NexusOperationWaitStage, TaskQueueType, UpdateWorkflowExecutionLifecycleStage, WorkflowIdConflictPolicy,
+};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::endpoint_target::{External, Variant as Target, Worker};
 use proto::temporal::api::nexus::v1::start_operation_response::{Async, Sync, Variant as Started};
@@ -18,15 +21,17 @@ use proto::temporal::api::nexus::v1::{
 };
 use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::{CreateNexusEndpointRequest, DeleteNamespaceRequest};
+use proto::temporal::api::protocol;
+use proto::temporal::api::update::v1 as update;
+use proto::temporal::api::workflow::v1::OnConflictOptions;
 use proto::temporal::api::workflowservice::v1 as service;
 use proto::temporal::api::workflowservice::v1::poll_nexus_operation_execution_response::Outcome;
-use proto::temporal::api::{protocol, update::v1 as update};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::Code;
 
 use crate::http::send;
-use crate::support::{node, queue, start, until, Client};
+use crate::support::{node, queue, start, start_request, terminate, until, Client};
 
 /// A node whose endpoint `ep` leads to the task queue `nx` of the namespace `other`.
 struct Server {
@@ -366,5 +371,115 @@ async fn an_update_completes_all_operations_that_asked_for_it() {
     })
     .await;
     assert_eq!([server.outcome("first").await, server.outcome("second").await], [Ok(json("4")), Ok(json("4"))]);
+    server.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_task_counts_in_its_queues_backlog_and_its_token_is_text() {
+    // A task that has waited for a fifth of this is sent anew.
+    let mut server = Server::new(|config| config.nexus.request_timeout *= 6).await;
+    server.call("ep", "a").await.expect("it starts");
+    let backlog = |mut client: Client| async move {
+        let request = service::DescribeTaskQueueRequest {
+            namespace: "other".into(),
+            task_queue: queue("nx"),
+            task_queue_type: TaskQueueType::Nexus as i32,
+            report_stats: true,
+            ..Default::default()
+        };
+        let described = client.describe_task_queue(request).await.expect("a description").into_inner();
+        described.stats.expect("asked for").approximate_backlog_count
+    };
+    until(|| async { backlog(server.client.clone()).await == 1 }).await;
+    let (namespace, task_queue) = ("other".into(), queue("nx"));
+    let poll = service::PollNexusTaskQueueRequest { namespace, task_queue, ..Default::default() };
+    let token = server.client.poll_nexus_task_queue(poll).await.expect("a task").into_inner().task_token;
+    assert!(!token.is_empty() && token.iter().all(u8::is_ascii_graphic), "{token:?}");
+    assert_eq!(backlog(server.client.clone()).await, 0);
+    server.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_and_a_completion_over_http_are_audited() {
+    let audit = tempfile::NamedTempFile::new().expect("a temporary file");
+    let mut server = Server::new(|config| config.audit.file = Some(audit.path().into())).await;
+    let (address, path) = (server.http, format!("{}/billing/refund", server.services));
+    let headers = [("content-type", "application/json")];
+    let (answer, _) = tokio::join!(send(address, "POST", &path, &headers, "1"), server.handle(asynchronous()));
+    assert_eq!(answer.status, 201, "{answer:?}");
+    server.call("ep", "a").await.expect("it starts");
+    let start = server.handle(asynchronous()).await;
+    let token = start.callback_header["temporal-callback-token"].as_str();
+    let headers = [headers[0], ("temporal-callback-token", token), ("nexus-operation-state", "succeeded")];
+    assert_eq!(send(address, "POST", "/nexus/callback", &headers, "2").await.status, 200);
+
+    let entry = |call: &str| {
+        let written = fs_err::read_to_string(audit.path()).expect("the audit log");
+        let line = written.lines().find(|line| line.contains(call)).unwrap_or_default();
+        serde_json::from_str::<serde_json::Value>(line).unwrap_or_default()
+    };
+    until(|| async { entry("CompleteNexusOperation")["namespace"] == "default" }).await;
+    let started = entry("DispatchNexusTask");
+    for (name, value) in [("namespace", "other"), ("endpoint", "ep"), ("operation", "refund"), ("result", "Ok")] {
+        assert_eq!(started[name], value, "{started}");
+    }
+    server.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_post_has_a_length_and_a_failures_numbers_keep_their_digits() {
+    const DETAILS: &str = r#"{"account":123456789012345678901234567890}"#;
+    async fn fail(sent: axum::http::HeaderMap) -> impl axum::response::IntoResponse {
+        let length = sent.get("content-length").and_then(|length| length.to_str().ok()).unwrap_or("none");
+        let body = format!(r#"{{"message":"length {length}","details":{DETAILS}}}"#);
+        let headers = [("content-type", "application/json"), ("nexus-operation-state", "failed")];
+        (axum::http::StatusCode::FAILED_DEPENDENCY, headers, body)
+    }
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound");
+    tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(fail)).await });
+    let mut server = Server::new(|config| {
+        config.nexus.callback_url = Some(format!("http://{address}/unused"));
+        config.callbacks.allowed_addresses =
+            vec![AllowedAddress { pattern: address.to_string(), allow_insecure: true }];
+    })
+    .await;
+    server.endpoint("far", Target::External(External { url: format!("http://{address}") })).await;
+    let request = service::StartNexusOperationExecutionRequest {
+        namespace: "default".into(),
+        operation_id: "a".into(),
+        endpoint: "far".into(),
+        service: "billing".into(),
+        operation: "charge".into(),
+        ..Default::default()
+    };
+    server.client.start_nexus_operation_execution(request).await.expect("it starts");
+    let failure = server.outcome("a").await.expect_err("it fails").encode_to_vec();
+    let failure = String::from_utf8_lossy(&failure);
+    assert!(failure.contains("length 0") && failure.contains(DETAILS), "{failure}");
+    server.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn as_many_callers_as_the_limit_allows_wait_for_one_workflow() {
+    let mut server = Server::new(|config| config.limits.callbacks = 40).await;
+    for number in 0..=40 {
+        server.call("ep", &number.to_string()).await.expect("it starts");
+        let options =
+            OnConflictOptions { attach_request_id: true, attach_completion_callbacks: true, ..Default::default() };
+        let request = service::StartWorkflowExecutionRequest {
+            request_id: number.to_string(),
+            workflow_id_conflict_policy: WorkflowIdConflictPolicy::UseExisting as i32,
+            on_conflict_options: Some(options),
+            completion_callbacks: callback_of(&server.handle(asynchronous()).await),
+            ..start_request("other", "w")
+        };
+        let refusal = server.client.start_workflow_execution(request).await.err().map(|status| status.code());
+        assert_eq!(refusal, (number == 40).then_some(Code::FailedPrecondition), "caller {number}");
+    }
+    terminate(&mut server.client, "other", "w").await;
+    for number in 0..40 {
+        server.outcome(&number.to_string()).await.expect_err("its workflow was terminated");
+    }
     server.node.shutdown().await;
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use proto::temporal::api::activity::v1::{activity_execution_outcome::Value, ActivityExecutionInfo};
-use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
+use proto::temporal::api::activity::v1::ActivityExecutionInfo;
+use proto::temporal::api::command::v1::command::Attributes;
+use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::{
     callback, link, ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution,
 };
@@ -184,7 +186,18 @@ async fn a_description_follows_an_eager_activity_through_a_retry_to_its_failure(
     let info = describe(&mut client, "a").await;
     assert!(info.eager_execution_accepted && info.next_attempt_schedule_time.is_some(), "{info:?}");
     assert_eq!((info.total_heartbeat_count, info.current_retry_interval), (2, Some(seconds(2))));
-    assert_eq!((info.heartbeat_details, info.last_failure, info.execution_time), (None, None, info.schedule_time));
+    assert_eq!((&info.heartbeat_details, info.execution_time), (&checkpoint, info.schedule_time));
+    // Only a client that is too old to ask for the details gets them unasked.
+    for (name, version, is_old) in
+        [("temporal-cli", "1.8.0", true), ("temporal-java", "1.38.0", true), ("temporal-java", "1.39.0", false)]
+    {
+        let mut request = tonic::Request::new(describe_request("a"));
+        request.metadata_mut().insert("client-name", name.parse().expect("text"));
+        request.metadata_mut().insert("client-version", version.parse().expect("text"));
+        let described = client.describe_activity_execution(request).await.expect("it exists").into_inner();
+        let info = described.info.expect("always sent");
+        assert_eq!([info.heartbeat_details.is_some(), info.last_failure.is_some()], [is_old; 2], "{name} {version}");
+    }
 
     let (namespace, task_queue) = ("default".into(), queue("payments"));
     let poll = service::PollActivityTaskQueueRequest { namespace, task_queue, ..Default::default() };

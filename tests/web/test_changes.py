@@ -16,7 +16,12 @@ from steps import (
     new_id,
     open_dialog,
 )
-from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest
+from temporalio.api.workflowservice.v1 import (
+    DescribeNamespaceRequest,
+    PauseWorkflowExecutionRequest,
+    RegisterNamespaceRequest,
+    UnpauseWorkflowExecutionRequest,
+)
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
 from temporalio.client import WorkflowExecutionStatus as Status
 from workflows import Long, Order, Renewed, Wallet
@@ -154,8 +159,7 @@ def test_a_selected_workflow_is_terminated_although_it_has_continued_as_new(page
     page.goto(f"{WORKFLOWS}?query={handle.id}")
     page.get_by_label("Select all rows").check()
     send = open_dialog(page, "Terminate", reason="a test")
-    cluster.run(handle.signal(Renewed.renew))
-    wait_until(lambda: cluster.run(handle.describe()).run_id != handle.result_run_id)
+    renew(cluster, handle)
     send.click()
     expect_completed_batch(page, cluster)
     assert cluster.run(handle.describe()).status == Status.TERMINATED
@@ -298,3 +302,55 @@ def test_refusals_name_their_cause(page, cluster):
     expect(page.locator("#messages")).to_contain_text("Schedule saved")
     saved = cluster.run(schedule.describe()).schedule
     assert saved.state.paused and saved.spec.jitter.seconds == 60
+
+
+def renew(cluster, handle):
+    cluster.run(handle.signal(Renewed.renew))
+    wait_until(lambda: cluster.run(handle.describe()).run_id != handle.result_run_id)
+
+
+def test_a_cancellation_reaches_a_workflow_that_has_continued_as_new(page, cluster):
+    handle = cluster.start(Renewed.run, None, new_id("renewed"))
+    page.goto(link(handle.id))
+    send = open_dialog(page, "Request cancellation")
+    renew(cluster, handle)
+    send.click()
+    expect(page.locator("#messages")).to_contain_text("Cancellation requested")
+    wait_until(lambda: cluster.run(handle.describe()).status == Status.CANCELED)
+
+
+def test_a_reset_of_selected_rows_leaves_out_those_with_a_later_run(page, cluster):
+    name = new_id("reset")
+    handles = [cluster.start(Order.run, False, f"{name}-{number}") for number in range(2)]
+    for handle in handles:
+        cluster.run(handle.signal(Order.approve, "Ada"))
+        cluster.run(handle.result())
+    later = cluster.start(Order.run, False, handles[0].id)
+    page.goto(f"{WORKFLOWS}?query=WorkflowId STARTS_WITH '{name}' AND ExecutionStatus = 'Completed'")
+    page.get_by_label("Select all rows").check()
+    send = open_dialog(page, "Reset")
+    expect(dialog(page)).to_contain_text("because they have a later run: 1 of the 2 selected")
+    send.click()
+    expect_completed_batch(page, cluster)
+    assert cluster.run(later.describe()).run_id == later.result_run_id
+    assert cluster.run(handles[1].describe()).run_id != handles[1].result_run_id
+
+
+def test_only_a_shorter_retention_needs_a_confirmation(page, cluster):
+    namespace, calls = new_id("kept"), cluster.client.workflow_service
+    request = RegisterNamespaceRequest(namespace=namespace, workflow_execution_retention_period={"seconds": 86_400})
+    cluster.run(calls.register_namespace(request))
+
+    def days():
+        described = cluster.run(calls.describe_namespace(DescribeNamespaceRequest(namespace=namespace)))
+        return described.config.workflow_execution_retention_ttl.ToTimedelta().days
+
+    page.goto(f"/everstep/namespaces/{namespace}/settings")
+    fill_and_send(page, "Edit", retention="30d")
+    expect(page.locator("#messages")).to_contain_text("Saved")
+    page.reload()
+    fill_and_send(page, "Edit", retention="2d")
+    expect(page.get_by_text("This deletes 0 closed workflows now")).to_be_visible()
+    assert days() == 30
+    page.get_by_role("button", name="Shorten the retention").click()
+    wait_until(lambda: days() == 2)

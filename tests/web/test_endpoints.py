@@ -1,10 +1,10 @@
-"""Creates a Nexus endpoint, limits its callers, and deletes it."""
+"""Creates a Nexus endpoint, limits its callers, edits it, and deletes it."""
 
 from playwright.sync_api import expect
 from steps import WORKFLOWS, dialog, new_id
 
 
-def test_an_endpoint_is_created_limited_and_deleted(page):
+def test_an_endpoint_is_created_limited_edited_and_deleted(page):
     name = new_id("payments")
     page.goto(WORKFLOWS)
     page.get_by_role("link", name="Nexus", exact=True).click()
@@ -21,6 +21,16 @@ def test_an_endpoint_is_created_limited_and_deleted(page):
     dialog(page).get_by_label("Any namespace").uncheck()
     dialog(page).get_by_role("button", name="Set callers").click()
     expect(row.get_by_role("cell", name="default", exact=True)).to_be_visible()
+
+    row.get_by_role("button", name="Edit", exact=True).click()
+    expect(dialog(page).locator("[name=queue]")).to_have_value("payments")
+    dialog(page).locator("[name=queue]").fill("refunds")
+    dialog(page).locator("[name=description]").fill("Pays **back**")
+    dialog(page).locator("button.main").click()
+    expect(row.get_by_role("link", name="refunds")).to_be_visible()
+    expect(row.locator("strong")).to_have_text("back")
+    expect(row.get_by_role("cell", name="default", exact=True)).to_be_visible()
+    expect(row).to_contain_text("0 workers")
 
     row.get_by_role("button", name="Delete", exact=True).click()
     dialog(page).get_by_role("button", name=f"Delete {name}").click()

@@ -367,3 +367,11 @@ def test_ids_of_dots_open(page, cluster, name):
     page.goto(f"{WORKFLOWS}?query=" + quote(f"WorkflowId = '{name}'"))
     page.get_by_role("link", name=name, exact=True).click()
     expect(page.locator("h1")).to_have_text(f"Running {name}")
+
+
+def test_the_navigation_fits_a_window_of_1100_pixels(page):
+    page.set_viewport_size({"width": 1100, "height": 800})
+    page.goto(WORKFLOWS)
+    tabs = page.locator("header .tabs")
+    assert tabs.evaluate("tabs => tabs.scrollWidth <= tabs.clientWidth")
+    expect(tabs.get_by_role("link").last).to_be_in_viewport(ratio=0.9)

@@ -114,3 +114,14 @@ def test_the_header_says_when_a_node_is_down(page):
     finally:
         os.kill(nodes[2]["pid"], signal.SIGCONT)
     expect(page.locator("#health")).to_have_text("Cluster", timeout=30_000)
+
+
+def test_a_stream_of_signals_is_one_step_and_hides_no_other(page, cluster):
+    handle = cluster.start(Order.run, False, new_id("stream"))
+    page.goto(link(handle.id))
+    expect(page.locator(".waits")).to_contain_text("Waits for a signal")
+    for _ in range(60):
+        cluster.run(handle.signal(Order.approve, ""))
+    page.reload()
+    steps = page.locator(".step:not(.axis) .what")
+    expect(steps).to_have_text(["Activity charge", "Signal approve \N{MULTIPLICATION SIGN} 60"])

@@ -13,6 +13,7 @@
 pub mod bindings;
 pub mod browsers;
 mod connections;
+mod guard;
 mod nexus;
 mod parameters;
 mod response;
@@ -31,17 +32,16 @@ use everstep_base::listener::Listener;
 use everstep_base::panics;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::Uri;
 use prost_reflect::DescriptorPool;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::Status;
 use tower::util::BoxCloneSyncService;
 
+use self::guard::Guard;
 use self::response::Style;
 use super::authorization::Authorization;
-use super::call::Call;
-use super::errors::ApiError;
+use super::errors::code_of;
 use super::frontend::Frontend;
 
 /// The OpenAPI documents describe the API as gRPC reflection does, and need the same role.
@@ -73,13 +73,16 @@ pub(super) async fn serve(listener: Listener, gateway: Gateway) {
 }
 
 /// Returns all routes of the port. Routes that are no RPCs are merged here, and identify their callers with
-/// [`Gateway::authenticate`]. Every other path is looked up in the bindings.
+/// a [`Guard`]. Every other path is looked up in the bindings.
 fn routes() -> Router<Gateway> {
     let document = |content_type: &'static str, text: &'static [u8]| {
         get(move |State(gateway): State<Gateway>, head: Parts| async move {
-            match gateway.authenticate(REFLECTION, &head).await {
+            let mut guard = Guard::new(&gateway, REFLECTION, &head);
+            let admitted = guard.authenticate().await.map_err(Status::from);
+            guard.end(code_of(&admitted));
+            match admitted {
                 Ok(_) => ([(CONTENT_TYPE, content_type)], text).into_response(),
-                Err(error) => Style::of(&head.uri, &head.headers).error(&error.into()),
+                Err(error) => Style::of(&head.uri, &head.headers).error(&error),
             }
         })
     };
@@ -88,18 +91,6 @@ fn routes() -> Router<Gateway> {
         .route("/openapi.yaml", document("application/yaml", proto::OPENAPI_V3))
         .merge(nexus::routes())
         .fallback(transcode::call)
-}
-
-impl Gateway {
-    /// Authenticates a request that does not pass through the gRPC services, and requires the role that the gRPC path
-    /// `rpc` needs. The returned call has the caller's grant, which [`Frontend::namespace`] checks against a namespace.
-    async fn authenticate(&self, rpc: &'static str, head: &Parts) -> Result<Call<()>, ApiError> {
-        let mut request = transcode::grpc_request(Uri::from_static(rpc), head, Body::empty());
-        if let Err(refusal) = self.authorization.admit(&mut request) {
-            request = self.authorization.decide(request, refusal).await?;
-        }
-        Ok(Call::new(tonic::Request::from_http(request.map(drop))))
-    }
 }
 
 /// Gives a request a response even if its handler panics, or is still waiting when the node has to stop.

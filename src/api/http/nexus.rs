@@ -7,16 +7,18 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
+use axum::routing::{any, post};
 use axum::Router;
 use bytes::Bytes;
 use everstep_base::nexus::failure::handler_error;
 use everstep_base::nexus::{self, headers, links, server};
+use everstep_base::telemetry::requests::name_namespace;
 use everstep_effects::nexus::{complete, handlers};
 use http::request::Parts;
-use proto::everstep::nexus::v1::{outcome, Complete, Reply};
+use proto::everstep::nexus::v1::{outcome, reply, Complete, Reply};
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::nexus::v1::{endpoint_target, request::Variant};
+use proto::temporal::api::nexus::v1::endpoint_target;
+use proto::temporal::api::nexus::v1::request::Variant;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::Message;
 use serde::Deserialize;
@@ -25,10 +27,11 @@ use statemachine::{tables, Rule};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::guard::Guard;
 use super::Gateway;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{name_of, require_registered, CALL_TIMEOUT};
+use crate::frontend::{name_of, namespace_error, require_registered, Namespace, CALL_TIMEOUT};
 use crate::memory::Reservation;
 use crate::quotas::LongPoll;
 use crate::{nexus_endpoints, validate};
@@ -42,6 +45,11 @@ const FAILURE_SOURCE: &str = "temporal-nexus-failure-source";
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn routes() -> Router<Gateway> {
+    let refuse = |kind: &'static str, why: &'static str| {
+        move |State(gateway): State<Gateway>, head: Parts| async move {
+            respond(&gateway, &nexus::error(handler_error(kind, why)), &head)
+        }
+    };
     let mut routes = Router::new()
         .route("/nexus/callback", post(completion))
         .route("/namespaces/{namespace}/nexus/callback", post(completion));
@@ -50,9 +58,15 @@ pub(super) fn routes() -> Router<Gateway> {
     {
         routes = routes
             .route(&format!("{service}/{{service}}/{{operation}}"), post(|g, p, r| operation(g, p, r, false)))
-            .route(&format!("{service}/{{service}}/{{operation}}/cancel"), post(|g, p, r| operation(g, p, r, true)));
+            .route(&format!("{service}/{{service}}/{{operation}}/cancel"), post(|g, p, r| operation(g, p, r, true)))
+            .route(
+                &format!("{service}/{{service}}/{{operation}}/{{token}}/cancel"),
+                post(|g, p, r| operation(g, p, r, true)),
+            )
+            .route(&format!("{service}/{{service}}"), any(refuse("NOT_FOUND", "not found")))
+            .route(&format!("{service}/{{service}}/{{operation}}/{{token}}"), any(refuse("NOT_FOUND", "not found")));
     }
-    routes
+    routes.method_not_allowed_fallback(refuse("BAD_REQUEST", "invalid request method: expected POST"))
 }
 
 #[derive(Default, Deserialize)]
@@ -63,6 +77,8 @@ struct Names {
     endpoint: Option<String>,
     service: String,
     operation: String,
+    /// Older callers name the operation to cancel in the path.
+    token: Option<String>,
 }
 
 async fn operation(
@@ -72,10 +88,15 @@ async fn operation(
     is_cancel: bool,
 ) -> Response {
     let (head, body) = request.into_parts();
+    let mut guard = Guard::new(&gateway, DISPATCH, &head);
     let reply = match names {
-        Ok(Path(names)) => dispatch(&gateway, names, &head, body, is_cancel).await,
+        Ok(Path(names)) => dispatch(&mut guard, names, &head, body, is_cancel).await,
         Err(_) => Err(bad_request("failed to parse URL path")),
     };
+    guard.end(match &reply {
+        Err(error) | Ok(Reply { kind: Some(reply::Kind::Error(error)), .. }) => code_of(error),
+        Ok(_) => Code::Ok,
+    });
     let is_of_worker = reply.as_ref().is_ok_and(|reply| *reply != nexus::error(handlers::timeout()));
     let mut response = respond(&gateway, &reply.unwrap_or_else(nexus::error), &head);
     if is_of_worker && !response.status().is_success() {
@@ -90,14 +111,22 @@ fn respond(gateway: &Gateway, reply: &Reply, head: &Parts) -> Response {
 }
 
 async fn dispatch(
-    gateway: &Gateway,
+    guard: &mut Guard<'_>,
     mut names: Names,
     head: &Parts,
     body: Body,
     is_cancel: bool,
 ) -> Result<Reply, Failure> {
-    let frontend = &gateway.frontend;
-    let call = gateway.authenticate(DISPATCH, head).await.map_err(refused)?;
+    let (gateway, call) = (guard.gateway, guard.authenticate().await);
+    guard.note(&[
+        ("namespace", &names.namespace),
+        ("task_queue", &names.queue),
+        ("endpoint", names.endpoint.as_deref().unwrap_or_default()),
+        ("service", &names.service),
+        ("operation", &names.operation),
+        ("action", if is_cancel { "cancel" } else { "start" }),
+    ]);
+    let (frontend, call) = (&gateway.frontend, call.map_err(refused)?);
     let timeout = match headers::text(&head.headers, headers::REQUEST_TIMEOUT) {
         "" => TIMEOUT_MAX,
         text => headers::parse_duration(text).ok_or_else(|| bad_request("invalid request timeout header"))?,
@@ -105,12 +134,17 @@ async fn dispatch(
     let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
     frontend.require("Nexus operations", Rule::Nexus).map_err(refused)?;
     let endpoint = resolve(gateway, &call, &mut names, deadline).await?;
+    guard.note(&[("namespace", &names.namespace), ("task_queue", &names.queue), ("endpoint", &endpoint)]);
     let namespace = frontend.namespace(&call, &names.namespace).await.map_err(refused)?;
     require_registered(&namespace).map_err(refused)?;
     validate::task_queue(&mut Some(TaskQueue { name: names.queue.clone(), ..Default::default() })).map_err(refused)?;
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::NexusReply).map_err(refused)?;
-    let (body, _reservation) = receive(gateway, body).await?;
-    let query = head.uri.query().unwrap_or_default();
+    let (body, _reservation) = receive(gateway, &namespace, body).await?;
+    let in_path = names
+        .token
+        .as_deref()
+        .map(|token| form_urlencoded::Serializer::new(String::new()).append_pair("token", token).finish());
+    let query = in_path.as_deref().or(head.uri.query()).unwrap_or_default();
     let address = server::Address { service: &names.service, operation: &names.operation, query };
     let request = match is_cancel {
         true => server::cancel_request(&address, &head.headers),
@@ -125,7 +159,7 @@ async fn dispatch(
     }
     request.endpoint = endpoint;
     let queue = (namespace.id.as_str(), names.queue.as_str());
-    handlers::dispatch(&frontend.router, &frontend.matching, queue, request, deadline).await
+    handlers::dispatch(&frontend.router, &frontend.matching, queue, request, None, deadline).await
 }
 
 /// Fills in the namespace and the task queue of a request that names an endpoint. Returns the endpoint's name.
@@ -150,7 +184,10 @@ async fn completion(
 ) -> Response {
     let (head, body) = request.into_parts();
     let namespace = names.map(|Path(names)| names.namespace).unwrap_or_default();
-    match try_completion(&gateway, &namespace, &head, body).await {
+    let mut guard = Guard::new(&gateway, COMPLETE, &head);
+    let completed = try_completion(&mut guard, &namespace, &head, body).await;
+    guard.end(completed.as_ref().map_or_else(code_of, |()| Code::Ok));
+    match completed {
         Ok(()) => ().into_response(),
         Err(error) => respond(&gateway, &nexus::error(error), &head),
     }
@@ -158,8 +195,8 @@ async fn completion(
 
 /// The token of an external endpoint is its server's only credential. The token of a worker's endpoint stands in the
 /// history of the handler's workflow, where readers see it, so it needs a role as well.
-async fn try_completion(gateway: &Gateway, namespace: &str, head: &Parts, body: Body) -> Result<(), Failure> {
-    let frontend = &gateway.frontend;
+async fn try_completion(guard: &mut Guard<'_>, namespace: &str, head: &Parts, body: Body) -> Result<(), Failure> {
+    let (gateway, frontend) = (guard.gateway, &guard.gateway.frontend);
     let token = match headers::text(&head.headers, headers::CALLBACK_TOKEN) {
         "" => headers::text(&head.headers, headers::STANDARD_CALLBACK_TOKEN),
         token => token,
@@ -168,17 +205,24 @@ async fn try_completion(gateway: &Gateway, namespace: &str, head: &Parts, body: 
     if headers::is_compressed(&head.headers) {
         return Err(bad_request("the body is compressed"));
     }
-    let namespace_id = token.operation.as_ref().map_or("", |of| &of.namespace_id);
-    if !namespace.is_empty()
-        && frontend.namespaces.by_id(namespace_id).await.is_ok_and(|own| name_of(&own) != namespace)
-    {
+    let of = token.operation.clone().unwrap_or_default();
+    let own = frontend
+        .namespaces
+        .by_id(&of.namespace_id)
+        .await
+        .map_err(|error| refused(namespace_error(error, &of.namespace_id)))?;
+    if !namespace.is_empty() && name_of(&own) != namespace {
         return Err(bad_request("invalid callback token"));
     }
+    let call = if token.external { Ok(guard.admit_by_token()) } else { guard.authenticate().await };
+    guard.note(&[("namespace", name_of(&own)), ("workflow_id", &of.workflow_id), ("run_id", &of.run_id)]);
+    let call = call.map_err(refused)?;
     if !token.external {
-        let call = gateway.authenticate(COMPLETE, head).await.map_err(refused)?;
-        frontend.namespace_by_id(&call, namespace_id).await.map_err(refused)?;
+        frontend.authorize(&call, name_of(&own)).map_err(refused)?;
     }
-    let (body, _reservation) = receive(gateway, body).await?;
+    name_namespace(&call.extensions, name_of(&own));
+    frontend.quotas.admit(&own, Instant::now()).map_err(refused)?;
+    let (body, _reservation) = receive(gateway, &own, body).await?;
     let outcome = server::completion(&head.headers, body).map_err(|why| bad_request(&why))?;
     if let Some(outcome::Kind::Succeeded(success)) = &outcome.kind {
         if success.result.as_ref().map_or(0, Message::encoded_len) > frontend.config.limits.blob_bytes {
@@ -195,9 +239,15 @@ async fn try_completion(gateway: &Gateway, namespace: &str, head: &Parts, body: 
     complete::propose(&frontend.router, op, 0, Instant::now() + CALL_TIMEOUT).await.map(drop)
 }
 
-async fn receive(gateway: &Gateway, body: Body) -> Result<(Bytes, Option<Reservation>), Failure> {
+async fn receive(
+    gateway: &Gateway,
+    namespace: &Namespace,
+    body: Body,
+) -> Result<(Bytes, Option<Reservation>), Failure> {
     let frontend = &gateway.frontend;
-    let received = frontend.memory.receive_http("DispatchNexusTask", body, frontend.config.limits.blob_bytes).await;
+    let own_limit = namespace.limits.map(|limits| limits.request_bytes as usize).filter(|bytes| *bytes > 0);
+    let bytes_max = frontend.config.limits.blob_bytes.min(own_limit.unwrap_or(usize::MAX));
+    let received = frontend.memory.receive_http("DispatchNexusTask", body, bytes_max).await;
     received.map_err(|status| of_status(&status))
 }
 
@@ -209,18 +259,26 @@ fn refused(error: impl Into<ApiError>) -> Failure {
     of_status(&error.into().into())
 }
 
-/// Converts a gRPC status to a handler error (Temporal: common/nexus/failure.go, ConvertGRPCError).
+/// The type of handler error for each gRPC code; any other is INTERNAL (Temporal: common/nexus/failure.go, ConvertGRPCError).
+const TYPES: [(&str, &[Code]); 8] = [
+    ("BAD_REQUEST", &[Code::InvalidArgument, Code::AlreadyExists, Code::FailedPrecondition, Code::OutOfRange]),
+    ("UNAVAILABLE", &[Code::Unavailable, Code::Aborted]),
+    ("UPSTREAM_TIMEOUT", &[Code::DeadlineExceeded]),
+    ("NOT_FOUND", &[Code::NotFound]),
+    ("UNAUTHORIZED", &[Code::PermissionDenied]),
+    ("UNAUTHENTICATED", &[Code::Unauthenticated]),
+    ("RESOURCE_EXHAUSTED", &[Code::ResourceExhausted]),
+    ("NOT_IMPLEMENTED", &[Code::Unimplemented]),
+];
+
 fn of_status(status: &Status) -> Failure {
-    let kind = match status.code() {
-        Code::AlreadyExists | Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => "BAD_REQUEST",
-        Code::Aborted | Code::Unavailable => "UNAVAILABLE",
-        Code::DeadlineExceeded => "UPSTREAM_TIMEOUT",
-        Code::NotFound => "NOT_FOUND",
-        Code::PermissionDenied => "UNAUTHORIZED",
-        Code::Unauthenticated => "UNAUTHENTICATED",
-        Code::ResourceExhausted => "RESOURCE_EXHAUSTED",
-        Code::Unimplemented => "NOT_IMPLEMENTED",
-        Code::Ok | Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => "INTERNAL",
-    };
-    handler_error(kind, status.message())
+    let known = TYPES.iter().find(|(_, codes)| codes.contains(&status.code()));
+    handler_error(known.map_or("INTERNAL", |(kind, _)| kind), status.message())
+}
+
+fn code_of(error: &Failure) -> Code {
+    TYPES
+        .iter()
+        .find(|(kind, _)| nexus::failure::handler_error_type(error) == Some(kind))
+        .map_or(Code::Internal, |(_, codes)| codes[0])
 }

@@ -60,6 +60,8 @@ fn as_json(field: &FieldDescriptor, text: &str) -> Option<String> {
     match (field.kind(), text.parse::<i32>()) {
         (Kind::Bool, _) if ["1", "t", "T", "true", "True", "TRUE"].contains(&text) => Some("true".into()),
         (Kind::Bool, _) if ["0", "f", "F", "false", "False", "FALSE"].contains(&text) => Some("false".into()),
+        // A token that is pasted into a URL arrives with a space for each `+`.
+        (Kind::Bytes, _) => serde_json::to_string(&text.replace(' ', "+")).ok(),
         (Kind::Enum(values), Ok(number)) => values.get_value(number).map(|_| number.to_string()),
         _ => serde_json::to_string(text).ok(),
     }

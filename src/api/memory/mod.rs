@@ -27,7 +27,7 @@ use self::pool::Pool;
 pub(super) use self::pool::Reservation;
 use self::repeat::HasRoom;
 pub(super) use self::repeat::Repeat;
-pub(super) use self::route::route;
+pub(super) use self::route::{reserve_decoded, route};
 use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::CALL_TIMEOUT;
@@ -41,6 +41,12 @@ pub struct Memory {
     clients: Arc<Pool>,
     workers: Arc<Pool>,
     answers: Arc<Pool>,
+    /// For the parts of decoded requests. A request is refused while this pool is full.
+    decoded: Arc<Pool>,
+    /// For completions that are put together from pages, whose last page may hold a part of `workers`.
+    joined: Arc<Pool>,
+    /// The memory of which all these are fractions.
+    pub bytes: usize,
     /// Limits how many large requests may wait for memory. Further requests are refused.
     waiting: Semaphore,
     pub(super) windows: Windows,
@@ -66,9 +72,16 @@ impl Memory {
             clients: Pool::new(bytes / 64),
             workers: Pool::new(bytes / 64),
             answers: Pool::new(bytes / 16),
+            decoded: Pool::new(bytes / 8),
+            joined: Pool::new(bytes / 64),
+            bytes,
             waiting: Semaphore::new(waiting),
             windows: Windows { stream: window(stream), connection: window((waiting + 4) * stream) },
         }
+    }
+
+    pub(super) async fn reserve_joined(&self, bytes: usize) -> Result<Reservation, ApiError> {
+        reserve(&self.joined, bytes, Instant::now() + CALL_TIMEOUT).await
     }
 
     /// Waits until the response pool has capacity for a response of this size. Keep the reservation until the handler

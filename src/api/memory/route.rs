@@ -1,31 +1,47 @@
-//! Lets large requests to the WorkflowService wait for memory before they are read.
+//! Lets large requests to Temporal's services wait for memory before they are read, and counts what they take once decoded.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use futures::future::{BoxFuture, FutureExt};
-use http::{Request, Response};
-use proto::temporal::api::workflowservice::v1::workflow_service_server::SERVICE_NAME;
+use futures::future::BoxFuture;
+use futures::FutureExt;
+use http::{Request, Response, Uri};
+use proto::unary::Check;
+use proto::weight::Shape;
+use statemachine::budget::{limit_weight, BYTES_PER_WEIGHT};
 use tonic::body::Body;
 use tonic::service::Routes;
+use tonic::Status;
 use tower::ServiceExt;
 
-use super::Reserved;
-use crate::frontend::Frontend;
-use crate::interceptor::method_of;
+use super::{refused, Reservation, Reserved, LARGE_BYTES};
+use crate::errors::ApiError;
+use crate::interceptor::{method_of, TEMPORAL_PREFIX};
+use crate::Frontend;
 
-/// Passes a request to its gRPC service. A large WorkflowService request first waits for a memory reservation.
+/// A shorter message is not weighed.
+const WEIGHED_BYTES_MIN: usize = 4 << 10;
+
+/// Passes a request of at most `bytes_max` to its gRPC service.
 pub(crate) fn route(
     routes: Routes,
     frontend: Arc<Frontend>,
     request: Request<Body>,
+    bytes_max: usize,
 ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-    if !is_of_workflow_service(request.uri().path()) || request.extensions().get::<Reserved>().is_some() {
+    if !request.uri().path().starts_with(TEMPORAL_PREFIX) {
         return routes.oneshot(request).boxed();
     }
     let answer = async move {
-        let ((parts, body), bytes_max) = (request.into_parts(), frontend.config.frontend.message_bytes_max);
-        match frontend.memory.receive(method_of(parts.uri.path()), body, bytes_max).await {
+        let (mut parts, body) = request.into_parts();
+        let received = match parts.extensions.get::<Reserved>() {
+            Some(_) => Ok((body, None)),
+            None => frontend.memory.receive(method_of(parts.uri.path()), body, bytes_max).await,
+        };
+        let decoded: Arc<dyn Check> =
+            Arc::new(Decoded { frontend, uri: parts.uri.clone(), reservation: OnceLock::new() });
+        parts.extensions.insert(decoded.clone());
+        match received {
             Ok((body, _reservation)) => routes.oneshot(Request::from_parts(parts, body)).await,
             Err(status) => Ok(status.into_http()),
         }
@@ -33,21 +49,34 @@ pub(crate) fn route(
     answer.boxed()
 }
 
-/// Returns true for paths of the form `/temporal.api.workflowservice.v1.WorkflowService/Method`.
-fn is_of_workflow_service(path: &str) -> bool {
-    let method = path.strip_prefix('/').and_then(|path| path.strip_prefix(SERVICE_NAME));
-    method.is_some_and(|method| method.starts_with('/'))
+/// Holds the memory for a request's parts. An empty link has two bytes on the wire, and hundreds in memory.
+struct Decoded {
+    frontend: Arc<Frontend>,
+    uri: Uri,
+    reservation: OnceLock<Option<Reservation>>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Check for Decoded {
+    fn check(&self, encoded: &[u8]) -> Result<(), Status> {
+        if encoded.len() >= WEIGHED_BYTES_MIN {
+            self.reservation.set(reserve_decoded(&self.frontend, method_of(self.uri.path()), encoded)?).ok();
+        }
+        Ok(())
+    }
+}
 
-    #[test]
-    fn only_calls_of_the_workflow_service_wait_for_memory() {
-        assert!(is_of_workflow_service("/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue"));
-        assert!(!is_of_workflow_service("/temporal.api.workflowservice.v1.WorkflowServiceOfMine/Poll"));
-        assert!(!is_of_workflow_service("/temporal.api.operatorservice.v1.OperatorService/DeleteNamespace"));
-        assert!(!is_of_workflow_service("/grpc.health.v1.Health/Check"));
+/// Reserves the memory for decoding the request of an RPC, or refuses the request.
+pub(crate) fn reserve_decoded(
+    frontend: &Frontend,
+    method: &str,
+    encoded: &[u8],
+) -> Result<Option<Reservation>, ApiError> {
+    let weight = Shape::of_request(method).map_or(0, |shape| shape.weigh(encoded));
+    // This is above the limit of an op, so that a workflow task with too many commands fails with that reason.
+    limit_weight(weight, frontend.config.core_limits().entry_steps / 2)?;
+    match ((weight * BYTES_PER_WEIGHT) as usize, &frontend.memory.decoded) {
+        (..LARGE_BYTES, _) => Ok(None),
+        (bytes, pool) if pool.has_room(0) => Ok(Some(pool.charge(bytes))),
+        _ => Err(refused()),
     }
 }

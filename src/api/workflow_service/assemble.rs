@@ -120,7 +120,7 @@ pub fn query_task(
     };
     let name = QueryRef { asking_node: query.asking_node, id: query.id };
     Ok(PollWorkflowTaskQueueResponse {
-        task_token: frontend.tokens()?.seal(TokenKind::Query, &task.namespace_id, &name),
+        task_token: frontend.query_token(TokenKind::Query, &task.namespace_id, &name)?,
         workflow_type: Some(WorkflowType { name: query.workflow_type.clone() }),
         previous_started_event_id: query.previous_started_event_id,
         attempt: 1,

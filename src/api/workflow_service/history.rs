@@ -8,7 +8,7 @@ use everstep_base::token::{bad_page_token, TokenKind};
 use everstep_cluster::Target;
 use everstep_reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
 use proto::temporal::api::common::v1::DataBlob;
-use proto::temporal::api::enums::v1::HistoryEventFilterType;
+use proto::temporal::api::enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::History;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
@@ -62,6 +62,11 @@ pub async fn get(
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
     let deadline = call.until(CALL_TIMEOUT);
     let mut rows = frontend.read(&namespace.id, &request.workflow_id, deadline).await?;
+    // As on Temporal, the first read of a running workflow's close event waits without being asked to.
+    if request.close_event_only && !request.wait && request.token.is_none() {
+        let found = everstep_reads::describe::resolve(&rows, &namespace.id, &request.workflow_id, &request.run_id);
+        request.wait = found.is_ok_and(|(_, run)| run.status() == Status::Running);
+    }
     let mut watch = None;
     let _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
     loop {
@@ -87,7 +92,7 @@ pub async fn get(
                     () = draining.wait() => true,
                 };
                 if over {
-                    return page(frontend, &namespace.id, Default::default(), Some(token));
+                    return page(frontend, &namespace.id, Default::default(), message.wait_new_event.then_some(token));
                 }
             }
         }

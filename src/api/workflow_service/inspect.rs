@@ -12,6 +12,7 @@ use everstep_reads::trend::Trend;
 use futures::{stream, StreamExt};
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
+use statemachine::deployment::version;
 use statemachine::{QueueKey, Reject};
 use tokio::time::Instant;
 
@@ -53,10 +54,11 @@ pub async fn attention(
     .await?;
     let reasons: Vec<Reason> = found.groups.keys().cloned().collect();
     let served = stream::iter(reasons).map(|reason| async {
-        let Reason::NoWorker { queue, task_type } = reason.clone() else { return None };
+        let Reason::NoWorker { queue, task_type, version } = reason.clone() else { return None };
         let queue = QueueKey { namespace_id: namespace.id.clone(), task_type, name: queue };
-        let pollers = frontend.matching.describe(&queue).await.pollers;
-        pollers.iter().any(|poller| attention::is_recent_poll(poller.last_access, now())).then_some(reason)
+        let version = version.split_once(':').map(|(name, build_id)| version::new(name, build_id));
+        let last_poll = frontend.matching.last_poll(&[queue.for_version(version.as_ref())]).await;
+        last_poll.is_some_and(|time| attention::is_recent_poll(time, now())).then_some(reason)
     });
     for reason in served.buffer_unordered(QUEUES_TOGETHER).collect::<Vec<_>>().await.into_iter().flatten() {
         found.groups.remove(&reason);

@@ -5,6 +5,7 @@
 pub mod activity_control;
 mod assemble;
 pub mod batch;
+mod completion_pages;
 mod control;
 pub(super) mod deployment;
 mod describe;
@@ -26,6 +27,7 @@ mod signal;
 pub mod standalone;
 mod start;
 mod system;
+mod system_endpoint;
 mod task_queue;
 pub mod task_queue_config;
 pub mod update;

@@ -75,8 +75,8 @@ fn state_of(namespace: &state::Namespace) -> NamespaceState {
 /// Describes a namespace with its capabilities, from which workers choose the features they use.
 fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> DescribeNamespaceResponse {
     let config = &frontend.config;
-    let has_nexus = frontend.router.directory.format().has(Rule::Nexus);
-    let has_activities = frontend.router.directory.format().has(Rule::StandaloneActivities);
+    let has_nexus = frontend.has(Rule::Nexus);
+    let has_activities = frontend.has(Rule::StandaloneActivities);
     let mut response = reads::namespaces::describe(namespace, &config.cluster_name);
     let info = response.namespace_info.get_or_insert_default();
     info.supports_schedules = true;
@@ -86,6 +86,8 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
         async_update: true,
         reported_problems_search_attribute: true,
         worker_heartbeats: config.features.worker_heartbeats,
+        worker_commands: super::worker::has_commands(frontend),
+        workflow_task_completion_pagination: frontend.has(Rule::LargeCompletions),
         poller_autoscaling: true,
         workflow_pause: true,
         workflow_update_callbacks: has_nexus,
@@ -101,7 +103,7 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
     info.limits = Some(namespace_info::Limits {
         blob_size_limit_error: size(config.limits.blob_bytes),
         memo_size_limit_error: size(config.limits.memo_bytes),
-        ..Default::default()
+        workflow_task_completion_size_limit_error: size(config.limits.completion_bytes()),
     });
     response
 }

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use everstep_base::nexus::{self, failure, headers};
 use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
 use everstep_effects::nexus::handlers::find_endpoint;
+use everstep_effects::nexus::SYSTEM_ENDPOINT;
 use everstep_matching::{PollRequest, Started, UnstartedTask};
 use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
 use proto::temporal::api::command::v1::{command, Command};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, NexusHandlerFailureInfo};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::nexus::v1::start_operation_response::Variant as Start;
 use proto::temporal::api::nexus::v1::{response, Failure as OlderFailure};
 use proto::temporal::api::taskqueue::v1::PollerScalingDecision;
@@ -53,7 +55,7 @@ pub async fn poll(
         deadline: times.poll,
     };
     // Nodes of an older version, which may be the queue's home, do not know this type of queue.
-    if !frontend.router.directory.format().has(Rule::Nexus) {
+    if !frontend.has(Rule::Nexus) {
         let _waiting = frontend.quotas.enter(&namespace, LongPoll::NexusTasks)?;
         tokio::time::sleep_until(times.poll).await;
         return Ok(Default::default());
@@ -75,13 +77,21 @@ impl Answer for service::PollNexusTaskQueueResponse {
         _: &Poller,
         _: Instant,
     ) -> Result<Option<Self>, ApiError> {
-        let (tokens, task) = (frontend.tokens()?, task.done());
+        let is_late = |start_by| start_by != 0 && frontend.matching.time_until(start_by).is_zero();
+        if let Some((node, id)) =
+            task.query.as_ref().filter(|it| is_late(it.start_by)).map(|it| (it.asking_node, it.id))
+        {
+            task.refused();
+            frontend.matching.complete_nexus_task(node, id, Reply { is_too_late: true, ..Default::default() }).await;
+            return Ok(None);
+        }
+        let task = task.done();
         let Some(mut waiting) = task.query else { return Ok(None) };
         let left = frontend.matching.time_until(waiting.deadline);
         let Some(mut request) = waiting.nexus.take().filter(|_| !left.is_zero()) else { return Ok(None) };
         request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(left));
         let asked = QueryRef { asking_node: waiting.asking_node, id: waiting.id };
-        let task_token = tokens.seal(TokenKind::NexusTask, &task.queue.namespace_id, &asked);
+        let task_token = frontend.query_token(TokenKind::NexusTask, &task.queue.namespace_id, &asked)?;
         Ok(Some(Self { task_token, request: Some(request), ..Default::default() }))
     }
 
@@ -116,7 +126,11 @@ fn reply_to_start(sent: Start) -> Result<Reply, Reject> {
             let refusal = match token.len() {
                 0 => "missing opration token in response".to_owned(),
                 1..=TOKEN_BYTES_MAX => {
-                    return Ok(Reply { kind: Some(reply::Kind::OperationToken(token)), links: started.links })
+                    return Ok(Reply {
+                        kind: Some(reply::Kind::OperationToken(token)),
+                        links: started.links,
+                        is_too_late: false,
+                    })
                 }
                 length => format!("operation token length exceeds allowed limit ({length}/{TOKEN_BYTES_MAX})"),
             };
@@ -131,7 +145,7 @@ fn reply_to_start(sent: Start) -> Result<Reply, Reject> {
             (reply::Kind::Outcome(outcome.map_err(Reject::invalid_argument)?), Vec::new())
         }
     };
-    Ok(Reply { kind: Some(kind), links })
+    Ok(Reply { links, ..nexus::reply(kind) })
 }
 
 fn from_older(sent: Option<OlderFailure>) -> Result<Failure, Reject> {
@@ -192,6 +206,10 @@ pub(super) async fn endpoints_of(
             continue;
         };
         if !seen.insert(&sent.endpoint) || seen.len() > ENDPOINTS_MAX {
+            continue;
+        }
+        if sent.endpoint == SYSTEM_ENDPOINT && frontend.has(Rule::SystemEndpoint) {
+            ids.insert(sent.endpoint.clone(), String::new());
             continue;
         }
         let found = find_endpoint(&frontend.router, |kv| tables::endpoint_named(kv, &sent.endpoint), deadline).await;

@@ -75,6 +75,7 @@ pub async fn workflow_task_queue(
         version: call.message.worker_version_capabilities.clone(),
         deployment: call.message.deployment_options.clone(),
         binary_checksum,
+        control_queue: String::new(),
         worker_instance_key: call.message.worker_instance_key.clone(),
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;
@@ -101,6 +102,7 @@ pub async fn activity_task_queue(
         version: call.message.worker_version_capabilities.clone(),
         deployment: call.message.deployment_options.clone(),
         binary_checksum: String::new(),
+        control_queue: super::worker::control_queue(frontend, &call.message.worker_control_task_queue),
         worker_instance_key: call.message.worker_instance_key.clone(),
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;

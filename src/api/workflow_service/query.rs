@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
 use everstep_cluster::{Buffered, SYSTEM_SHARD};
-use everstep_matching::{QueryAnswer, QueryError, QueryRequest};
+use everstep_matching::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
 use everstep_reads as reads;
 use proto::everstep::peer::v1::QueryTask;
-use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus;
 use proto::temporal::api::enums::v1::{
-    QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkflowExecutionStatus as Status,
+    QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkerDeploymentVersionStatus,
+    WorkflowExecutionStatus as Status,
 };
 use proto::temporal::api::errordetails::v1::{QueryFailedFailure, WorkflowNotReadyFailure};
 use proto::temporal::api::failure::v1::Failure;
@@ -169,7 +169,13 @@ async fn query_directly(
         (queue(&sticky.queue), timeout)
     });
     let request = QueryRequest { sticky, normal: queue(&run.task_queue).for_version(version.as_ref()), task, deadline };
-    match frontend.matching.query(request).await {
+    let is_over =
+        run.close_time != 0 && version.as_ref().is_some_and(|version| is_drained(frontend, namespace, version));
+    let answer = match is_over && !frontend.matching.has_recent_poller(&request.normal, QUERY_WINDOW).await {
+        true => Err(QueryError::NoPoller),
+        false => frontend.matching.query(request).await,
+    };
+    match answer {
         Ok(answer) => {
             let failed = answer.completed_type() != QueryResultType::Answered;
             let QueryAnswer { query_result, error_message, failure, .. } = answer;

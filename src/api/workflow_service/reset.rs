@@ -1,7 +1,9 @@
 //! Resets workflows.
 
 use everstep_base::config::Limits;
-use proto::temporal::api::workflow::v1::{post_reset_operation::Variant, PostResetOperation};
+use everstep_reads::describe::LatestRun;
+use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
+use proto::temporal::api::workflow::v1::PostResetOperation;
 use proto::temporal::api::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, ResetWorkflow};
@@ -25,7 +27,9 @@ pub async fn reset(
     validate::length("Identity", &request.identity)?;
     check_operations(&request.post_reset_operations, &frontend.config.limits)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let op = ResetWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
+    let latest_run_id = call.extensions.get().map(|LatestRun(id)| id.clone()).unwrap_or_default();
+    let op =
+        ResetWorkflow { latest_run_id, namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::ResetWorkflow(op), deadline).await?;
     match done.answer {
         answer::Kind::ResetWorkflow(made) => Ok(ResetWorkflowExecutionResponse { run_id: made.run_id }),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use everstep_base::config::Limits;
 use everstep_base::token::TokenKind;
 use everstep_cluster::{NamespaceError, QueryResults};
+use everstep_effects::nexus::SYSTEM_ENDPOINT;
 use proto::temporal::api::command::v1::{command, Command};
 use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause};
 use proto::temporal::api::failure::v1::Failure;
@@ -15,16 +16,17 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse, RespondWorkflowTaskFailedRequest,
     RespondWorkflowTaskFailedResponse,
 };
+use proto::Message;
 use statemachine::deployment::{version, Version};
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceMetadata, TaskRef};
 use statemachine::{budget, state, QueueKey, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
-use super::{assemble, deployment, nexus_task};
+use super::{assemble, completion_pages, deployment, nexus_task, system_endpoint, worker};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{is_bad_binary, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
+use crate::frontend::{is_bad_binary, limit_message, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
 use crate::validate;
 
 /// gRPC paths of the RPCs that are equivalent to cross-namespace commands. A command needs the same role as its RPC.
@@ -36,10 +38,33 @@ pub async fn completed(
     frontend: &Frontend,
     mut call: Call<RespondWorkflowTaskCompletedRequest>,
 ) -> Result<RespondWorkflowTaskCompletedResponse, ApiError> {
+    check_size(frontend, &call.message)?;
     let token = std::mem::replace(&mut call.message.task_token, Bytes::new());
     let namespace = frontend.namespace_of_task(&call, &call.message.namespace, TokenKind::WorkflowTask, &token).await?;
     let task = frontend.task(&namespace, TokenKind::WorkflowTask, &token)?;
     validate::length("Identity", &call.message.identity)?;
+    if call.message.intermediate_page {
+        completion_pages::keep(frontend, &token, call.message.page_number, call.message.commands)?;
+        return Ok(RespondWorkflowTaskCompletedResponse::default());
+    }
+    let joined = match call.message.page_number {
+        0 => Some(Default::default()),
+        _ => Box::pin(completion_pages::join(frontend, token, &mut call.message)).await?,
+    };
+    let Some(_reserved) = joined else {
+        let why = "the commands of this task are too large (limits.entry_bytes); spread them over several tasks";
+        fail(
+            frontend,
+            &namespace,
+            task,
+            WorkflowTaskFailedCause::RequestTooLarge,
+            why.into(),
+            call.until(CALL_TIMEOUT),
+        )
+        .await?;
+        return Err(Reject::invalid_argument(why).into());
+    };
+    call.message.worker_control_task_queue = worker::control_queue(frontend, &call.message.worker_control_task_queue);
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
     check_versioning(frontend, &call.message)?;
     check_supported(frontend, &namespace, &task, &call).await?;
@@ -80,6 +105,14 @@ pub async fn completed(
         done => done?,
     };
     frontend.admission.task_completed(Instant::now(), usize::from(ends));
+    response(frontend, done, deadline).await
+}
+
+async fn response(
+    frontend: &Frontend,
+    done: Done,
+    deadline: Instant,
+) -> Result<RespondWorkflowTaskCompletedResponse, ApiError> {
     let Done { shard, index, answer: answer::Kind::CompleteWorkflowTask(answer), queries } = done else {
         return Err(ApiError::Internal("unexpected answer to CompleteWorkflowTask"));
     };
@@ -98,9 +131,22 @@ pub async fn completed(
     })
 }
 
+/// Only the answers to updates and queries may make a completion larger than any other request. The workflow does not
+/// decide how many of them meet in one task, and SDKs cannot send them in pages.
+fn check_size(frontend: &Frontend, request: &RespondWorkflowTaskCompletedRequest) -> Result<(), Reject> {
+    let answers = request
+        .messages
+        .iter()
+        .map(Message::encoded_len)
+        .chain(request.query_results.values().map(Message::encoded_len));
+    let max = frontend.config.frontend.message_bytes_max;
+    let exempt: usize = answers.filter(|bytes| *bytes <= max && frontend.has(Rule::LargeCompletions)).sum();
+    limit_message(request.encoded_len() - exempt, max)
+}
+
 fn check_versioning(frontend: &Frontend, request: &RespondWorkflowTaskCompletedRequest) -> Result<(), Reject> {
     let version = deployment::version_of_worker(frontend, request.deployment_options.as_ref())?;
-    let has_deployments = frontend.router.directory.format().has(Rule::WorkerDeployments);
+    let has_deployments = frontend.has(Rule::WorkerDeployments);
     if has_deployments && version.is_none() && request.versioning_behavior != 0 {
         let text = "versioning behavior cannot be specified without deployment options being set with versioned mode";
         return Err(Reject::invalid_argument(text));
@@ -128,24 +174,27 @@ fn decline_eager_activities(
     }
 }
 
-/// Refuses a completion that comes in pages, or that schedules an activity in a session.
+/// Refuses a completion that schedules an activity in a session, or a bad operation at the system endpoint.
 async fn check_supported(
     frontend: &Frontend,
     namespace: &state::Namespace,
     task: &TaskRef,
     call: &Call<RespondWorkflowTaskCompletedRequest>,
 ) -> Result<(), ApiError> {
-    if call.message.intermediate_page || call.message.page_number != 0 {
-        return Err(Reject::invalid_argument("workflow task completions in pages are not supported").into());
-    }
     let checked = call.message.commands.iter().try_for_each(|command| match &command.attributes {
         Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) => {
             validate::no_session(activity.session_options.as_ref().and_then(|options| options.placement.as_ref()))
+                .map_err(|reject| (WorkflowTaskFailedCause::BadScheduleActivityAttributes, reject))
+        }
+        Some(command::Attributes::ScheduleNexusOperationCommandAttributes(sent))
+            if sent.endpoint == SYSTEM_ENDPOINT =>
+        {
+            system_endpoint::check(frontend, namespace, sent)
+                .map_err(|reject| (WorkflowTaskFailedCause::BadScheduleNexusOperationAttributes, reject))
         }
         _ => Ok(()),
     });
-    let Err(reject) = checked else { return Ok(()) };
-    let cause = WorkflowTaskFailedCause::BadScheduleActivityAttributes;
+    let Err((cause, reject)) = checked else { return Ok(()) };
     fail(frontend, namespace, task.clone(), cause, reject.message().into(), call.until(CALL_TIMEOUT)).await?;
     Err(reject.into())
 }

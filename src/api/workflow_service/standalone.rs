@@ -154,9 +154,13 @@ pub fn check_start(
 
 pub async fn describe(
     frontend: &Frontend,
-    call: Call<service::DescribeActivityExecutionRequest>,
+    mut call: Call<service::DescribeActivityExecutionRequest>,
 ) -> Result<service::DescribeActivityExecutionResponse, ApiError> {
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
+    let version = call.client_version.as_ref().and_then(|version| version.to_str().ok()).unwrap_or_default();
+    if !crate::versions::can_ask_for_activity_details(&call.client_name, version) {
+        (call.message.include_last_failure, call.message.include_heartbeat_details) = (true, true);
+    }
     let request = &call.message;
     if !request.long_poll_token.is_empty() && request.run_id.is_empty() {
         return Err(Reject::invalid_argument("run id is required when long poll token is provided").into());
@@ -524,6 +528,6 @@ fn execution(workflow_id: String, run_id: String) -> Option<WorkflowExecution> {
 
 /// Converts a request to another RPC's message type, keeping its deadline, headers and extensions.
 fn convert<T, U>(call: Call<T>, convert: impl FnOnce(T) -> U) -> Call<U> {
-    let Call { message, received, deadline, client_name, follows_next_run, extensions } = call;
-    Call { message: convert(message), received, deadline, client_name, follows_next_run, extensions }
+    let Call { message, received, deadline, client_name, client_version, follows_next_run, extensions } = call;
+    Call { message: convert(message), received, deadline, client_name, client_version, follows_next_run, extensions }
 }

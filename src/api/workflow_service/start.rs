@@ -7,12 +7,13 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, SignalWithStart, StartWorkflow};
+use statemachine::{state, Reject};
 use tokio::time::Instant;
 
 use super::assemble;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, CALL_TIMEOUT};
+use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
 use crate::stored_usage::require_room;
 use crate::{search_attributes, validate};
 
@@ -59,20 +60,38 @@ pub async fn start(
 
 pub async fn signal_with_start(
     frontend: &Frontend,
-    mut call: Call<SignalWithStartWorkflowExecutionRequest>,
+    call: Call<SignalWithStartWorkflowExecutionRequest>,
 ) -> Result<SignalWithStartWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let _admitted = frontend.admission.admit(&namespace.id, Instant::now())?;
-    require_registered(&namespace)?;
-    require_room(frontend, &namespace).await?;
-    validate::signal_with_start(&mut call.message, &frontend.config.limits, frontend.router.directory.format())?;
-    let metadata = namespace_metadata(&namespace);
-    search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
     let deadline = call.until(CALL_TIMEOUT);
-    let workflow_id = call.message.workflow_id.clone();
-    let linked = (frontend.config.features.signal_request_ids && !call.message.links.is_empty())
-        .then(|| (call.message.namespace.clone(), call.message.request_id.clone()));
-    let op = SignalWithStart { namespace: Some(metadata), request: Some(call.message) };
+    signal_with_start_in(frontend, &namespace, call.message, 0, deadline).await
+}
+
+pub(super) fn check_signal_with_start(
+    frontend: &Frontend,
+    namespace: &state::Namespace,
+    request: &mut SignalWithStartWorkflowExecutionRequest,
+) -> Result<(), Reject> {
+    validate::signal_with_start(request, &frontend.config.limits, frontend.router.directory.format())?;
+    search_attributes::prepare(&mut request.search_attributes, &namespace_metadata(namespace))
+}
+
+/// `sent_since` is 0 for a client's request, and for a workflow's the time from which it may have been sent before.
+pub(super) async fn signal_with_start_in(
+    frontend: &Frontend,
+    namespace: &Namespace,
+    mut request: SignalWithStartWorkflowExecutionRequest,
+    sent_since: i64,
+    deadline: Instant,
+) -> Result<SignalWithStartWorkflowExecutionResponse, ApiError> {
+    let _admitted = frontend.admission.admit(&namespace.id, Instant::now())?;
+    require_registered(namespace)?;
+    require_room(frontend, namespace).await?;
+    check_signal_with_start(frontend, namespace, &mut request)?;
+    let workflow_id = request.workflow_id.clone();
+    let linked = (frontend.config.features.signal_request_ids && !request.links.is_empty())
+        .then(|| (request.namespace.clone(), request.request_id.clone()));
+    let op = SignalWithStart { namespace: Some(namespace_metadata(namespace)), request: Some(request), sent_since };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWithStart(op), deadline).await?;
     let answer::Kind::StartWorkflow(answer) = done.answer else {
         return Err(ApiError::Internal("unexpected answer to SignalWithStart"));

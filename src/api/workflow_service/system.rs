@@ -1,9 +1,10 @@
 //! Describes the server. Clients choose features by these capabilities, so only working ones may be listed.
 
 use everstep_reads as reads;
+use proto::temporal::api::workflowservice::v1::get_system_info_response::Capabilities;
 use proto::temporal::api::workflowservice::v1::{
-    get_system_info_response::Capabilities, GetClusterInfoRequest, GetClusterInfoResponse, GetSearchAttributesRequest,
-    GetSearchAttributesResponse, GetSystemInfoRequest, GetSystemInfoResponse,
+    GetClusterInfoRequest, GetClusterInfoResponse, GetSearchAttributesRequest, GetSearchAttributesResponse,
+    GetSystemInfoRequest, GetSystemInfoResponse,
 };
 
 use crate::call::Call;
@@ -28,7 +29,7 @@ pub async fn system_info(
         build_id_based_versioning: true,
         sdk_metadata: true,
         count_group_by_execution_status: true,
-        nexus: frontend.router.directory.format().has(statemachine::Rule::Nexus),
+        nexus: frontend.has(statemachine::Rule::Nexus),
         ..Default::default()
     };
     Ok(GetSystemInfoResponse { server_version: SERVER_VERSION.into(), capabilities: Some(capabilities) })

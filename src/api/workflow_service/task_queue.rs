@@ -1,6 +1,6 @@
 //! Describes task queues: pollers, backlog and rates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_cluster::Target;
 use everstep_matching::{QueueInfo, QueueLevel, RATE_UNLIMITED};
@@ -9,14 +9,16 @@ use proto::temporal::api::taskqueue::v1::{
     PollerInfo, TaskQueueConfig, TaskQueuePartitionMetadata, TaskQueueStats, TaskQueueStatus, TaskQueueTypeInfo,
     TaskQueueVersionInfo, TaskQueueVersioningInfo,
 };
+use proto::temporal::api::workflowservice::v1::describe_task_queue_response::EffectiveRateLimit;
 use proto::temporal::api::workflowservice::v1::{
-    describe_task_queue_response::EffectiveRateLimit, DescribeTaskQueueRequest, DescribeTaskQueueResponse,
-    ListTaskQueuePartitionsRequest, ListTaskQueuePartitionsResponse,
+    DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListTaskQueuePartitionsRequest,
+    ListTaskQueuePartitionsResponse,
 };
 use statemachine::deployment::routing::QueueRouting;
+use statemachine::deployment::version;
 use statemachine::deployment::version::{dotted, UNVERSIONED};
 use statemachine::time::{duration, nanos_of_timestamp, timestamp};
-use statemachine::{tables, QueueKey, TaskType};
+use statemachine::{tables, QueueKey, Reject, TaskType};
 
 use super::deployment;
 use crate::call::Call;
@@ -26,6 +28,7 @@ use crate::validate;
 
 /// Priority level shown for an empty queue.
 const PRIORITY_DEFAULT: i32 = 3;
+const BUILD_IDS_MAX: usize = 1000;
 
 pub async fn describe(
     frontend: &Frontend,
@@ -76,8 +79,11 @@ fn queue_key(namespace_id: &str, name: &str, task_queue_type: i32) -> QueueKey {
 async fn queue_info(frontend: &Frontend, key: Option<&QueueKey>) -> Result<(QueueInfo, QueueRouting), ApiError> {
     let Some(key) = key else { return Ok(Default::default()) };
     let routing = deployment::routing_of(frontend, key)?;
-    let queues: Vec<_> =
-        routing.versions().map(|version| key.for_version(Some(&version))).chain([key.clone()]).collect();
+    let queues: Vec<_> = deployment::versions_of(frontend, key)?
+        .into_iter()
+        .map(|version| key.for_version(Some(&version)))
+        .chain([key.clone()])
+        .collect();
     Ok((frontend.matching.describe_together(&queues).await, routing))
 }
 
@@ -106,8 +112,8 @@ async fn config(
     Ok(tables::queue_config(&rows, key)?.and_then(|row| row.config))
 }
 
-/// Builds the response for the deprecated "enhanced" mode, grouped by build id (only the unversioned entry exists) and
-/// by task type.
+/// Builds the response for the deprecated "enhanced" mode, grouped by version (`deployment:build`) and by task type.
+/// A request that selects no versions gets their sum, under the empty name.
 #[expect(deprecated, reason = "clients still ask in the older way")]
 async fn enhanced(
     frontend: &Frontend,
@@ -118,22 +124,42 @@ async fn enhanced(
     let all = [TaskQueueType::Workflow as i32, TaskQueueType::Activity as i32, TaskQueueType::Nexus as i32];
     let asked = &request.task_queue_types;
     let types = if asked.is_empty() { &all[..2] } else { asked.as_slice() };
-    let mut types_info = BTreeMap::new();
-    for &task_type in types.iter().filter(|kind| all.contains(kind)) {
-        let (info, _) = queue_info(frontend, Some(&queue_key(namespace_id, name, task_type))).await?;
-        let pollers = if request.report_pollers { info.pollers.iter().map(poller).collect() } else { Vec::new() };
-        let stats = request.report_stats.then(|| stats(&info.levels.total()));
-        types_info.insert(task_type, TaskQueueTypeInfo { pollers, stats });
+    let selection = request.versions.clone().unwrap_or_default();
+    if selection.build_ids.len() > BUILD_IDS_MAX {
+        return Err(Reject::invalid_argument(format!("at most {BUILD_IDS_MAX} build ids can be selected")).into());
     }
-    let reachability = match request.report_task_reachability {
-        true => BuildIdTaskReachability::Reachable,
-        false => BuildIdTaskReachability::Unspecified,
-    };
-    let unversioned = TaskQueueVersionInfo { types_info, task_reachability: reachability as i32 };
-    let wanted = request.versions.as_ref().is_none_or(|versions| {
-        versions.unversioned || versions.all_active || versions.build_ids.iter().any(String::is_empty)
-    });
-    let versions_info = wanted.then(|| (String::new(), unversioned)).into_iter().collect();
+    let unversioned = request.versions.is_none() || selection.unversioned || selection.all_active;
+    let named = BTreeSet::from_iter(selection.build_ids.into_iter().chain(unversioned.then(String::new)));
+    let mut versions_info = BTreeMap::<String, TaskQueueVersionInfo>::new();
+    for task_type in all.into_iter().filter(|kind| types.contains(kind)) {
+        let key = queue_key(namespace_id, name, task_type);
+        let versions = deployment::versions_of(frontend, &key)?
+            .into_iter()
+            .map(|it| (version::text(&it), key.for_version(Some(&it))));
+        let queues = BTreeMap::from_iter(versions.chain([(String::new(), key.clone())]));
+        for id in BTreeSet::from_iter(named.iter().chain(queues.keys().filter(|_| selection.all_active))) {
+            let info = match queues.get(id) {
+                _ if request.versions.is_none() => queue_info(frontend, Some(&key)).await?.0,
+                Some(queue) => frontend.matching.describe(queue).await,
+                None => QueueInfo::default(),
+            };
+            if !named.contains(id) && info.pollers.is_empty() && info.levels.total().tasks == 0 {
+                continue;
+            }
+            let pollers = if request.report_pollers { info.pollers.iter().map(poller).collect() } else { Vec::new() };
+            let (shown, stats) = (
+                versions_info.entry(id.clone()).or_default(),
+                request.report_stats.then(|| stats(&info.levels.total())),
+            );
+            shown.types_info.insert(task_type, TaskQueueTypeInfo { pollers, stats });
+            if request.report_task_reachability && shown.task_reachability() != BuildIdTaskReachability::Reachable {
+                shown.set_task_reachability(match queues.contains_key(id) {
+                    true => BuildIdTaskReachability::Reachable,
+                    false => BuildIdTaskReachability::Unreachable,
+                });
+            }
+        }
+    }
     Ok(DescribeTaskQueueResponse { versions_info, ..Default::default() })
 }
 

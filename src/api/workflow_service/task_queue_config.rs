@@ -24,7 +24,7 @@ pub async fn update(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     check(&call.message)?;
-    let has_rule = frontend.router.directory.format().has(Rule::QueueConcurrency);
+    let has_rule = frontend.has(Rule::QueueConcurrency);
     if call.message.update_queue_concurrency_limit.is_some() && !has_rule {
         let text = "a concurrency limit can be set once the cluster has switched to data format 3";
         return Err(Reject::failed_precondition(text).into());

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use everstep_base::token::{bad_page_token, ListPage, TokenKind};
 use everstep_reads::query::WorkerQuery;
+use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
 use proto::temporal::api::workflowservice::v1::{
     CountWorkersRequest, CountWorkersResponse, DescribeWorkerRequest, DescribeWorkerResponse, ListWorkersRequest,
     ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
     ShutdownWorkerResponse,
 };
-use statemachine::Reject;
+use statemachine::{Reject, Rule};
 
 use crate::call::Call;
 use crate::errors::ApiError;
@@ -141,5 +142,19 @@ fn list_info(heartbeat: &WorkerHeartbeat) -> WorkerListInfo {
         process_id: host.process_id,
         plugins: heartbeat.plugins.clone(),
         drivers: heartbeat.drivers.clone(),
+    }
+}
+
+pub(super) fn has_commands(frontend: &Frontend) -> bool {
+    frontend.config.features.worker_commands && frontend.has(Rule::WorkerCommands)
+}
+
+/// Returns the queue on which a worker gets commands, or an empty name if it gets none.
+pub(super) fn control_queue(frontend: &Frontend, sent: &str) -> String {
+    match has_commands(frontend)
+        && validate::task_queue(&mut Some(TaskQueue { name: sent.into(), ..Default::default() })).is_ok()
+    {
+        true => sent.into(),
+        false => String::new(),
     }
 }

@@ -64,12 +64,12 @@ pub struct Succeeded {
 }
 
 /// What the storage says about a primary's standbys.
-pub(super) struct Standbys {
+pub(crate) struct Standbys {
     /// One was created at some time, or the primary expects one.
-    pub(super) has_standby: bool,
+    pub(crate) has_standby: bool,
     pub(super) has_lease: bool,
     /// The UUID of one that was promoted.
-    pub(super) successor: Option<String>,
+    pub(crate) successor: Option<String>,
 }
 
 /// The claims of one primary.
@@ -177,7 +177,7 @@ impl Claims<'_> {
         Ok(self.standbys().await?.successor)
     }
 
-    pub(super) async fn standbys(&self) -> anyhow::Result<Standbys> {
+    pub(crate) async fn standbys(&self) -> anyhow::Result<Standbys> {
         let listed = self.storage.list(&self.folder()).await?;
         let [has_standby, has_lease] = [PROBE, LEASE].map(|name| listed.iter().any(|object| object.name == name));
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };

@@ -164,20 +164,11 @@ impl Fence {
              create that object with any content, and then all standbys again",
             self.storage,
             claims.probe());
-        if let Some(wanted) = self.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
+        if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
             claims.announce_lease(wanted).await?;
         }
         directory.extend_lease(lease_end);
         Ok(())
-    }
-
-    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer.
-    fn do_all_need_the_lease(&self) -> Option<bool> {
-        let (directory, others) = (&self.server.directory, self.server.fencing_of_others());
-        match directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some()) {
-            true => (others.len() + 1 == directory.peers.nodes().len()).then_some(true),
-            false => Some(false),
-        }
     }
 }
 

@@ -90,7 +90,8 @@ impl AuditLog {
         Some(self.record(subject::method(path)?.name(), caller, client))
     }
 
-    fn record(self: &Arc<Self>, call: &str, caller: &str, client: Option<&Client>) -> Record {
+    /// Begins the audit record of a request that is no RPC.
+    pub fn record(self: &Arc<Self>, call: &str, caller: &str, client: Option<&Client>) -> Record {
         let certificate = || client.and_then(|client| client.certificate.as_deref()).unwrap_or_default();
         let entry = Entry {
             time: Utc::now().to_rfc3339_opts(SecondsFormat::Millis, true),
@@ -131,6 +132,15 @@ impl Record {
     /// Sets the request's status code, and writes the audit entry.
     pub fn end(mut self, code: Code) {
         self.set_result(code);
+    }
+
+    /// Adds an id or a name to the audit entry.
+    pub fn add(&mut self, name: &str, value: &str) {
+        if !value.is_empty() {
+            self.entry
+                .subject
+                .insert(name.into(), statemachine::text::truncate(value, subject::VALUE_BYTES_MAX).into());
+        }
     }
 
     pub fn set_result(&mut self, code: Code) {

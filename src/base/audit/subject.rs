@@ -47,7 +47,7 @@ const FIELDS: &[&str] = &[
     "workflow_id",
 ];
 /// Longer values are truncated in the audit log. Any id that the API accepts fits.
-const VALUE_BYTES_MAX: usize = 1000;
+pub(super) const VALUE_BYTES_MAX: usize = 1000;
 /// Names of the nested message fields that are also searched for `FIELDS`.
 const MESSAGES: &[&str] = &[
     "callers",

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 /// Domain suffixes that nobody can register on the Internet, so a DNS rebinding attack cannot use them.
-const PRIVATE_NAMES: [&str; 6] = [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
+const PRIVATE_NAMES: [&str; 7] = [".svc", ".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
 /// Returns a host without its port, and without the brackets around an IPv6 address.
 pub fn host_name(host: &str) -> &str {

@@ -10,6 +10,8 @@ use super::Features;
 /// The largest factor by which raised limits multiply a log entry's work and memory budget. A limit of 0 (unlimited)
 /// gives this factor.
 const UNLIMITED_GROWTH: u64 = 32;
+/// Temporal's default, which also fits into a message between nodes.
+const COMPLETION_BYTES_MAX: u64 = 40 << 20;
 
 setting::section! {
     /// Sizes and counts above which requests are refused. The defaults of the limits that the state machine enforces
@@ -29,6 +31,9 @@ setting::section! {
         pending_cancels: i32 as "setting::amount::limit" = core().pending_cancels;
         /// Maximum number of pending Nexus operations of one run.
         pending_nexus_operations: i32 as "setting::amount::limit" = core().pending_nexus_operations;
+        /// Maximum number of completion callbacks of one run, such as those of Nexus callers that wait for it. At least 32 are
+        /// always accepted.
+        callbacks: i32 as "setting::amount" = core().callbacks;
         /// Maximum number of signals that one run accepts.
         signals: i64 as "setting::amount::limit" = core().signals;
         /// Maximum number of events buffered while a workflow task runs. More events fail the task.
@@ -48,7 +53,7 @@ setting::section! {
         /// Maximum number of updates that one run accepts.
         updates_total: i64 as "setting::amount::limit" = core().updates_total;
         /// Maximum number of queries per run that wait for the run's workflow task.
-        buffered_queries: usize as "setting::amount::limit" = 1;
+        buffered_queries: usize as "setting::amount::limit" = 100;
         /// Maximum number of links in one request.
         links_per_request: usize as "setting::amount::limit" = 10;
         /// Maximum size of one link.
@@ -79,6 +84,7 @@ impl Limits {
             pending_signals: self.pending_signals,
             pending_cancels: self.pending_cancels,
             pending_nexus_operations: self.pending_nexus_operations,
+            callbacks: self.callbacks,
             buffered_events: self.buffered_events,
             buffered_bytes: self.buffered_bytes,
             signals: self.signals,
@@ -95,6 +101,11 @@ impl Limits {
             entry_steps: self.entry_steps.saturating_mul(self.growth()),
             entry_bytes: self.entry_bytes.saturating_mul(self.growth()),
         }
+    }
+
+    /// Returns the maximum size of a workflow task's completion, with all its pages and update results.
+    pub fn completion_bytes(&self) -> usize {
+        (self.entry_bytes.saturating_mul(self.growth()) / 4).min(COMPLETION_BYTES_MAX) as usize
     }
 
     /// Returns the factor for a log entry's budget: the largest ratio of configured to default value among the limits

@@ -14,6 +14,9 @@ setting::section! {
         /// URL at which the servers behind external endpoints reach `/nexus/callback` of this cluster's HTTP API. Without it,
         /// only servers on a loopback address are called.
         callback_url: Option<String> = None;
+        /// Give the handlers on workers the callback URL `temporal://system`. If false, they get `callback_url`, to which another
+        /// system can post the outcome.
+        system_callback_url: bool = true;
         /// Timeout of one request to a handler. A synchronous operation must finish within it.
         request_timeout: Duration as "setting::duration" = Duration::from_secs(10), min Duration::from_millis(1);
         /// Maximum number of concurrent requests from this node.

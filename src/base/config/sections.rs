@@ -58,6 +58,9 @@ setting::section! {
         end_polls_on_shutdown: bool = true;
         /// Ask workers to send heartbeats with their status, which the worker list shows.
         worker_heartbeats: bool = true;
+        /// Tell workers to cancel a running activity at once, also one that sends no heartbeats, when its cancellation is
+        /// requested or its workflow closes. Needs `worker_heartbeats`.
+        worker_commands: bool = false;
         /// List the request ids of up to 1,000 signals, with their events, in a workflow's description.
         signal_request_ids: bool = false;
         /// Send histories as raw, encoded event batches. Enable it only if all clients support this, as Temporal's Go

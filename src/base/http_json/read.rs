@@ -209,12 +209,12 @@ pub fn read_leaf(field: &FieldDescriptor, value: &str, out: &mut Vec<u8>) -> Opt
     Some(())
 }
 
-/// Reads a number or a name. Like Temporal, this also accepts a name in camel case without the type's prefix:
-/// `AllowDuplicate` for `WORKFLOW_ID_REUSE_POLICY_ALLOW_DUPLICATE`.
+/// Reads a number or a name. Like Temporal, this also accepts a name without the type's prefix:
+/// `AllowDuplicate` or `ALLOW_DUPLICATE` for `WORKFLOW_ID_REUSE_POLICY_ALLOW_DUPLICATE`.
 fn enum_number(values: &EnumDescriptor, value: &str) -> Option<i32> {
     let Ok(name) = serde_json::from_str::<String>(value) else { return value.parse().ok() };
     let in_camel_case = || {
-        let wanted = format!("{}{name}", values.name());
+        let wanted = format!("{}{}", values.name(), name.replace('_', ""));
         values.values().find(|value| value.name().replace('_', "").eq_ignore_ascii_case(&wanted))
     };
     values.get_value_by_name(&name).or_else(in_camel_case).map(|value| value.number())

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::{is_well_known, shorthand, PAYLOAD, PAYLOADS};
 
-/// Converts an encoded message. That fails if it has a value without a JSON form, such as a time after the year 9999.
+/// Converts an encoded message. A time or a duration that is out of range becomes the nearest one that has a JSON form.
 pub fn write(message: MessageDescriptor, encoded: Bytes, shorthand: bool) -> Result<Vec<u8>, Status> {
     let mut writer = Writer { shorthand, out: Vec::with_capacity(encoded.len()) };
     let written = DynamicMessage::decode(message, encoded).map_err(Into::into).and_then(|read| writer.message(&read));
@@ -32,6 +32,8 @@ impl Writer {
         let descriptor = message.descriptor();
         let short = match descriptor.full_name() {
             "google.protobuf.Any" => return self.any(message),
+            "google.protobuf.Duration" => return self.in_range(message, -315_576_000_000, 315_576_000_000),
+            "google.protobuf.Timestamp" => return self.in_range(message, -62_135_596_800, 253_402_300_799),
             _ if is_well_known(&descriptor) => return self.plain(message),
             PAYLOAD if self.shorthand => shorthand::abbreviate(&message.transcode_to()?),
             // `Payloads` becomes an array only if each of its payloads has a shorthand.
@@ -48,6 +50,16 @@ impl Writer {
         }
         self.out.push(b'{');
         self.fields(message)
+    }
+
+    /// Writes a time or a duration, whose first field has the seconds.
+    fn in_range(&mut self, message: &DynamicMessage, min: i64, max: i64) -> Outcome {
+        self.plain(message).or_else(|_| {
+            let seconds = message.get_field_by_number(1).and_then(|seconds| seconds.as_i64()).unwrap_or_default();
+            let mut nearest = DynamicMessage::new(message.descriptor());
+            nearest.set_field_by_number(1, Value::I64(seconds.clamp(min, max)));
+            self.plain(&nearest)
+        })
     }
 
     /// Writes an `Any` as the message inside it, with the key `@type`.

@@ -11,8 +11,10 @@ use http_body_util::Full;
 use percent_encoding::percent_decode_str;
 use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
 use proto::temporal::api::enums::v1::NexusHandlerErrorRetryBehavior as Behavior;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
-use proto::temporal::api::nexus::v1::{request::Variant, Request};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::nexus::v1::request::Variant;
+use proto::temporal::api::nexus::v1::Request;
 use serde_json::Value;
 
 use super::failure::{self, call_error};
@@ -63,6 +65,8 @@ fn path(service: &str, operation: &str) -> Result<String, String> {
 /// Builds a POST request. A user and a password in the URL become an `Authorization` header.
 pub fn post(url: &str, header: &BTreeMap<String, String>, body: Bytes) -> Result<HttpRequest, String> {
     let mut headers = headers::to_http(header)?;
+    // Some servers answer 411 to a POST without a length, which the HTTP library leaves out for an empty body.
+    headers.insert(http::header::CONTENT_LENGTH, body.len().into());
     headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(PRODUCT));
     let (url, user) = without_user(url.split('#').next().unwrap_or_default());
     if let Some(user) = user {
@@ -124,14 +128,14 @@ pub fn reply(is_cancel: bool, status: StatusCode, headers: &HeaderMap, body: Byt
         }
         _ => reply::Kind::Error(error_of(status, headers, &body)),
     };
-    Reply { kind: Some(kind), links: links::from_headers(headers).unwrap_or_default() }
+    Reply { links: links::from_headers(headers).unwrap_or_default(), ..super::reply(kind) }
 }
 
-/// Returns a JSON body, or `null` for any other body.
+/// Returns a body that is a JSON object, or `null` for any other body.
 pub(super) fn json(headers: &HeaderMap, body: &[u8]) -> Value {
     let content_type = headers::text(headers, CONTENT_TYPE.as_str()).split(';').next().unwrap_or_default();
     let is_json = content_type.trim().eq_ignore_ascii_case("application/json");
-    let read = || serde_json::from_slice(body).or_else(|_| serde_json::from_str(&repaired(body))).ok();
+    let read = || std::str::from_utf8(body).ok().and_then(failure::parse).or_else(|| failure::parse(&repaired(body)));
     is_json.then(read).flatten().unwrap_or_default()
 }
 
@@ -157,7 +161,9 @@ pub fn error_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Failure
         return call_error(&format!("unexpected response status: \"{status}\""), true);
     };
     let mut error = failure::handler_error(kind, sent["message"].as_str().unwrap_or_default());
-    error.cause = cause.filter(|cause| cause.failure_info.is_some()).map(Box::new);
+    error.cause = cause
+        .filter(|cause| cause.failure_info.is_some() || cause.cause.is_some() || !cause.stack_trace.is_empty())
+        .map(Box::new);
     if let Some(FailureInfo::NexusHandlerFailureInfo(info)) = &mut error.failure_info {
         match headers::text(headers, headers::RETRYABLE).to_ascii_lowercase().as_str() {
             "true" => info.set_retry_behavior(Behavior::Retryable),

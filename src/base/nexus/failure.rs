@@ -1,6 +1,8 @@
 //! Converts failures to and from the JSON of Nexus: message and stack trace as plain fields, everything else as details
 //! of a named type (Temporal: common/nexus/failure.go).
 
+use std::collections::BTreeMap;
+
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use http::StatusCode;
@@ -14,6 +16,7 @@ use proto::temporal::api::failure::v1::{
 };
 use proto::temporal::api::nexus::v1::Failure as OlderFailure;
 use proto::Message;
+use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
 
 use crate::proto_json::{from_json, from_value, to_json};
@@ -23,6 +26,8 @@ use crate::proto_json::{from_json, from_value, to_json};
 const DETAILS_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of causes that are read.
 const CAUSES_MAX: usize = 20;
+/// The field in which a parsed failure has the text of its details. `Value` would round their numbers, and limit their depth.
+const RAW_DETAILS: &str = "rawDetails";
 const HANDLER_ERROR: &str = "nexus.HandlerError";
 const OPERATION_ERROR: &str = "nexus.OperationError";
 /// The types of handler errors, with their HTTP status codes.
@@ -156,6 +161,37 @@ pub fn outcome_of(state: &str, mut cause: Failure) -> Result<Outcome, String> {
     }
 }
 
+/// Parses a JSON object that may be a failure.
+pub(super) fn parse(text: &str) -> Option<Value> {
+    parse_level(text, CAUSES_MAX)
+}
+
+fn parse_level(text: &str, causes: usize) -> Option<Value> {
+    let mut parsed = json!({});
+    for (name, raw) in serde_json::from_str::<BTreeMap<String, &RawValue>>(text).ok()? {
+        match name.as_str() {
+            "details" => set_details(&mut parsed, raw),
+            "cause" if causes > 0 && raw.get().starts_with('{') => parsed[name] = parse_level(raw.get(), causes - 1)?,
+            "cause" | RAW_DETAILS => {}
+            _ => parsed[name] = serde_json::from_str(raw.get()).ok()?,
+        }
+    }
+    Some(parsed)
+}
+
+fn set_details(failure: &mut Value, raw: &RawValue) {
+    failure["details"] = serde_json::from_str(raw.get()).unwrap_or_default();
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let compact = String::from_iter(raw.get().chars().filter(|&letter| {
+        is_quoted ^= letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        is_quoted || !letter.is_ascii_whitespace()
+    }));
+    if compact != "null" {
+        failure[RAW_DETAILS] = compact.into();
+    }
+}
+
 /// Converts a failure of Nexus. Details that Temporal does not know are kept in an application failure.
 pub fn from_nexus(sent: &Value) -> Failure {
     read_level(sent, CAUSES_MAX)
@@ -169,7 +205,7 @@ fn read_level(sent: &Value, causes: usize) -> Failure {
         OPERATION_ERROR if details["state"] == "canceled" => with(FailureInfo::CanceledFailureInfo(Default::default())),
         OPERATION_ERROR => with(application("OperationError", true, None)),
         kind if kind == Failure::full_name() => from_value(details),
-        _ if sent["metadata"].is_null() && details.is_null() => Some(Failure::default()),
+        _ if sent["metadata"].is_null() && sent[RAW_DETAILS].is_null() => Some(Failure::default()),
         _ => None,
     };
     let mut failure = known.or_else(|| with(application("NexusFailure", false, Some(kept(sent))))).unwrap_or_default();
@@ -200,8 +236,9 @@ fn read_handler_error(details: &Value) -> Failure {
 
 /// Returns a failure's metadata and details as a JSON payload.
 fn kept(sent: &Value) -> Payloads {
-    let present = ["metadata", "details"].into_iter().filter(|name| !sent[name].is_null());
-    let fields: Vec<_> = present.map(|name| format!("{name:?}:{}", sent[name])).collect();
+    let metadata = sent.get("metadata").filter(|it| !it.is_null()).map(|metadata| format!("\"metadata\":{metadata}"));
+    let details = sent[RAW_DETAILS].as_str().map(|details| format!("\"details\":{details}"));
+    let fields = Vec::from_iter(metadata.into_iter().chain(details));
     let (metadata, data) =
         ([("encoding".into(), "json/plain".into())].into(), format!("{{{}}}", fields.join(",")).into());
     Payloads { payloads: vec![Payload { metadata, data, ..Default::default() }] }
@@ -211,10 +248,13 @@ fn kept(sent: &Value) -> Payloads {
 pub fn from_older(sent: &OlderFailure) -> Option<Failure> {
     let chain: Vec<_> = std::iter::successors(Some(sent), |sent| sent.cause.as_deref()).take(CAUSES_MAX).collect();
     let as_json = chain.into_iter().try_rfold(Value::Null, |cause, sent| {
-        let details: Value = if sent.details.is_empty() { Value::Null } else { serde_json::from_slice(&sent.details).ok()? };
         let metadata = Some(&sent.metadata).filter(|metadata| !metadata.is_empty());
         let (message, trace) = (&sent.message, &sent.stack_trace);
-        Some(json!({ "message": message, "stackTrace": trace, "metadata": metadata, "details": details, "cause": cause }))
+        let mut level = json!({ "message": message, "stackTrace": trace, "metadata": metadata, "cause": cause });
+        if !sent.details.is_empty() {
+            set_details(&mut level, serde_json::from_slice(&sent.details).ok()?);
+        }
+        Some(level)
     });
     as_json.as_ref().map(from_nexus)
 }

@@ -167,7 +167,10 @@ pub fn from_headers(headers: &HeaderMap) -> Option<Vec<NexusLink>> {
     for value in headers.get_all(headers::LINK) {
         for link in value.to_str().ok()?.trim().strip_prefix('<')?.split('<') {
             let (url, parameters) = link.split_once('>')?;
-            let r#type = parameters.split([';', ',']).find_map(|parameter| parameter.trim().strip_prefix("type="))?;
+            let r#type = parameters
+                .split([';', ','])
+                .find_map(|parameter| parameter.trim().strip_prefix("type")?.trim().strip_prefix('='))?
+                .trim();
             links.push(NexusLink { url: url.into(), r#type: r#type.trim_matches('"').into() });
         }
     }

@@ -19,7 +19,7 @@ use proto::temporal::api::failure::v1::Failure;
 pub const SYSTEM_CALLBACK: &str = "temporal://system";
 
 pub fn reply(kind: reply::Kind) -> Reply {
-    Reply { kind: Some(kind), links: Vec::new() }
+    Reply { kind: Some(kind), ..Default::default() }
 }
 
 /// Returns the reply to a request that has failed.

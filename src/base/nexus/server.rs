@@ -8,8 +8,10 @@ use http::{HeaderMap, Response, StatusCode};
 use proto::everstep::nexus::v1::{outcome, reply, Outcome, Reply, Success};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::NexusHandlerErrorRetryBehavior as Behavior;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
-use proto::temporal::api::nexus::v1::{request::Variant, CancelOperationRequest, Request, StartOperationRequest};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::nexus::v1::request::{Capabilities, Variant};
+use proto::temporal::api::nexus::v1::{CancelOperationRequest, Request, StartOperationRequest};
 use serde_json::{json, Value};
 
 use super::{client, content, failure, headers, links};
@@ -17,6 +19,7 @@ use super::{client, content, failure, headers, links};
 /// The caller's credentials, which are meant for this server and must not reach a worker.
 const CREDENTIALS: [&str; 5] =
     ["authorization", "authorization-extras", "grpc-metadata-authorization", "cookie", "proxy-authorization"];
+const OF_TRANSPORT: [&str; 3] = ["accept-encoding", "x-forwarded-for", headers::FAILURE_SUPPORT];
 
 /// The parts of a request's URL.
 pub struct Address<'a> {
@@ -65,10 +68,15 @@ pub fn cancel_request(address: &Address<'_>, sent: &HeaderMap) -> Result<Request
 fn for_worker(sent: &HeaderMap, variant: Variant) -> Request {
     let is_for_server = |name: &str| {
         let is_prefixed = name.starts_with("content-") || name.starts_with(headers::CALLBACK_PREFIX);
-        is_prefixed || headers::is_framing(name) || CREDENTIALS.contains(&name) || name == headers::FAILURE_SUPPORT
+        is_prefixed || headers::is_framing(name) || CREDENTIALS.contains(&name) || OF_TRANSPORT.contains(&name)
     };
     let header = texts(sent).filter(|(name, _)| !is_for_server(name)).collect();
-    Request { header, variant: Some(variant), ..Default::default() }
+    let capabilities = Some(Capabilities { temporal_failure_responses: wraps_failures(sent) });
+    Request { header, capabilities, variant: Some(variant), ..Default::default() }
+}
+
+fn wraps_failures(sent: &HeaderMap) -> bool {
+    headers::text(sent, headers::FAILURE_SUPPORT) == "true"
 }
 
 fn texts(sent: &HeaderMap) -> impl Iterator<Item = (String, String)> + '_ {
@@ -96,7 +104,7 @@ pub fn response(reply: &Reply, sent: &HeaderMap) -> Response<Bytes> {
 }
 
 fn try_response(reply: &Reply, sent: &HeaderMap) -> Result<Response<Bytes>, String> {
-    let wraps = headers::text(sent, headers::FAILURE_SUPPORT) == "true";
+    let wraps = wraps_failures(sent);
     let mut header = BTreeMap::new();
     let mut set = |name: &str, value: &str| drop(header.insert(name.to_owned(), value.to_owned()));
     let as_json = |value: Value| (Some("application/json".to_owned()), Bytes::from(value.to_string()));
@@ -127,6 +135,9 @@ fn try_response(reply: &Reply, sent: &HeaderMap) -> Result<Response<Bytes>, Stri
             (failure::status_of(error), as_json(failure::to_nexus(shown)))
         }
     };
+    if status == StatusCode::OK {
+        set(headers::STATE, "succeeded");
+    }
     content_type.inspect(|value| set(CONTENT_TYPE.as_str(), value));
     if !reply.links.is_empty() {
         set(headers::LINK, &links::to_header(&reply.links));

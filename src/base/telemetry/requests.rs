@@ -51,6 +51,28 @@ pub fn name_namespace(extensions: &Extensions, namespace: &str) {
     }
 }
 
+/// Counts and times a request that does not pass through [`MetricsLayer`].
+pub struct Timed {
+    operation: &'static str,
+    slot: NamespaceSlot,
+    started: Instant,
+}
+
+impl Timed {
+    /// Returns `None` if the request is measured already.
+    pub fn begin(operation: &'static str, extensions: &mut Extensions) -> Option<Self> {
+        extensions.get::<NamespaceSlot>().is_none().then(|| Self {
+            operation,
+            slot: extensions.get_or_insert_default::<NamespaceSlot>().clone(),
+            started: Instant::now(),
+        })
+    }
+
+    pub fn end(self, code: Code) {
+        record(self.operation, self.slot.0.get(), self.started, code);
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct MetricsLayer {
     meters: Arc<Meters>,

@@ -14,6 +14,9 @@ use super::{FrontPorts, Plan};
 
 const STATE_FILE: &str = "dev.json";
 const LOCK_FILE: &str = "dev.lock";
+const TEMPORARY_PREFIX: &str = "everstep-dev-";
+/// Marks a directory that nobody has asked to keep.
+const TEMPORARY_FILE: &str = "temporary";
 /// Ports for the nodes. The range lies below the ephemeral ports, so that no outgoing connection takes a restarting
 /// node's port.
 const PORTS: std::ops::Range<u16> = 17_000..32_000;
@@ -62,7 +65,7 @@ impl Layout {
             Some(_) => None,
             None => Some(
                 tempfile::Builder::new()
-                    .prefix("everstep-dev-")
+                    .prefix(TEMPORARY_PREFIX)
                     .tempdir()
                     .context("cannot create a temporary directory")?,
             ),
@@ -75,6 +78,12 @@ impl Layout {
         fs_err::create_dir_all(&root)?;
         let root = fs_err::canonicalize(&root)?;
         let lock = lock(&root)?;
+        if temporary.is_some() {
+            fs_err::write(root.join(TEMPORARY_FILE), "")?;
+            remove_abandoned(&std::env::temp_dir());
+        } else {
+            fs_err::remove_file(root.join(TEMPORARY_FILE)).ok();
+        }
         let earlier = read_state(&root)?;
         let state = plan_state(plan, earlier.as_ref())?;
         let mut configs = configs(plan, &root, &state);
@@ -106,6 +115,19 @@ impl Layout {
         fs_err::write(&next, format!("{}\n", serde_json::to_string_pretty(state)?))?;
         fs_err::rename(&next, self.state_file())?;
         Ok(())
+    }
+}
+
+/// Removes the temporary directories of servers that were killed, as the test environments of SDKs do it.
+fn remove_abandoned(folder: &Path) {
+    for entry in fs_err::read_dir(folder).into_iter().flatten().flatten() {
+        let root = entry.path();
+        let is_ours =
+            entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX) && root.join(LOCK_FILE).is_file();
+        let Some(Ok(lock)) = is_ours.then(|| std::fs::File::open(root.join(LOCK_FILE))) else { continue };
+        if root.join(TEMPORARY_FILE).exists() && lock.try_lock().is_ok() {
+            fs_err::remove_dir_all(root).ok();
+        }
     }
 }
 

@@ -140,6 +140,15 @@ impl Server {
         self.latest_statuses().iter().filter_map(|node| Some((node.node_id, node.fencing.clone()?))).collect()
     }
 
+    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer.
+    pub fn do_all_need_the_lease(&self) -> Option<bool> {
+        let (directory, others) = (&self.directory, self.fencing_of_others());
+        match directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some()) {
+            true => (others.len() + 1 == directory.peers.nodes().len()).then_some(true),
+            false => Some(false),
+        }
+    }
+
     /// Publishes what this node has learned. A standby and a rival are remembered across restarts.
     pub async fn update_fencing(&self, change: impl FnOnce(&mut FencingStatus)) {
         let before = self.fencing();

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use everstep_base::config::Deployments;
 use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
-use proto::everstep::deployment::v1::{op::Kind, Deployment, Purge, SetDrainage, Version as VersionRow};
+use proto::everstep::deployment::v1::op::Kind;
+use proto::everstep::deployment::v1::{Deployment, Purge, SetDrainage, Version as VersionRow};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use statemachine::deployment::{version, Version};
 use statemachine::tables;
@@ -17,11 +18,22 @@ use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
 
 /// Runs while this node leads the system shard.
 pub async fn check_drainage(router: Arc<Router>, settings: Deployments, changed: Arc<Notify>) {
-    repeat(SYSTEM_SHARD, changed, || check_all(&router, &settings)).await;
+    // Each task queue that registers causes a pass, so unused versions are checked only once in an interval.
+    let unused_due = parking_lot::Mutex::new(Instant::now());
+    let pass = || async {
+        let is_due = *unused_due.lock() <= Instant::now();
+        let wait = check_all(&router, &settings, is_due).await?;
+        let mut due = unused_due.lock();
+        if is_due {
+            *due = Instant::now() + settings.drainage_interval;
+        }
+        Ok(wait.min(due.saturating_duration_since(Instant::now())))
+    };
+    repeat(SYSTEM_SHARD, changed, pass).await;
 }
 
 /// Checks the versions that are due, and returns the time until the next one is.
-async fn check_all(router: &Arc<Router>, settings: &Deployments) -> Result<Duration, Interrupted> {
+async fn check_all(router: &Arc<Router>, settings: &Deployments, with_unused: bool) -> Result<Duration, Interrupted> {
     let (mut wait, mut last) = (settings.drainage_interval, None::<Deployment>);
     loop {
         let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(CALL_TIMEOUT) };
@@ -32,7 +44,9 @@ async fn check_all(router: &Arc<Router>, settings: &Deployments) -> Result<Durat
         if is_orphan {
             propose(router, SYSTEM_SHARD, (&deployment.namespace_id, &deployment.name), Kind::Purge(Purge {})).await?;
         }
-        for row in deployment.versions.iter().filter(|_| !is_orphan) {
+        for row in
+            deployment.versions.iter().filter(|row| !is_orphan && (with_unused || row.status() == Status::Draining))
+        {
             match time_until_check(row, settings) {
                 Some(Duration::ZERO) => check(router, &deployment, row).await?,
                 Some(time) => wait = wait.min(time),
@@ -43,7 +57,7 @@ async fn check_all(router: &Arc<Router>, settings: &Deployments) -> Result<Durat
     }
 }
 
-/// Drained and inactive versions are checked in every pass, because an override or a reset can pin a workflow to them.
+/// Drained and inactive versions are checked too, because an override or a reset can pin a workflow to them.
 fn time_until_check(row: &VersionRow, settings: &Deployments) -> Option<Duration> {
     let interval = match row.status() {
         Status::Draining if row.drainage_checked == row.routing_changed => settings.drainage_grace_period,

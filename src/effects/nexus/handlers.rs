@@ -1,6 +1,7 @@
 //! Finds an endpoint, and hands a request to one of its workers. Workflows and HTTP callers both come this way.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use everstep_base::nexus::failure::handler_error;
 use everstep_cluster::{self as cluster, Router, Target, SYSTEM_SHARD};
@@ -40,6 +41,7 @@ pub async fn dispatch(
     matching: &Matching,
     (namespace_id, queue): (&str, &str),
     mut request: Request,
+    wait_max: Option<Duration>,
     deadline: Instant,
 ) -> Result<Reply, Failure> {
     if let Some(read_only) = router.directory.read_only() {
@@ -58,8 +60,8 @@ pub async fn dispatch(
     };
     let queue = QueueKey { namespace_id: namespace_id.into(), task_type: TaskType::Nexus, name: queue.into() };
     request.scheduled_time = Some(timestamp(cluster::now()));
-    request.capabilities = Some(request::Capabilities { temporal_failure_responses: true });
-    match matching.nexus_task(&queue.for_version(version.as_ref()), request, deadline).await {
+    request.capabilities.get_or_insert(request::Capabilities { temporal_failure_responses: true });
+    match matching.nexus_task(&queue.for_version(version.as_ref()), request, wait_max, deadline).await {
         Ok(reply) => Ok(reply),
         Err(QueryError::Deadline) => Ok(everstep_base::nexus::error(timeout())),
         Err(QueryError::NoPoller) => Err(timeout()),

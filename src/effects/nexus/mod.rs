@@ -12,7 +12,7 @@ pub mod complete;
 pub mod handlers;
 mod request;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,10 +22,14 @@ use everstep_base::nexus::failure::{call_error, handler_error, handler_error_typ
 use everstep_base::nexus::{self, client, headers, links};
 use everstep_cluster::{self as cluster, Router};
 use everstep_matching::Matching;
+use futures::future::BoxFuture;
 use http_body_util::Full;
-use proto::everstep::nexus::v1::{op::Kind, outcome, reply, CallbackToken, DropRequest, Op, Reply, Settle};
+use proto::everstep::nexus::v1::op::Kind;
+use proto::everstep::nexus::v1::{outcome, reply, CallbackToken, DropRequest, Op, Reply, Settle};
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::nexus::v1::{endpoint_target::Variant as Target, request::Variant};
+use proto::temporal::api::nexus::v1::endpoint_target::Variant as Target;
+use proto::temporal::api::nexus::v1::request::Variant;
+use proto::temporal::api::nexus::v1::StartOperationRequest;
 use proto::Message;
 use statemachine::nexus::endpoint;
 use statemachine::nexus::operation::{self, is_retryable, TOKEN_BYTES_MAX};
@@ -36,6 +40,20 @@ use tokio::time::Instant;
 use self::request::Due;
 use super::outbound::{self, Permit, Permits, Sender};
 
+/// The endpoint through which workflows call the server itself.
+pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
+
+/// Serves [`SYSTEM_ENDPOINT`], whose operations are all synchronous.
+pub trait SystemHandler: Send + Sync {
+    fn start<'a>(
+        &'a self,
+        namespace_id: &'a str,
+        request: StartOperationRequest,
+        scheduled: i64,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Reply>;
+}
+
 /// The Nexus client of a node, shared by all shards.
 pub struct NexusSender {
     router: Arc<Router>,
@@ -43,17 +61,29 @@ pub struct NexusSender {
     config: Arc<Config>,
     client: HttpClient<Full<Bytes>>,
     permits: Arc<Permits>,
+    system: OnceLock<Weak<dyn SystemHandler>>,
 }
 
 impl NexusSender {
     pub fn new(router: Arc<Router>, matching: Matching, config: Arc<Config>) -> Arc<Self> {
         let permits = Permits::for_namespaces(config.nexus.concurrent, config.nexus.concurrent_per_destination);
-        Arc::new(Self { router, matching, config, client: HttpClient::for_users(), permits })
+        Arc::new(Self { router, matching, config, client: HttpClient::for_users(), permits, system: OnceLock::new() })
+    }
+
+    pub fn set_system_handler(&self, handler: Weak<dyn SystemHandler>) {
+        self.system.set(handler).ok();
     }
 
     /// Returns the handler's reply, or else why there is none.
     async fn call(&self, due: &mut Due, time_limit: Duration) -> Result<Reply, Failure> {
         let deadline = Instant::now() + time_limit;
+        if let Some(Variant::StartOperation(start)) =
+            due.request.variant.take_if(|_| due.row.endpoint == SYSTEM_ENDPOINT)
+        {
+            let handler =
+                self.system.get().and_then(Weak::upgrade).ok_or_else(|| call_error("this node is starting", true))?;
+            return Ok(handler.start(&due.of.namespace_id, start, due.row.scheduled_time, deadline).await);
+        }
         // An endpoint that was deleted and created again has another id.
         let find = |kv: &dyn Kv| match tables::endpoint(kv, &due.row.endpoint_id)? {
             None => tables::endpoint_named(kv, &due.row.endpoint),
@@ -81,7 +111,8 @@ impl NexusSender {
                 );
             }
             start.callback = match target {
-                Target::Worker(_) => nexus::SYSTEM_CALLBACK.into(),
+                Target::Worker(_) if self.config.nexus.system_callback_url => nexus::SYSTEM_CALLBACK.into(),
+                Target::Worker(_) => self.callback_url("", &due.namespace)?,
                 Target::External(external) => self.callback_url(&external.url, &due.namespace)?,
             };
         }
@@ -89,7 +120,10 @@ impl NexusSender {
             Target::Worker(worker) => {
                 request.endpoint = endpoint::name(&found).into();
                 let queue = (found.target_namespace_id.as_str(), worker.task_queue.as_str());
-                handlers::dispatch(&self.router, &self.matching, queue, request, deadline).await
+                // Waiting must not use up the handler's time, so a request that has waited is sent anew.
+                let wait_max = (time_limit == self.config.nexus.request_timeout)
+                    .then(|| (time_limit / 5).max(Duration::from_secs(1)));
+                handlers::dispatch(&self.router, &self.matching, queue, request, wait_max, deadline).await
             }
             Target::External(external) => {
                 request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(time_limit));
@@ -102,7 +136,7 @@ impl NexusSender {
     /// A mistake in this node's settings is retried, here and in [`Self::post`], so that it fails no operation.
     fn callback_url(&self, target: &str, namespace: &str) -> Result<String, Failure> {
         let url = self.config.nexus_callback_url(target);
-        let url = url.ok_or_else(|| call_error("an endpoint with a URL needs the setting nexus.callback_url", true))?;
+        let url = url.ok_or_else(|| call_error("this endpoint needs the setting nexus.callback_url", true))?;
         Ok(url.replace("{{.NamespaceName}}", &links::escaped(namespace)))
     }
 
@@ -171,6 +205,9 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
             return Ok(false);
         }
         let called = self.call(&mut due, time_limit).await;
+        if called.as_ref().is_ok_and(|reply| reply.is_too_late) {
+            return Ok(false);
+        }
         // A caller's own short timeout says nothing about the destination.
         let is_judged = called.is_ok() || time_limit == timeout;
         let is_up = called.as_ref().map_or_else(|error| !is_retryable(error), |reply| !is_overloaded(reply));
@@ -179,7 +216,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
             tracing::warn!(namespace, endpoint, "a Nexus endpoint is failing, so its circuit breaker has opened");
             metrics::counter!("everstep_nexus_breakers_opened_total").increment(1);
         }
-        let Reply { kind, links } = called.unwrap_or_else(nexus::error);
+        let Reply { kind, links, .. } = called.unwrap_or_else(nexus::error);
         let reply = self.checked(kind, cancel);
         metrics::counter!("everstep_nexus_requests_total", "outcome" => label(&reply)).increment(1);
         let (attempt, links) = (operation::attempts(&due.row), links::for_event(&links, &self.config.limits));

@@ -3,6 +3,7 @@
 #![expect(clippy::result_large_err, reason = "a Failure is the error of Nexus, and is made at most once per request")]
 
 use std::error::Error;
+use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use everstep_base::config::Callbacks;
 use everstep_base::http_client::HttpClient;
 use everstep_base::nexus::client::HttpRequest;
 use everstep_base::nexus::failure::call_error;
+use http::header::CONTENT_ENCODING;
 use http::Response;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use proto::temporal::api::failure::v1::Failure;
@@ -37,8 +39,12 @@ pub async fn exchange(
     time_limit: Duration,
 ) -> Result<Response<Result<Bytes, Failure>>, Failure> {
     let exchange = async {
-        let (head, body) = client.send(request).await.map_err(|error| retryable(&error))?.into_parts();
+        let (mut head, body) = client.send(request).await.map_err(|error| retryable(&error))?.into_parts();
         let body = match Limited::new(body, bytes_max).collect().await {
+            Ok(body) if head.headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip") => {
+                head.headers.remove(CONTENT_ENCODING);
+                unzipped(&body.to_bytes(), bytes_max)
+            }
             Ok(body) => Ok(body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
             Err(error) => Err(retryable(error.as_ref())),
@@ -57,4 +63,10 @@ pub fn too_large() -> Failure {
 fn retryable(error: &dyn Error) -> Failure {
     let chain = std::iter::successors(Some(error), |error| (*error).source());
     call_error(&chain.map(ToString::to_string).collect::<Vec<_>>().join(": "), true)
+}
+
+fn unzipped(body: &[u8], bytes_max: usize) -> Result<Bytes, Failure> {
+    let (mut plain, decoder) = (Vec::new(), flate2::read::MultiGzDecoder::new(body));
+    decoder.take((bytes_max as u64).saturating_add(1)).read_to_end(&mut plain).map_err(|error| retryable(&error))?;
+    (plain.len() <= bytes_max).then(|| plain.into()).ok_or_else(too_large)
 }

@@ -16,8 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::support::{first_of_lanes, queue, sticky_queue, task};
 use super::three_nodes::{cluster, request, Cluster};
 use crate::types::span::SECOND;
-use crate::wire;
-use crate::{LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
+use crate::{wire, LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
 
 const SHARDS: usize = 3;
 const WORKERS: usize = 4;
@@ -249,11 +248,15 @@ impl World {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn no_task_is_lost_given_twice_or_out_of_order() {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     let seeds = std::env::var("MATCHING_SEEDS").unwrap_or("0..8".into());
     let (first, end) = seeds.split_once("..").expect("FIRST..END");
-    for seed in first.parse().expect("a number")..end.parse().expect("a number") {
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_task_is_lost_given_twice_or_out_of_order() {
+    for seed in seeds() {
         let state = State {
             random: StdRng::seed_from_u64(seed),
             leaders: [0, 1, 2],

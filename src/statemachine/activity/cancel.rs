@@ -1,6 +1,6 @@
 //! The command that requests an activity's cancellation. An activity that no worker has started is canceled at once;
 //! its Canceled event follows the events of the task's other commands. A started activity learns of the request in its
-//! next heartbeat response.
+//! next heartbeat response, or from a worker command.
 
 use bytes::Bytes;
 use proto::temporal::api::command::v1::RequestCancelActivityTaskCommandAttributes;
@@ -11,13 +11,15 @@ use proto::temporal::api::history::v1::{
     ActivityTaskCancelRequestedEventAttributes, ActivityTaskCanceledEventAttributes,
 };
 
+use super::owner::Owner;
 use super::texts;
 use super::transitions::{self, is_started};
 use crate::reject::Decided;
+use crate::state::Activity;
 use crate::workflow::commands::{missing_attributes, Refused};
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::{tables, Context};
+use crate::{tables, Context, Effect, Rule};
 
 /// Requests the cancellation. Returns `true` if it closed an activity that had not started.
 pub fn decide(
@@ -48,6 +50,7 @@ pub fn decide(
         workflow_task_completed_event_id: completed_event_id,
     };
     let requested_event_id = run.add(ctx, Attributes::ActivityTaskCancelRequestedEventAttributes(requested))?;
+    pending.iter().for_each(|activity| tell_worker(ctx, run, activity));
     let Some(mut activity) = pending.filter(|activity| !is_started(activity)) else { return Ok(false) };
     transitions::release(ctx, run, &mut activity);
     let canceled = ActivityTaskCanceledEventAttributes {
@@ -59,6 +62,20 @@ pub fn decide(
     };
     run.record(ctx, Attributes::ActivityTaskCanceledEventAttributes(canceled), Extras::default())?;
     Ok(true)
+}
+
+pub(super) fn note_control_queue(ctx: &Context<'_, '_>, activity: &mut Activity, queue: &str) {
+    if ctx.has(Rule::WorkerCommands) {
+        queue.clone_into(&mut activity.control_queue);
+    }
+}
+
+/// Has a running attempt canceled without a heartbeat, if its worker takes commands.
+pub(crate) fn tell_worker(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &Activity) {
+    if is_started(activity) && !activity.control_queue.is_empty() {
+        let task = Box::new(super::start::reference(owner, activity));
+        ctx.txn.effect(Effect::CancelActivity { control_queue: activity.control_queue.clone(), task });
+    }
 }
 
 /// Returns whether the activity's closing event is buffered: the activity closed while this workflow task was running,

@@ -49,6 +49,7 @@ use crate::{tables, task_queue, Context};
 pub struct EagerTarget {
     pub identity: String,
     pub request_id: String,
+    pub control_queue: String,
     pub version: Option<crate::deployment::Version>,
 }
 
@@ -91,6 +92,7 @@ pub fn make_all_ready(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
 
 /// Removes the deadline and the ready row of an activity whose run has closed.
 pub fn close(ctx: &mut Context<'_, '_>, run: &Run, mut activity: Activity) {
+    cancel::tell_worker(ctx, run, &activity);
     transitions::release(ctx, run, &mut activity);
     tables::put_activity(ctx.txn, run.key, &activity);
 }

@@ -8,7 +8,7 @@ use proto::Message;
 
 use super::options::{self, Timeouts};
 use super::owner::Owner;
-use super::{start, texts, transitions, EagerTarget};
+use super::{cancel, start, texts, transitions, EagerTarget};
 use crate::op::ReservationAnswer;
 use crate::state::Activity;
 use crate::time::duration;
@@ -17,16 +17,22 @@ use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{op, retry_policy, tables, task_queue, Context, Fault};
 
-/// Schedules an activity. Returns the activity task if it starts eagerly, on the worker that is completing the workflow
-/// task.
+/// An activity that has its event, and is neither ready nor started yet.
+#[derive(Debug)]
+pub struct Scheduled {
+    event_id: i64,
+    event: ActivityTaskScheduledEventAttributes,
+    is_eager: bool,
+}
+
+/// Schedules an activity. The caller then passes it to [`dispatch`].
 pub fn decide(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
     attributes: Option<&ScheduleActivityTaskCommandAttributes>,
     extras: Extras,
     completed_event_id: i64,
-    eager: Option<&EagerTarget>,
-) -> Result<Option<op::ActivityTaskStarted>, Refused> {
+) -> Result<Scheduled, Refused> {
     let bad = |message: String| Refused::task(Cause::BadScheduleActivityAttributes, message);
     let attributes = attributes.ok_or_else(|| bad(missing_attributes("ScheduleActivityTask")))?;
     options::refuse_internal_queue(ctx, run, attributes.task_queue.as_ref()).map_err(bad)?;
@@ -34,10 +40,19 @@ pub fn decide(
     check_limits(ctx, run, attributes)?;
     let scheduled_event_id =
         run.add_with(ctx, Attributes::ActivityTaskScheduledEventAttributes(scheduled.clone()), extras)?;
-    let Some(mut activity) = tables::activity(ctx.txn, run.key, scheduled_event_id)? else {
-        return Err(Fault::corrupt("activity row", "missing right after its event").into());
-    };
-    let takes_along = attributes.request_eager_execution && ctx.limits.eager_activities && run.row.pause.is_none();
+    Ok(Scheduled { event_id: scheduled_event_id, event: scheduled, is_eager: attributes.request_eager_execution })
+}
+
+/// Starts or queues a new activity, unless a later command has canceled it. Returns the activity task if it starts eagerly,
+/// on the worker that is completing the workflow task.
+pub fn dispatch(
+    ctx: &mut Context<'_, '_>,
+    run: &mut Run,
+    Scheduled { event_id, event: scheduled, is_eager }: Scheduled,
+    eager: Option<&EagerTarget>,
+) -> Result<Option<op::ActivityTaskStarted>, Fault> {
+    let Some(mut activity) = tables::activity(ctx.txn, run.key, event_id)? else { return Ok(None) };
+    let takes_along = is_eager && ctx.limits.eager_activities && run.row.pause.is_none();
     if takes_along {
         task_queue::route_activity(ctx, run, &mut activity);
     }
@@ -45,6 +60,7 @@ pub fn decide(
     match eager.filter(|worker| takes_along && worker.version == activity.queued_for) {
         Some(worker) => {
             activity.last_deployment_version.clone_from(&worker.version);
+            cancel::note_control_queue(ctx, &mut activity, &worker.control_queue);
             transitions::begin(ctx, run, &mut activity, &worker.identity, &worker.request_id);
             let mut started = start::answer(run, &activity, &scheduled);
             start::remove_retry_policy(&mut started);
@@ -72,6 +88,7 @@ pub fn offer(
     let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
     let poller = held.poller.unwrap_or_default();
     activity.last_deployment_version.clone_from(&activity.queued_for);
+    cancel::note_control_queue(ctx, activity, &poller.control_queue);
     transitions::begin(ctx, owner, activity, &poller.identity, &poller.request_id);
     let started = start::answer(owner, activity, scheduled);
     ctx.reserved.push(ReservationAnswer { id: held.id, activity_task: Some(started), ..Default::default() });

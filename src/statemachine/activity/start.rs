@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
-use super::{concurrency, options, texts, transitions};
+use super::{cancel, concurrency, options, texts, transitions};
 use crate::deployment::{route, transition, version, Version};
 use crate::op::{self, answer, TaskRef};
 use crate::reject::Decided;
@@ -57,6 +57,7 @@ pub fn hand_out(
         if op.task.counted {
             concurrency::count(ctx, owner, &mut activity);
         }
+        cancel::note_control_queue(ctx, &mut activity, &poller.control_queue);
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
     }
     Ok(activity)
@@ -159,7 +160,7 @@ pub fn answer(
     op::ActivityTaskStarted { task: Some(reference(owner, activity)), response: Some(Box::new(response)) }
 }
 
-fn reference(owner: &impl Owner, activity: &Activity) -> TaskRef {
+pub(super) fn reference(owner: &impl Owner, activity: &Activity) -> TaskRef {
     let metadata = owner.metadata();
     let key = task_queue::ready_key_of_activity(owner, activity);
     TaskRef {

@@ -18,7 +18,8 @@ use std::collections::BTreeSet;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
 use proto::Message;
 
 use crate::op::{answer, Done, SettleCallback};
@@ -26,10 +27,9 @@ use crate::reject::Decided;
 use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{HOUR, SECOND};
 use crate::workflow::Run;
-use crate::{state, text, Context, Reject, Txn};
-use crate::{Fault, Kv, Rule};
+use crate::{state, text, Context, Fault, Kv, Reject, Rule, Txn};
 
-/// Maximum number of callbacks of a run (Temporal: `system.maxCallbacksPerWorkflow`).
+/// Maximum number of callbacks of a request, an update or a standalone activity. A workflow can have at least as many.
 pub const PER_RUN_MAX: usize = 32;
 /// URL scheme of callbacks to this cluster.
 pub const OWN_SCHEME: &str = "temporal://";
@@ -64,14 +64,22 @@ pub fn is_done(state: CallbackState) -> bool {
     matches!(state, CallbackState::Succeeded | CallbackState::Failed)
 }
 
-/// Refuses to attach `more` callbacks if the run would have too many.
-pub fn check_room(run: &Run, more: usize) -> Result<(), Reject> {
+/// Refuses to attach `more` callbacks if the run would have too many. One entry must be able to schedule them all, so
+/// large ones reach the limit earlier.
+pub fn check_room(ctx: &Context<'_, '_>, run: &Run, more: usize) -> Decided<()> {
     let attached = (run.row.callbacks - run.row.update_callbacks) as usize;
-    if attached + more > PER_RUN_MAX {
-        let text = format!(
-            "cannot attach more than {PER_RUN_MAX} callbacks to a workflow ({attached} callbacks already attached)"
-        );
-        return Err(Reject::failed_precondition(text));
+    let mut max =
+        if ctx.has(Rule::CallbackLimit) { (ctx.limits.callbacks as usize).max(PER_RUN_MAX) } else { PER_RUN_MAX };
+    if more > 0 && (PER_RUN_MAX + 1..=max).contains(&(attached + more)) {
+        tables::callbacks(ctx.txn, run.key)?;
+        if ctx.txn.budget.spent().exceeds(ctx.txn.budget.size().part(8)) {
+            max = attached.max(PER_RUN_MAX);
+        }
+    }
+    if attached + more > max && (more > 0 || !ctx.has(Rule::CallbackLimit)) {
+        let text =
+            format!("cannot attach more than {max} callbacks to a workflow ({attached} callbacks already attached)");
+        return Err(Reject::failed_precondition(text).into());
     }
     Ok(())
 }

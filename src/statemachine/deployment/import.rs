@@ -43,8 +43,12 @@ pub(super) fn decide(ctx: &mut Context<'_, '_>, op: &Op, import: &Import) -> Dec
             if !(1..=QUEUE_NAME_BYTES_MAX).contains(&queue.name.len()) {
                 return Err(Reject::invalid_argument("a task queue's name is empty or too long").into());
             }
-            let register =
-                Register { build_id: build_id.clone(), task_type: queue.r#type, task_queue: queue.name.clone() };
+            let register = Register {
+                build_id: build_id.clone(),
+                task_type: queue.r#type,
+                task_queue: queue.name.clone(),
+                is_refused: false,
+            };
             deployment.add_queue(ctx, op, &register)?;
         }
     }

@@ -7,13 +7,13 @@ use proto::everstep::deployment::v1::{
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVersionStatus as Status};
 use proto::Message;
 
-use super::{routing, version};
+use super::{polled, routing, version};
 use crate::reject::{code, Decided, Limit};
-use crate::{tables, Context, QueueKey, Reject, TaskType};
+use crate::{tables, Context, QueueKey, Reject, Rule, TaskType};
 
-/// Maximum number of task queues in a deployment, counting each type of a queue.
+/// Maximum number of task queues in a deployment, counting each type of a queue. It grows with the limit of a version.
 const QUEUES_MAX: usize = 1000;
-/// Maximum number of versions on a task queue, over all deployments (Temporal: matching.maxVersionsInTaskQueue).
+/// Maximum number of versions on a task queue, over all deployments, before format 4.
 const VERSIONS_PER_QUEUE_MAX: usize = 200;
 /// Maximum size of a deployment's routing, which must fit into one log entry, and of a version's metadata.
 const ROW_BYTES_MAX: usize = 512 << 10;
@@ -77,35 +77,41 @@ impl Loaded {
 
     /// Records that a version polls a task queue.
     pub(super) fn add_queue(&mut self, ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
-        let Register { build_id, task_type, task_queue } = register;
+        let Register { build_id, task_type, task_queue, .. } = register;
         let known = routing::QueueRouting::read(ctx.txn, &queue_of(op, register)?)?;
         let queues = &mut self.routing.queues;
         let at = queues.binary_search_by_key(&(*task_type, task_queue), |queue| (queue.task_type, &queue.name));
         if let Err(at) = at {
-            queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), build_ids: Vec::new() });
+            queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), ..Default::default() });
         }
         if let Some(queue) =
             queues.get_mut(at.unwrap_or_else(|at| at)).filter(|queue| !queue.build_ids.contains(build_id))
         {
             queue.build_ids.push(build_id.clone());
         }
-        // As on Temporal, the types of one task queue count once towards a version's limit.
-        let of_version = queues.iter().filter(|queue| queue.build_ids.contains(build_id));
-        let names: std::collections::BTreeSet<_> = of_version.map(|queue| &queue.name).collect();
-        let limits = [
-            ("task queues in the version", names.len(), op.limits.unwrap_or_default().queues_per_version as usize),
-            ("task queues in the deployment", queues.len(), QUEUES_MAX),
-            ("versions on the task queue", known.versions().count() + 1, VERSIONS_PER_QUEUE_MAX),
-            ("bytes in the deployment's routing", self.routing.encoded_len(), ROW_BYTES_MAX),
-        ];
-        match limits.into_iter().find(|(_, count, max)| count > max) {
-            Some((what, _, max)) => {
-                let text =
-                    format!("cannot add task queue {task_queue} since the maximum number of {what} ({max}) is reached");
-                Err(at_limit(text).into())
-            }
-            None => Ok(()),
+        let is_compact = ctx.has(Rule::CompactRouting);
+        if is_compact {
+            polled::compact(&mut self.routing);
         }
+        // As on Temporal, the types of one task queue count once towards a version's limit.
+        let names: std::collections::BTreeSet<_> =
+            polled::queues(&self.routing, build_id).map(|queue| &queue.name).collect();
+        let check = |what, count: usize, max: usize| {
+            let text =
+                || format!("cannot add task queue {task_queue} since the maximum number of {what} ({max}) is reached");
+            (count <= max).then_some(()).ok_or_else(|| at_limit(text()))
+        };
+        let per_version = op.limits.unwrap_or_default().queues_per_version as usize;
+        check("task queues in the version", names.len(), per_version)?;
+        let queues_max = if is_compact { (per_version * 10).clamp(QUEUES_MAX, 5 * QUEUES_MAX) } else { QUEUES_MAX };
+        let of_all_versions = check("task queues in the deployment", self.routing.queues.len(), queues_max)
+            .and(check(
+                "versions on the task queue",
+                if is_compact { 0 } else { known.listed() + 1 },
+                VERSIONS_PER_QUEUE_MAX,
+            ))
+            .and(check("bytes in the deployment's routing", self.routing.encoded_len(), ROW_BYTES_MAX));
+        Ok(of_all_versions.map_err(|full| full.at_limit(Limit::DeploymentVersions))?)
     }
 
     /// Refuses a change that is based on an outdated description. A request without a token is always accepted.
@@ -162,7 +168,7 @@ pub fn version_not_found() -> Reject {
     Reject::not_found("Worker Deployment Version not found")
 }
 
-/// Returns whether a version was refused because its deployment is full, which deleting an unused version can mend.
+/// Returns whether a version or a task queue was refused because its deployment is full, which deleting an unused version can mend.
 pub fn is_too_many_versions(reject: &Reject) -> bool {
     reject.limit() == Limit::DeploymentVersions
 }
@@ -218,9 +224,23 @@ pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) 
     if routing::QueueRouting::read(ctx.txn, &queue)?.has(&version::new(&op.name, build_id)) {
         return Ok(());
     }
+    if register.is_refused && ctx.has(Rule::CompactRouting) {
+        let mut deployment = Loaded::require(ctx, op)?;
+        deployment.version(build_id).ok_or_else(version_not_found)?.refused_queue = queue.name;
+        return deployment.store(ctx);
+    }
     let mut deployment = Loaded::find_or_new(ctx, op)?;
     match deployment.version(build_id) {
-        Some(row) if row.status() == Status::Created => row.set_status(Status::Inactive),
+        Some(row) if row.status() == Status::Created || row.refused_queue == queue.name => {
+            row.refused_queue.clear();
+            if row.status() == Status::Created {
+                row.set_status(Status::Inactive);
+            }
+        }
+        Some(_) if ctx.has(Rule::CompactRouting) => {
+            deployment.add_queue(ctx, op, register)?;
+            return routing::store(ctx, &op.namespace_id, &op.name, Some(&deployment.routing));
+        }
         Some(_) => {}
         None => {
             let new = VersionRow { build_id: build_id.clone(), status: Status::Inactive as i32, ..Default::default() };
@@ -282,10 +302,7 @@ pub(super) fn delete_version(ctx: &mut Context<'_, '_>, op: &Op, delete: &Delete
         deployment.row.last_modifier.clone_from(&op.identity);
     }
     deployment.row.versions.retain(|row| row.build_id != delete.build_id);
-    deployment.routing.queues.retain_mut(|queue| {
-        queue.build_ids.retain(|build_id| *build_id != delete.build_id);
-        !queue.build_ids.is_empty()
-    });
+    polled::remove(&mut deployment.routing, &delete.build_id);
     tables::set_version_metadata(ctx.txn, &op.namespace_id, &version, None);
     deployment.store(ctx)
 }

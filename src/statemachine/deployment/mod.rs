@@ -19,6 +19,7 @@ mod import;
 pub mod inherit;
 mod manage;
 pub mod overrides;
+pub mod polled;
 mod promote;
 pub mod reroute;
 pub mod route;
@@ -27,7 +28,8 @@ pub mod transition;
 pub mod version;
 
 pub use manage::{deployment_not_found, is_too_many_versions, version_not_found};
-use proto::everstep::deployment::v1::{op::Kind, Op};
+use proto::everstep::deployment::v1::op::Kind;
+use proto::everstep::deployment::v1::Op;
 pub use version::Version;
 
 use crate::op::{answer, Done};

@@ -87,6 +87,12 @@ fn check(ctx: &Context<'_, '_>, op: &Op, deployment: &mut Loaded, promotion: &Pr
         }
         deployment.add_version(ctx, op, VersionRow { build_id: build_id.clone(), ..Default::default() })?;
     }
+    let is_incomplete = |row: &&mut VersionRow| !row.refused_queue.is_empty() && row.status() != Status::Current;
+    if let Some(row) = deployment.version(build_id).filter(is_incomplete).filter(|_| !promotion.ignore_missing_queues) {
+        let queue = &row.refused_queue;
+        let text = format!("build ID '{build_id}' is missing task queues such as '{queue}', which a limit has refused");
+        return Err(Reject::failed_precondition(text).into());
+    }
     Ok(deployment.check_manager(&op.identity)?)
 }
 

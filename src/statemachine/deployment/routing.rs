@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use proto::everstep::deployment::v1::{CopyRouting, Op, QueueVersions, Routing, StoredRouting};
+use proto::everstep::deployment::v1::{CopyRouting, Op, Queue, QueueVersions, Routing, StoredRouting};
 use proto::temporal::api::deployment::v1::RoutingConfig;
 
 use super::fingerprint::fingerprint32;
+use super::polled;
 use super::version::{self, Version};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
@@ -27,7 +28,8 @@ pub(super) fn store(ctx: &mut Context<'_, '_>, namespace_id: &str, name: &str, n
     if old.routing.as_ref() == new {
         return Ok(());
     }
-    let (before, after) = (by_queue(namespace_id, old.routing.as_ref()), by_queue(namespace_id, new));
+    let (before, after) =
+        (by_queue(namespace_id, old.routing.as_ref(), new), by_queue(namespace_id, new, old.routing.as_ref()));
     for queue in before.keys().filter(|queue| !after.contains_key(queue)) {
         tables::set_queue_versions(ctx.txn, queue, name, None);
     }
@@ -41,13 +43,26 @@ pub(super) fn store(ctx: &mut Context<'_, '_>, namespace_id: &str, name: &str, n
     Ok(())
 }
 
-fn by_queue(namespace_id: &str, routing: Option<&Routing>) -> BTreeMap<QueueKey, QueueVersions> {
-    let Some(Routing { name, config, queues, .. }) = routing else { return BTreeMap::new() };
-    let rows = queues.iter().filter_map(|queue| {
+/// Returns the rows of a routing's task queues. It may leave out those that are the same in the `other` routing.
+fn by_queue(
+    namespace_id: &str,
+    routing: Option<&Routing>,
+    other: Option<&Routing>,
+) -> BTreeMap<QueueKey, QueueVersions> {
+    let Some(Routing { name, config, queues, build_ids, .. }) = routing else { return BTreeMap::new() };
+    let similar =
+        other.filter(|other| !build_ids.is_empty() && other.build_ids == *build_ids && other.config == *config);
+    let others = similar.map_or(&[][..], |other| &other.queues);
+    let is_same = |queue: &Queue| {
+        let at = others.binary_search_by_key(&(queue.task_type, &queue.name), |other| (other.task_type, &other.name));
+        at.is_ok_and(|at| others.get(at) == Some(queue))
+    };
+    let hashes = Vec::from_iter(build_ids.iter().map(|build_id| polled::hash(build_id)));
+    let rows = queues.iter().filter(|queue| !is_same(queue)).filter_map(|queue| {
         let task_type = TaskType::from_number(queue.task_type)?;
         let key = QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name.clone() };
-        let build_ids = queue.build_ids.clone();
-        Some((key, QueueVersions { deployment_name: name.clone(), build_ids, config: config.clone() }))
+        let (build_ids, build_hashes) = (queue.build_ids.clone(), polled::selected(queue, &hashes).copied().collect());
+        Some((key, QueueVersions { deployment_name: name.clone(), build_ids, build_hashes, config: config.clone() }))
     });
     rows.collect()
 }
@@ -71,14 +86,30 @@ impl QueueRouting {
     }
 
     /// Returns the versions whose workers have polled the queue.
-    pub fn versions(&self) -> impl Iterator<Item = Version> + '_ {
-        self.0.iter().flat_map(|row| row.build_ids.iter().map(|build_id| version::new(&row.deployment_name, build_id)))
+    pub fn versions(&self, kv: &dyn Kv, namespace_id: &str) -> Result<Vec<Version>, Fault> {
+        let mut versions = Vec::new();
+        for row in &self.0 {
+            let routing = tables::routing(kv, namespace_id, &row.deployment_name)?
+                .and_then(|stored| stored.routing)
+                .unwrap_or_default();
+            let all = row
+                .build_ids
+                .iter()
+                .chain(&routing.build_ids)
+                .map(|build_id| version::new(&row.deployment_name, build_id));
+            versions.extend(all.filter(|version| self.has(version)));
+        }
+        Ok(versions)
     }
 
-    pub fn has(&self, version: &Version) -> bool {
-        self.0
-            .iter()
-            .any(|row| row.deployment_name == version.deployment_name && row.build_ids.contains(&version.build_id))
+    /// Returns the number of versions in rows from before format 4.
+    pub(super) fn listed(&self) -> usize {
+        self.0.iter().map(|row| row.build_ids.len()).sum()
+    }
+
+    pub fn has(&self, Version { deployment_name, build_id }: &Version) -> bool {
+        let mut rows = self.0.iter().filter(|row| row.deployment_name == *deployment_name);
+        rows.any(|row| row.build_ids.contains(build_id) || row.build_hashes.contains(&polled::hash(build_id)))
     }
 
     /// Returns the configuration that decides the queue's current version.

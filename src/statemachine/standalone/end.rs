@@ -44,6 +44,7 @@ pub fn request_cancel(ctx: &mut Context<'_, '_>, op: checked::RequestCancelStand
         reason: request.reason.clone(),
     });
     activity.cancel_requested = true;
+    crate::activity::cancel::tell_worker(ctx, &execution, &activity);
     if is_started(&activity) {
         if ctx.has(Rule::ActivityCommandsOfTemporal132) {
             control::yield_to_cancellation(ctx, &execution, &mut activity);
@@ -83,6 +84,7 @@ pub fn terminate(ctx: &mut Context<'_, '_>, op: checked::TerminateStandalone<'_>
     }
     let mut activity = execution.open_activity(ctx)?;
     transitions::release(ctx, &execution, &mut activity);
+    crate::activity::cancel::tell_worker(ctx, &execution, &activity);
     execution.touch().terminate = Some(Request {
         request_id: request.request_id.clone(),
         identity: request.identity.clone(),

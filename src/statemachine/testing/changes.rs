@@ -9,7 +9,8 @@ use proto::temporal::api::workflowservice::v1::{
 };
 
 use super::script::{Script, Words};
-use crate::op::{self, op::Kind};
+use crate::op::op::Kind;
+use crate::op::{self};
 
 /// `reset 4 request=r run=2 exclude=signals,updates older=none`. `run` is the number of the run from 1; without it the
 /// latest run is reset. `then=signal:s`, `then=priority:5` and `then=override` (with `pin=1`) are operations to apply after the reset.
@@ -49,7 +50,7 @@ pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
         ..Default::default()
     };
     let namespace = Some(script.harness.namespace.clone());
-    script.propose(Kind::ResetWorkflow(op::ResetWorkflow { namespace, request: Some(request) }));
+    script.propose(Kind::ResetWorkflow(op::ResetWorkflow { namespace, request: Some(request), ..Default::default() }));
 }
 
 /// Parses `signal:name`, `priority:5`, `override` or `nothing`.

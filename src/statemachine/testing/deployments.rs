@@ -10,9 +10,9 @@
 //! versioning [wf=w]                   deployment
 //! ```
 
+use proto::everstep::deployment::v1::op::Kind as Change;
 use proto::everstep::deployment::v1::{
-    op::Kind as Change, DeleteVersion, Limits, Op, Promotion, Purge, Register, Reroute, SetCurrent, SetDrainage,
-    SetRamping,
+    DeleteVersion, Limits, Op, Promotion, Purge, Register, Reroute, SetCurrent, SetDrainage, SetRamping,
 };
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::{VersioningBehavior as Behavior, WorkerVersioningMode};
@@ -23,8 +23,10 @@ use proto::temporal::api::workflow::v1::VersioningOverride;
 
 use super::leader_state::LeaderState;
 use super::script::{Script, Words};
-use crate::deployment::{reroute::misrouted, route, version, Version};
-use crate::op::{op::Kind, TaskRef};
+use crate::deployment::reroute::misrouted;
+use crate::deployment::{route, version, Version};
+use crate::op::op::Kind;
+use crate::op::TaskRef;
 use crate::{tables, TaskType};
 
 const NAME: &str = "d";
@@ -37,7 +39,7 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
         "worker" => {
             for task_type in [TaskType::Workflow, TaskType::Activity].map(|kind| kind as i32) {
                 let (build_id, task_queue) = (build_id.clone(), words.get("queue", "q").into());
-                propose(script, Change::Register(Register { build_id, task_type, task_queue }));
+                propose(script, Change::Register(Register { build_id, task_type, task_queue, ..Default::default() }));
             }
         }
         "current" => propose(script, Change::SetCurrent(SetCurrent { promotion })),

@@ -9,12 +9,15 @@
 
 use std::collections::BTreeMap;
 
-use proto::everstep::nexus::v1::{op::Kind, outcome, reply, *};
+use proto::everstep::nexus::v1::op::Kind;
+use proto::everstep::nexus::v1::{outcome, reply, *};
+use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{
-    command::Attributes, RequestCancelNexusOperationCommandAttributes, ScheduleNexusOperationCommandAttributes,
+    RequestCancelNexusOperationCommandAttributes, ScheduleNexusOperationCommandAttributes,
 };
 use proto::temporal::api::enums::v1::CommandType;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, NexusHandlerFailureInfo};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::history::v1::history_event;
 
 use super::callbacks::run;
@@ -73,7 +76,7 @@ pub(super) fn step(script: &mut Script, words: &Words<'_>) {
             operation,
             cancel: words.has("accepted") || words.has("cancel"),
             attempt: words.get("attempt", &operation::attempts(&row).to_string()).parse().expect("a number"),
-            reply: Some(Reply { kind: Some(reply(words)), links: Vec::new() }),
+            reply: Some(Reply { kind: Some(reply(words)), links: Vec::new(), ..Default::default() }),
             links: Vec::new(),
         }),
     };

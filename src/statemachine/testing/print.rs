@@ -208,6 +208,7 @@ pub fn effects(effects: &[Effect], now: i64) -> String {
                 Some(format!("{kind} task ready on {} attempt={}{sticky}", queue.name, task.attempt))
             }
             Effect::DeadlineSet { due } => Some(format!("deadline +{}s", (due - now) as f64 / 1e9)),
+            Effect::CancelActivity { control_queue, .. } => Some(format!("cancel command on {control_queue}")),
             Effect::NexusReady => Some("nexus request ready".to_owned()),
             Effect::CallbackReady => Some("callback ready".to_owned()),
             Effect::BatchReady => Some("batch ready".to_owned()),

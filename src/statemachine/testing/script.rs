@@ -23,21 +23,22 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::common::v1::{RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
 use proto::temporal::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
 use proto::temporal::api::workflow::v1::OnConflictOptions;
 use proto::temporal::api::workflowservice::v1::*;
 
 use super::commands::command;
 use super::harness::Mode;
-use super::Harness;
 use super::{
     batches, callbacks, changes, deployments, failures, fold, namespaces, nexus, postings, print, properties,
-    schedules, standalone, updates,
+    schedules, standalone, updates, Harness,
 };
 use crate::deployment::version::queue_name;
 use crate::limits::Limits;
-use crate::op::{answer, op::Kind, Answer, TaskRef};
+use crate::op::op::Kind;
+use crate::op::{answer, Answer, TaskRef};
 use crate::tables::DeadlineKey;
 use crate::time::{duration, SECOND};
 use crate::{op, Format, Outcome, TaskType};
@@ -288,7 +289,11 @@ impl Script {
             ..Default::default()
         };
         let namespace = Some(self.harness.namespace.clone());
-        self.propose(Kind::SignalWithStart(op::SignalWithStart { namespace, request: Some(request) }));
+        self.propose(Kind::SignalWithStart(op::SignalWithStart {
+            namespace,
+            request: Some(request),
+            ..Default::default()
+        }));
     }
 
     fn cancel(&mut self, words: &Words<'_>) {

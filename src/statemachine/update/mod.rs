@@ -58,9 +58,20 @@ pub fn mark_sent(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
         if is_unsent(&row) {
             row.sent_with = stamp;
             tables::put_update(ctx.txn, run.key, &row);
+            if run.row.sends_updates_singly {
+                break;
+            }
         }
     }
     Ok(())
+}
+
+/// Makes each later task deliver one update, after a completion was too large. Returns false if several updates cannot have
+/// been the cause.
+pub fn send_singly(ctx: &Context<'_, '_>, run: &mut Run) -> bool {
+    let are_several = ctx.has(Rule::UpdatesSentSingly) && run.row.updates_in_flight.len() > 1;
+    run.row.sends_updates_singly |= are_several;
+    are_several
 }
 
 /// Marks the updates of a lost task as unsent, so that the next task delivers them again.

@@ -114,7 +114,7 @@ pub fn info(row: &Row) -> WorkflowExecutionInfo {
             .map(|parent| WorkflowExecution { workflow_id: parent.workflow_id.clone(), run_id: parent.run_id.clone() }),
         root_execution: row.root.clone(),
         memo: row.memo.clone(),
-        search_attributes: row.search_attributes.clone(),
+        search_attributes: crate::workflow::external_payloads::with_counts(row),
         task_queue: row.task_queue.clone(),
         ..Default::default()
     }

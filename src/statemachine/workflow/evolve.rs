@@ -23,6 +23,9 @@ pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEv
     use Attributes as A;
     let time = event.event_time.as_ref().map(nanos_of_timestamp).unwrap_or_default();
     let Some(attributes) = &event.attributes else { return Err(Fault::corrupt("event", "no attributes")) };
+    if format.has(Rule::ExternalPayloadsCounted) {
+        super::external_payloads::count(&mut run.row, event);
+    }
     match attributes {
         A::WorkflowExecutionStartedEventAttributes(a) => {
             started(run, event, a, time);

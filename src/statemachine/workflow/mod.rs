@@ -24,6 +24,7 @@ pub mod cron;
 pub mod delete;
 pub mod events;
 pub mod evolve;
+pub mod external_payloads;
 pub mod history_limits;
 pub mod keywords;
 pub mod next_run;

@@ -257,11 +257,7 @@ impl Run {
     pub fn repeat_refusal(&self, ctx: &Context<'_, '_>) -> Decided<()> {
         let mut calls = self.row.recent_ops.iter();
         match calls.find(|call| call.refused_code != 0 && call.op_id == ctx.op_id) {
-            Some(call) if ctx.refuses_over_limit => {
-                let (message, detail) = (call.refused_message.clone(), call.refused_detail.clone());
-                Err(Reject(Box::new(op::Reject { code: call.refused_code, message, detail, ..Default::default() }))
-                    .into())
-            }
+            Some(call) if ctx.refuses_over_limit => Err(refusal_of(call).into()),
             _ => Ok(()),
         }
     }
@@ -340,6 +336,11 @@ impl Run {
             first_run_id: self.row.first_run_id.clone(),
         }
     }
+}
+
+pub(super) fn refusal_of(call: &state::RecentOp) -> Reject {
+    let (message, detail) = (call.refused_message.clone(), call.refused_detail.clone());
+    Reject(Box::new(op::Reject { code: call.refused_code, message, detail, ..Default::default() }))
 }
 
 fn new_event(attributes: Attributes, extras: Extras, time: i64) -> HistoryEvent {

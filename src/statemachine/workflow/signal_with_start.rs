@@ -12,7 +12,7 @@ use super::{retried_calls, signal, task, terminate, Run};
 use crate::deployment::overrides;
 use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer};
 use crate::reject::Decided;
-use crate::{checked, Context};
+use crate::{checked, Context, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> Decided<answer::Kind> {
     let checked::SignalWithStart { namespace, request, .. } = op;
@@ -22,6 +22,11 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> De
     };
     if let Some(run) = retried_calls::find_run(ctx, &namespace.id, &request.workflow_id)? {
         return Ok(answered(&run, run.was_created_by(&ctx.op_id)));
+    }
+    if op.sent_since != 0 && ctx.has(Rule::SystemEndpoint) {
+        if let Some(run) = signaled_before(ctx, &namespace.id, request, op.sent_since)? {
+            return Ok(answered(&run, run.row.create_request_id == request.request_id));
+        }
     }
     let policies = Policies::of(request.workflow_id_reuse_policy(), conflict);
     let running = super::run::find(ctx.txn, &namespace.id, &request.workflow_id, "")?.filter(Run::is_open);
@@ -41,6 +46,20 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> De
             start_and_signal(ctx, namespace, request, new_run_id)
         }
         Admitted::Same(run) | Admitted::Existing(run) => signal_running(ctx, run, request),
+    }
+}
+
+/// Returns the run that has this signal. A new leader repeats a workflow's request, perhaps after that run has closed.
+fn signaled_before(
+    ctx: &Context<'_, '_>,
+    namespace_id: &str,
+    request: &SignalWithStartWorkflowExecutionRequest,
+    since: i64,
+) -> Decided<Option<Run>> {
+    let has_it = |run: &Run| signal::is_repeated(ctx, run, &request.request_id);
+    match super::run::find(ctx.txn, namespace_id, &request.workflow_id, "")? {
+        Some(latest) if !has_it(&latest)? => retried_calls::find_since(ctx, &latest, since, usize::MAX, has_it),
+        latest => Ok(latest),
     }
 }
 

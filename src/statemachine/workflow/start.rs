@@ -232,7 +232,7 @@ fn use_existing(
             attached = Some(request.request_id.as_str());
         }
         if options.attach_completion_callbacks {
-            callback::check_room(&run, request.completion_callbacks.len())?;
+            callback::check_room(ctx, &run, request.completion_callbacks.len())?;
             updated.attached_completion_callbacks.clone_from(&request.completion_callbacks);
         }
         let links = if options.attach_links { request.links.clone() } else { Vec::new() };
@@ -438,7 +438,8 @@ mod tests {
     use proto::temporal::api::taskqueue::v1::TaskQueue;
 
     use super::*;
-    use crate::op::{op::Kind, StartWorkflow};
+    use crate::op::op::Kind;
+    use crate::op::StartWorkflow;
     use crate::testing::Harness;
     use crate::Format;
 

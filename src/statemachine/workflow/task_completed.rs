@@ -13,10 +13,7 @@ use super::commands::{self, Refused, Results, Scope};
 use super::{buffer, close, history_limits, problems, run, stale_cache, task, Run};
 use crate::activity::{self, EagerTarget};
 use crate::deployment::{route, transition, version, Version};
-use crate::op::{
-    self, answer, ActivityTaskStarted, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata,
-    WorkflowTaskStarted,
-};
+use crate::op::{answer, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata, WorkflowTaskStarted};
 use crate::reject::{code, Decided, Stop};
 use crate::state::workflow_task::Type;
 use crate::state::Sticky;
@@ -28,6 +25,8 @@ use crate::{checked, external, failure, update, Context, Fault, Reject, Rule};
 /// A speculative task is discarded only if it delivered at most this many new events, which the worker must rewind
 /// (Temporal: history.discardSpeculativeWorkflowTaskMaximumEventsCount).
 const DISCARDED_EVENTS_MAX: i64 = 10;
+/// A history batch ends after this many bytes of commands, because the start of each activity reads its whole batch.
+const BATCH_BYTES: i64 = 1 << 20;
 
 type Request = RespondWorkflowTaskCompletedRequest;
 
@@ -78,13 +77,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::CompleteWorkflowTask<'_>) 
 fn again(ctx: &Context<'_, '_>, run: &mut Run) -> Decided<answer::Kind> {
     let before = run.recent_op(&ctx.op_id).cloned().unwrap_or_default();
     if before.refused_code != 0 {
-        let (message, detail) = (before.refused_message, before.refused_detail);
-        return Ok(answer::Kind::Reject(op::Reject {
-            code: before.refused_code,
-            message,
-            detail,
-            ..Default::default()
-        }));
+        return Ok(run::refusal_of(&before).into());
     }
     if !run.is_open() {
         return Ok(answer_of_closed());
@@ -147,12 +140,17 @@ fn complete(
         commands: &request.commands,
     };
     run.buffers_events = true;
+    let mut batch_begin = run.row.history_size;
     for command in &request.commands {
         let kind = CommandType::try_from(command.command_type).unwrap_or_default();
         if commands::is_closing(kind) && buffer::has_unseen_events(ctx, &run) {
             return Err(Refused::Task { cause: Cause::UnhandledCommand, message: String::new() });
         }
         commands::execute(ctx, &mut run, command, &scope, &mut results)?;
+        if ctx.has(Rule::LargeCompletions) && run.row.history_size - batch_begin > BATCH_BYTES {
+            run.end_batch();
+            batch_begin = run.row.history_size;
+        }
     }
     run.buffers_events = false;
     run.row.close_attempted = false;
@@ -178,7 +176,7 @@ fn complete(
             false => task::schedule(ctx, &mut run, 0)?,
         }
     }
-    continue_run(ctx, run, request, results.activities, 0)
+    continue_run(ctx, run, request, results, 0)
 }
 
 /// Fails the workflow task if the worker's binary checksum is marked as bad.
@@ -218,7 +216,7 @@ fn discard(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Result
     if let Some(call) = run.recent_op(&ctx.op_id) {
         call.reset_history_event_id = rewind_to;
     }
-    continue_run(ctx, run, request, Vec::new(), rewind_to)
+    continue_run(ctx, run, request, Results::default(), rewind_to)
 }
 
 /// Returns whether the request is a workflow task heartbeat: it only asks for a new task, because the worker needs more
@@ -309,6 +307,7 @@ fn eager_target(ctx: &Context<'_, '_>, request: &Request) -> Option<EagerTarget>
     ctx.limits.eager_activities.then(|| EagerTarget {
         identity: request.identity.clone(),
         request_id: ctx.call_id(),
+        control_queue: request.worker_control_task_queue.clone(),
         version: worker_version(ctx, request),
     })
 }
@@ -325,7 +324,7 @@ fn continue_run(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
     request: &Request,
-    activities: Vec<ActivityTaskStarted>,
+    mut results: Results,
     reset_history_event_id: i64,
 ) -> Result<answer::Kind, Refused> {
     if transition::is_under_way(&run) {
@@ -342,11 +341,15 @@ fn continue_run(
         run.finish(ctx)?;
         return Ok(answer_of_closed());
     }
+    if !results.scheduled.is_empty() {
+        let eager = eager_target(ctx, request);
+        results.dispatch(ctx, &mut run, eager.as_ref())?;
+    }
     let new_task = task::started_answer(&run).filter(|_| inline).map(after_this_answer);
     run.finish(ctx)?;
     Ok(answer::Kind::CompleteWorkflowTask(CompleteWorkflowTaskAnswer {
         new_task,
-        activities,
+        activities: results.activities,
         reset_history_event_id,
         closed: false,
     }))
@@ -375,7 +378,9 @@ fn refuse(
     run.remember_refusal(&ctx.op_id, &reject);
     let rejected = answer::Kind::Reject(*reject.0);
     let repeated = run.row.task.as_ref().is_some_and(|task| task.attempt > 1);
-    if repeated && !terminates && cause != Cause::UnhandledCommand {
+    let gets_smaller =
+        cause == Cause::RequestTooLarge && !run.row.sends_updates_singly && update::send_singly(ctx, &mut run);
+    if repeated && !terminates && !gets_smaller && cause != Cause::UnhandledCommand {
         return Ok(rejected);
     }
     #[expect(deprecated, reason = "older SDKs send checksums")]

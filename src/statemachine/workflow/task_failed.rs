@@ -5,8 +5,7 @@ use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 use super::{close, task, Run};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::Rule;
-use crate::{checked, Context, Reject};
+use crate::{checked, Context, Reject, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::FailWorkflowTask<'_>) -> Decided<answer::Kind> {
     let checked::FailWorkflowTask { task: wanted, request, .. } = op;
@@ -20,7 +19,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::FailWorkflowTask<'_>) -> D
     if !task::is_running(&run, wanted) {
         return Err(Reject::workflow_task_not_found().into());
     }
-    if request.cause() == Cause::GrpcMessageTooLarge {
+    if request.cause() == Cause::GrpcMessageTooLarge && !crate::update::send_singly(ctx, &mut run) {
         // The worker's response would exceed the gRPC size limit on every retry, so the run is terminated (Temporal:
         // respondworkflowtaskfailed/api.go).
         close::terminate_by_server(ctx, &mut run, "GrpcMessageTooLarge")?;

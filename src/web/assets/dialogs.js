@@ -26,11 +26,15 @@ export const withoutHeldDialogs = page => {
   }
 };
 
+// A dialog with an outdated conflict token would be refused for ever.
+const token = dialog => dialog.querySelector('input[name=token]')?.value;
+
 const hold = dialog => {
   // A dialog inside a form stays where it is, because its fields belong to that form.
   if (!dialog?.closest('main, #dialogs') || dialog.closest('form') || dialog.matches(':popover-open')) return;
   if (dialog.parentNode !== held) held.append(dialog);
-  else if (!used.has(dialog) && latest.has(dialog.id)) dialog.replaceWith(document.importNode(latest.get(dialog.id), true));
+  else if (!latest.has(dialog.id)) return;
+  else if (!used.has(dialog) || token(dialog) !== token(latest.get(dialog.id))) dialog.replaceWith(document.importNode(latest.get(dialog.id), true));
 };
 
 // Shows the confirmation question of a loaded page as a dialog on the current page.

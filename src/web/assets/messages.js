@@ -25,6 +25,8 @@ const draw = ({id, html, isRefusal}) => {
     keep(kept().filter(message => message.id !== id));
   };
   area.prepend(box);
+  // More notices would cover the page's buttons.
+  [...area.querySelectorAll('.notice .dismiss')].slice(3).forEach(older => older.click());
   showPayloads(box);
 };
 

@@ -42,7 +42,7 @@ pub(crate) async fn page(
         h1 { "Needs attention" @if let Some(found) = &found { " " (count(found)) } }
         @if let Some(found) = &found {
             @if found.is_partial { p.note { "There are too many open workflows or reasons to look at all. These are among the newest." } }
-            @if found.groups.is_empty() { p.soft { "No workflow task keeps failing, no activity keeps retrying, every task has a worker, and nothing is quarantined." } }
+            @if found.groups.is_empty() { p.soft { "No workflow task keeps failing, no activity or Nexus operation keeps retrying, every task has a worker, and nothing is quarantined." } }
             @for (reason, runs) in found.groups.iter().filter(|(reason, _)| wanted.group.is_empty() || key(reason) == wanted.group) {
                 (group(&api, &namespace, reason, runs, listed))
             }
@@ -65,8 +65,9 @@ pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
             Reason::Quarantined => "Quarantined",
             Reason::TaskFails { workflow_type, .. } => { "The workflow task of " b { (workflow_type) } " keeps failing" }
             Reason::ActivityRetries { activity_type, .. } => { "The activity " b { (activity_type) } " keeps retrying" }
-            Reason::NoWorker { queue, task_type } => {
-                "No worker polls " a href=(task_queue_link(namespace, queue)) { (queue) }
+            Reason::OperationRetries { endpoint, .. } => { "A Nexus operation at " b { (endpoint) } " does not start" }
+            Reason::NoWorker { queue, task_type, version } => {
+                "No worker" @if !version.is_empty() { " of " b { (version) } } " polls " a href=(task_queue_link(namespace, queue)) { (queue) }
                 @if *task_type == TaskType::Activity { " for activities" } @else { " for workflow tasks" }
             }
         }
@@ -91,7 +92,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
     let key = key(common);
     let operations: &[_] = match common {
         Reason::ActivityRetries { .. } => &[("retry", "Retry now"), ("reset", "Reset"), ("terminate", "Terminate")],
-        Reason::TaskFails { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
+        Reason::TaskFails { .. } | Reason::OperationRetries { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
         Reason::NoWorker { .. } | Reason::Quarantined => &[("terminate", "Terminate")],
     };
     html! {
@@ -106,6 +107,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
                 }
             }
             (caveat(group))
+            @if let Reason::NoWorker { .. } = common { p.soft { "They go on as soon as a worker has a free slot." } }
             table.list.stacked { tbody { @for run in group.runs.iter().take(listed) {
                 tr id={ "run-" (run.run_id) } {
                     td.id { a href=(workflow_link(namespace, &run.workflow_id, &run.run_id)) { (run.workflow_id) } }

@@ -128,14 +128,21 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
             .parse()
             .map_err(|_| Status::invalid_argument(format!("{name}: {:?} is not a number", fields.get(name))))
     };
-    let changed = if fields.is_set("drain") {
-        api.drain_node(DrainNodeRequest { node_id: number("drain")?, undo: false }).await?
-    } else if fields.is_set("undo-drain") {
-        api.drain_node(DrainNodeRequest { node_id: number("undo-drain")?, undo: true }).await?
+    let (changed, effect) = if fields.is_set("drain") || fields.is_set("undo-drain") {
+        let undo = !fields.is_set("drain");
+        let node_id = number(if undo { "undo-drain" } else { "drain" })?;
+        let effect =
+            format!("Node {node_id} {}.", if undo { "may lead shards again" } else { "hands over its shards" });
+        (api.drain_node(DrainNodeRequest { node_id, undo }).await?, effect)
     } else {
         let shard = u32::try_from(number("shard")?).map_err(|_| Status::invalid_argument("shard: too large"))?;
-        api.transfer_leader(TransferLeaderRequest { shard, node_id: number("leader")? }).await?
+        let node_id = number("leader")?;
+        let effect = match node_id {
+            0 => format!("Shard {shard} prefers no leader."),
+            _ => format!("Shard {shard} prefers node {node_id}."),
+        };
+        (api.transfer_leader(TransferLeaderRequest { shard, node_id }).await?, effect)
     };
-    let notice = if changed.note.is_empty() { "Done" } else { &changed.note };
+    let notice = if changed.note.is_empty() { &effect } else { &changed.note };
     Ok(done(notice, &Link::to(&["cluster"])))
 }

@@ -1,6 +1,8 @@
 //! `/namespaces/{namespace}/deployments`: worker deployments, and a page for each, with its versions and the actions
 //! of a roll-out.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::Extension;
@@ -21,6 +23,7 @@ use super::forms::{dialog, drastic, hidden, id_of, opener, submit, text_field};
 use super::parts::{
     copyable, detail, heading, label, older, quoted, task_queue_link, time, workflows_link, PageOf, PAGE_SIZE,
 };
+use super::task_queues::workers;
 use crate::api::Api;
 use crate::format::pascal;
 use crate::input::Fields;
@@ -88,8 +91,16 @@ pub(crate) async fn one(
     let info = answer.worker_deployment_info.unwrap_or_default();
     let (routing, mut versions) = (info.routing_config.unwrap_or_default(), info.version_summaries);
     versions.sort_by_key(|row| [Status::Current, Status::Ramping, Status::Draining].map(|first| row.status() != first));
+    if let Some(at) = previous(&versions).filter(|at| *at >= LOOKED_UP_MAX) {
+        versions[LOOKED_UP_MAX - 1..=at].rotate_right(1);
+    }
     let uses = try_join_all(versions.iter().take(LOOKED_UP_MAX).map(|row| use_of(&api, &namespace, row))).await?;
+    let unpolled = versions
+        .iter()
+        .zip(&uses)
+        .map(|(row, (_, queues))| (build_id(row.deployment_version.as_ref()).into(), queues.clone()));
     let actions = Actions {
+        unpolled: unpolled.collect(),
         to: deployment_link(&namespace, &name),
         token: hex::encode(&answer.conflict_token),
         may_route: api.may("SetWorkerDeploymentCurrentVersion", &namespace),
@@ -103,7 +114,7 @@ pub(crate) async fn one(
             (detail("Manager", &info.manager_identity))
             (detail("Last changed by", &info.last_modifier_identity))
         }
-        div.scroll tabindex="0" { table {
+        div.scroll tabindex="0" { table.stacked {
             thead { tr {
                 th { "Status" } th { "Build id" } th { "Open workflows" } th { "Task queues" } th { "Created" } th { "Actions" }
             } }
@@ -112,7 +123,7 @@ pub(crate) async fn one(
                 tr id=(id_of(&[build_id])) {
                     td { (status_label(row.status())) }
                     td.id { (copyable(build_id)) }
-                    @if let Some(cells) = uses.get(at) { (cells) } @else { td {} td {} }
+                    @if let Some((cells, _)) = uses.get(at) { (cells) } @else { td {} td {} }
                     td.time { (time(row.create_time.as_ref())) }
                     td { (actions.of_version(build_id, row.status())) }
                 }
@@ -132,24 +143,42 @@ fn status_label(status: Status) -> Markup {
     label(colour, pascal(status.as_str_name(), "WORKER_DEPLOYMENT_VERSION_STATUS_"))
 }
 
-/// Returns the cells with a version's open workflows and its task queues.
-async fn use_of(api: &Api, namespace: &str, row: &Summary) -> Result<Markup, tonic::Status> {
+/// Returns the cells with a version's open workflows and its task queues, and the queues that none of its workers polls.
+async fn use_of(api: &Api, namespace: &str, row: &Summary) -> Result<(Markup, BTreeSet<String>), tonic::Status> {
     let version = row.deployment_version.clone().unwrap_or_default();
     let query = format!(
         "TemporalWorkerDeploymentVersion = {} AND ExecutionStatus IN ('Running', 'Paused')",
         quoted(&version::text(&version))
     );
     let count = CountWorkflowExecutionsRequest { namespace: namespace.into(), query: query.clone() };
-    let (namespace_name, deployment_version) = (namespace.into(), Some(version));
+    let (namespace_name, deployment_version) = (namespace.into(), Some(version.clone()));
     let describe =
         DescribeWorkerDeploymentVersionRequest { namespace: namespace_name, deployment_version, ..Default::default() };
     let (open, described) =
         tokio::try_join!(api.count_workflow_executions(count), api.describe_worker_deployment_version(describe))?;
-    let queues: std::collections::BTreeSet<_> = described.version_task_queues.iter().map(|queue| &queue.name).collect();
-    Ok(html! {
+    let queues: BTreeSet<_> = described.version_task_queues.iter().map(|queue| &queue.name).collect();
+    let mut unpolled = BTreeSet::new();
+    for queue in described.version_task_queues.iter().take(LOOKED_UP_MAX) {
+        let found = workers(api, namespace, (&queue.name, queue.r#type(), Some(&version))).await;
+        unpolled.extend(found.filter(|found| found.recent == 0).map(|_| queue.name.clone()));
+    }
+    let cells = html! {
         td { a href=(workflows_link(namespace).with("query", &query)) { (open.count) } }
-        td { @for queue in queues { div { a href=(task_queue_link(namespace, queue)) { (queue) } } } }
-    })
+        td { @for queue in queues { div {
+            a href=(task_queue_link(namespace, queue)) { (queue) }
+            @if unpolled.contains(queue) { " " span.soft { "no worker" } }
+        } } }
+    };
+    Ok((cells, unpolled))
+}
+
+/// Returns the position of the version that was current before the current one.
+fn previous(versions: &[Summary]) -> Option<usize> {
+    let earlier = versions.iter().enumerate().filter(|(_, row)| row.status() != Status::Current);
+    earlier
+        .filter_map(|(at, row)| row.last_current_time.map(|time| (time.seconds, time.nanos, at)))
+        .max()
+        .map(|(.., at)| at)
 }
 
 /// The buttons of a deployment's page. Their forms carry the conflict token, so that the server refuses a change that
@@ -157,13 +186,23 @@ async fn use_of(api: &Api, namespace: &str, row: &Summary) -> Result<Markup, ton
 struct Actions {
     to: Link,
     token: String,
+    /// For each build id that was looked up, its task queues without a worker.
+    unpolled: BTreeMap<String, BTreeSet<String>>,
     may_route: bool,
     may_delete: bool,
 }
 
 impl Actions {
     fn fields(&self, action: &str, build_id: &str, effect: &str) -> Markup {
-        html! { p { (effect) } (hidden("action", action)) (hidden("build_id", build_id)) (hidden("token", &self.token)) }
+        html! {
+            p { (effect) }
+            @if ["current", "ramp"].contains(&action) { @match self.unpolled.get(build_id).map(BTreeSet::first) {
+                Some(Some(queue)) => p.red { "No worker of " (build_id) " polls " (queue) ". Tasks will wait until you start one." },
+                Some(None) => {},
+                None => p { "Make sure that the workers of " (build_id) " are running." },
+            } }
+            (hidden("action", action)) (hidden("build_id", build_id)) (hidden("token", &self.token))
+        }
     }
 
     fn make_current(&self, name: &str, build_id: &str) -> Markup {
@@ -174,15 +213,13 @@ impl Actions {
     }
 
     fn of_deployment(&self, routing: &RoutingConfig, versions: &[Summary]) -> Markup {
-        let earlier = versions.iter().filter(|row| row.status() != Status::Current);
-        let previous = earlier.filter_map(|row| Some((row.last_current_time?, row.deployment_version.as_ref()?)));
-        let previous = previous.max_by_key(|(time, _)| (time.seconds, time.nanos));
+        let previous = previous(versions).and_then(|at| versions[at].deployment_version.as_ref());
         let effect = "The ramp's workflows return to the current version, unless they are pinned.";
         html! {
             @if self.may_route {
                 @if !ramp(routing).is_empty() {
                     (drastic("end-ramp", "End ramp", "End the ramp", &self.to, self.fields("end-ramp", "", effect)))
-                } @else if let Some((_, previous)) = previous { (self.make_current("Roll back", &previous.build_id)) }
+                } @else if let Some(previous) = previous { (self.make_current("Roll back", &previous.build_id)) }
             }
         }
     }

@@ -3,24 +3,31 @@
 use axum::extract::Query;
 use axum::response::Response;
 use axum::Extension;
+use futures::future::join_all;
 use maud::{html, Markup};
 use proto::everstep::admin::v1::{AllowCallersRequest, ListEndpointsRequest};
 use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
+use proto::temporal::api::common::v1::Payload;
+use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::nexus::v1::endpoint_target::{External, Variant, Worker};
 use proto::temporal::api::nexus::v1::{EndpointSpec, EndpointTarget};
-use proto::temporal::api::operatorservice::v1::{CreateNexusEndpointRequest, DeleteNexusEndpointRequest};
+use proto::temporal::api::operatorservice::v1::{
+    CreateNexusEndpointRequest, DeleteNexusEndpointRequest, GetNexusEndpointRequest, UpdateNexusEndpointRequest,
+};
 use serde::Deserialize;
 use statemachine::nexus::endpoint::{callers_text, name, target, target_text};
 use tonic::Status;
 
 use super::error::ErrorPage;
-use super::forms::{action, check_box, drastic, hidden, id_of, text_field};
+use super::forms::{action, check_box, drastic, hidden, id_of, text_area, text_field};
 use super::parts::{heading, task_queue_link};
+use super::task_queues::current_workers;
+use crate::api::Api;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::Page;
-use crate::User;
+use crate::{decode, input, User};
 
 const PAGE_SIZE: usize = 100;
 
@@ -42,21 +49,16 @@ pub(crate) async fn list(Extension(api): User, Query(Position { after }): Query<
         Some(after) => !api.list_endpoints(ListEndpointsRequest { after: after.clone() }).await?.endpoints.is_empty(),
         None => false,
     };
-    let new = html! {
-        (hidden("action", "create"))
-        (text_field("Name", "name", "", "payments"))
-        (text_field("Namespace of the handlers", "namespace", "", ""))
-        (text_field("Task queue of the handlers", "queue", "", ""))
-        (text_field("Or the URL of a Nexus server", "url", "", "https://"))
-    };
+    let new = html! { (hidden("action", "create")) (text_field("Name", "name", "", "payments")) (spec_fields(&Endpoint::default())) };
+    let rows = join_all(endpoints.iter().map(|endpoint| row(&api, endpoint))).await;
     let body = html! {
         (heading(html! { "Nexus endpoints" }, action("create", "Create endpoint", &here(), new)))
         @if endpoints.is_empty() {
             p.soft { "No endpoints. An endpoint lets workflows call the services of another team or namespace." }
         } @else {
-            div.scroll tabindex="0" { table {
-                thead { tr { th { "Endpoint" } th { "Target" } th { "Callers" } th { "Actions" } } }
-                tbody { @for endpoint in &endpoints { (row(endpoint)) } }
+            div.scroll tabindex="0" { table.stacked {
+                thead { tr { th { "Endpoint" } th { "Target" } th { "Callers" } th { "Workers" } th { "Actions" } } }
+                tbody { @for row in rows { (row) } }
             } }
         }
         @if let Some(last) = last.filter(|_| has_more) { p { a href=(here().with("after", &last)) { "More" } } }
@@ -64,7 +66,35 @@ pub(crate) async fn list(Extension(api): User, Query(Position { after }): Query<
     Ok(Page::new("Nexus endpoints", body))
 }
 
-fn row(endpoint: &Endpoint) -> Markup {
+fn description(endpoint: &Endpoint) -> Option<&Payload> {
+    endpoint.spec.as_ref()?.description.as_ref()
+}
+
+/// The URL is not shown, because it may have a password.
+fn spec_fields(endpoint: &Endpoint) -> Markup {
+    let (to, hint) = match target(endpoint) {
+        Some(Variant::Worker(to)) => (to.clone(), "https://"),
+        Some(Variant::External(_)) => (Worker::default(), "as before"),
+        None => (Worker::default(), "https://"),
+    };
+    let description = description(endpoint).map(decode::value).unwrap_or_default();
+    html! {
+        (text_field("Namespace of the handlers", "namespace", &to.namespace, ""))
+        (text_field("Task queue of the handlers", "queue", &to.task_queue, ""))
+        (text_field("Or the URL of a Nexus server", "url", "", hint))
+        (text_area("Description", "description", description.as_str().unwrap_or_default(), "Markdown"))
+    }
+}
+
+async fn row(api: &Api, endpoint: &Endpoint) -> Markup {
+    let workers = match target(endpoint) {
+        Some(Variant::Worker(to)) => current_workers(api, &to.namespace, &to.task_queue, TaskQueueType::Nexus).await,
+        _ => None,
+    };
+    let edit = html! {
+        p { "Operations that are pending go to the new target too." }
+        (hidden("action", "edit")) (hidden("id", &endpoint.id)) (hidden("token", &endpoint.version.to_string())) (spec_fields(endpoint))
+    };
     let listed = endpoint.callers.values().map(String::as_str).collect::<Vec<_>>().join(", ");
     let callers = html! {
         p { "Requests from other namespaces fail, also those of operations that are already pending." }
@@ -78,14 +108,16 @@ fn row(endpoint: &Endpoint) -> Markup {
     };
     let effect = format!("Delete {}", name(endpoint));
     html! { tr id=(id_of(&[name(endpoint)])) {
-        td.id { (name(endpoint)) }
+        td.id { (name(endpoint)) div.markdown.soft { (super::payloads::details(description(endpoint))) } }
         td { @match target(endpoint) {
             Some(Variant::Worker(to)) => a href=(task_queue_link(&to.namespace, &to.task_queue)) { (target_text(endpoint)) },
             _ => (target_text(endpoint)),
         } }
         td { (callers_text(endpoint)) }
+            td { @if let Some(workers) = workers { span.red[workers.recent == 0] { (crate::format::counted(workers.recent, "worker")) } } }
         td {
-            (action(&id_of(&["callers", &endpoint.id]), "Set callers", &here(), callers)) " "
+            (action(&id_of(&["edit", &endpoint.id]), "Edit", &here(), edit)) " "
+                (action(&id_of(&["callers", &endpoint.id]), "Set callers", &here(), callers)) " "
             (drastic(&id_of(&["delete", &endpoint.id]), "Delete", &effect, &here(), deletion))
         }
     } }
@@ -95,8 +127,24 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
     let fields = Fields::parse(&body);
     let notice = match fields.get("action") {
         "create" => {
-            api.create_nexus_endpoint(CreateNexusEndpointRequest { spec: Some(spec(&fields)?) }).await?;
+            let named = EndpointSpec { name: fields.require("name", "Name")?.into(), ..Default::default() };
+            let created =
+                api.create_nexus_endpoint(CreateNexusEndpointRequest { spec: Some(spec(&fields, named)?) }).await;
+            fields.unless_done_before(tonic::Code::AlreadyExists, created)?;
             "The endpoint is created."
+        }
+        "edit" => {
+            let stored = api
+                .get_nexus_endpoint(GetNexusEndpointRequest { id: fields.value("id") })
+                .await?
+                .endpoint
+                .unwrap_or_default();
+            let spec = Some(spec(&fields, stored.spec.clone().unwrap_or_default())?);
+            if spec != stored.spec {
+                let version = fields.get("token").parse().unwrap_or_default();
+                api.update_nexus_endpoint(UpdateNexusEndpointRequest { id: stored.id, version, spec }).await?;
+            }
+            "The endpoint is saved."
         }
         "allow" => {
             let names = fields.get("namespaces").split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -117,12 +165,18 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
     Ok(done(notice, &here()))
 }
 
-fn spec(fields: &Fields) -> Result<EndpointSpec, Status> {
+fn spec(fields: &Fields, mut spec: EndpointSpec) -> Result<EndpointSpec, Status> {
+    fields.update("description", &mut spec.description, |text| {
+        Ok((!text.is_empty()).then(|| input::payload(&serde_json::Value::from(text).to_string())))
+    })?;
+    if spec.target.is_some() && ["namespace", "queue", "url"].iter().all(|name| fields.edited(name).is_none()) {
+        return Ok(spec);
+    }
     let variant = match ["namespace", "queue", "url"].map(|name| fields.get(name).trim().to_owned()) {
         [namespace, task_queue, url] if url.is_empty() => Variant::Worker(Worker { namespace, task_queue }),
         [namespace, queue, url] if namespace.is_empty() && queue.is_empty() => Variant::External(External { url }),
         _ => return Err(Status::invalid_argument("Give either a task queue or a URL, not both.")),
     };
     let target = Some(EndpointTarget { variant: Some(variant) });
-    Ok(EndpointSpec { name: fields.require("name", "Name")?.into(), target, description: None })
+    Ok(EndpointSpec { target, ..spec })
 }

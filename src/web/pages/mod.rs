@@ -4,6 +4,7 @@
 pub(super) mod activities;
 pub(super) mod attention;
 pub(super) mod batches;
+mod chain;
 pub(super) mod cluster;
 pub(super) mod deployments;
 pub(super) mod endpoints;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use everstep_base::abridge::real_size;
 use everstep_reads::pending::{causes, failure_type, root_cause, FailureMessage};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::{Payload, Payloads};
@@ -27,7 +28,7 @@ pub(super) fn payloads(all: Option<&Payloads>, whole: Option<&Link>) -> Markup {
     html! {
         @if all.is_empty() { p.soft { "None." } }
         @for payload in all { pre tabindex="0" { (decode::show(payload, bytes_max)) } }
-        @if let Some(whole) = whole.filter(|_| all.iter().any(|payload| payload.data.len() > bytes_max)) {
+        @if let Some(whole) = whole.filter(|_| all.iter().any(|payload| payload.data.len() > bytes_max || real_size(payload).is_some())) {
             p { a href=(whole) { "Show all of it" } }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::Extension;
 use maud::html;
 use proto::temporal::api::enums::v1::IndexedValueType;
@@ -11,12 +11,16 @@ use proto::temporal::api::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use proto::temporal::api::operatorservice::v1::{
     AddSearchAttributesRequest, ListSearchAttributesRequest, RemoveSearchAttributesRequest,
 };
-use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, UpdateNamespaceRequest};
+use proto::temporal::api::workflowservice::v1::{
+    CountWorkflowExecutionsRequest, DescribeNamespaceRequest, UpdateNamespaceRequest,
+};
+use statemachine::time::nanos_or_zero;
 
 use super::error::ErrorPage;
-use super::forms::{action, choice, drastic, hidden, id_of, text_field};
+use super::forms::{action, choice, confirmation, drastic, hidden, id_of, question, submit_drastic, text_field};
 use super::parts::detail;
-use crate::format::pascal;
+use crate::api::Api;
+use crate::format::{counted, pascal};
 use crate::input::{self, Fields};
 use crate::notice::done;
 use crate::page::{Page, Tab};
@@ -83,7 +87,8 @@ pub(crate) async fn change(
     Path(namespace): Path<String>,
     body: String,
 ) -> Result<Response, ErrorPage> {
-    let fields = Fields::parse(&body);
+    let sent = Fields::parse(&body);
+    let fields = Fields::parse(&if sent.is_set("confirmed") { sent.value("form") } else { body.clone() });
     // `UpdateNamespace` ignores empty fields, so unedited fields are left empty, and an edited field must not be empty.
     let (mut update_info, mut config) = (UpdateNamespaceInfo::default(), NamespaceConfig::default());
     let text = |label| move |text: &str| input::required(text, label).map(str::to_owned);
@@ -92,6 +97,11 @@ pub(crate) async fn change(
     fields.update("retention", &mut config.workflow_execution_retention_ttl, |text| {
         input::duration("Retention", input::required(text, "Retention")?)
     })?;
+    if config.workflow_execution_retention_ttl.is_some() && !sent.is_set("confirmed") {
+        if let Some(question) = ask_if_shorter(&api, &namespace, &config, &body).await? {
+            return Ok(question.into_response());
+        }
+    }
     let request = UpdateNamespaceRequest {
         namespace: namespace.clone(),
         update_info: Some(update_info),
@@ -100,6 +110,36 @@ pub(crate) async fn change(
     };
     api.update_namespace(request).await?;
     Ok(done("Saved.", &Tab::Settings.link(&namespace)))
+}
+
+/// Returns the question before a shorter retention, with the number of workflows that it deletes at once.
+async fn ask_if_shorter(
+    api: &Api,
+    namespace: &str,
+    wanted: &NamespaceConfig,
+    form: &str,
+) -> Result<Option<Page>, ErrorPage> {
+    let stored = api
+        .describe_namespace(DescribeNamespaceRequest { namespace: namespace.into(), ..Default::default() })
+        .await?
+        .config
+        .unwrap_or_default();
+    let [old, new] = [&stored, wanted].map(|config| config.workflow_execution_retention_ttl.as_ref());
+    if nanos_or_zero(new) >= nanos_or_zero(old) {
+        return Ok(None);
+    }
+    let query = format!("CloseTime < {}", everstep_base::clock::now().saturating_sub(nanos_or_zero(new)).max(0));
+    let count = api
+        .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
+        .await?
+        .count;
+    let title = format!("Shorten the retention from {} to {}?", input::duration_text(old), input::duration_text(new));
+    let content = html! {
+        p { b { "This deletes " (counted(count, "closed workflow")) " now" } ", for good, and the others once they are as old." }
+        (hidden("form", form))
+    };
+    let form = confirmation(&Tab::Settings.link(namespace), content, submit_drastic("Shorten the retention"));
+    Ok(Some(question(namespace, Tab::Settings, &title, form)))
 }
 
 /// Adds or removes a search attribute.

@@ -9,26 +9,29 @@ use everstep_base::clock::now;
 use everstep_reads::attention::is_recent_poll;
 use maud::{html, Markup};
 use prost_types::Timestamp;
-use proto::temporal::api::enums::v1::{RateLimitSource, TaskQueueType};
-use proto::temporal::api::taskqueue::v1::{TaskQueue, TaskQueueStats};
+use proto::temporal::api::enums::v1::{DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
+use proto::temporal::api::taskqueue::v1::{PollerInfo, TaskQueue, TaskQueueStats, TaskQueueVersionSelection};
 use proto::temporal::api::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest, ListWorkflowExecutionsRequest,
 };
 use serde::Deserialize;
+use statemachine::deployment::{version, Version};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::error::ErrorPage;
 use super::forms::id_of;
 use super::parts::{quoted, task_queue_link, time, workflows_link};
 use crate::api::Api;
-use crate::format;
 use crate::page::{Page, Tab};
-use crate::User;
+use crate::{format, User};
 
 /// Number of open workflows, newest first, that are scanned for task queue names.
 const WORKFLOWS: i32 = 1000;
-const KINDS: [(TaskQueueType, &str); 2] =
-    [(TaskQueueType::Workflow, "Workflow tasks"), (TaskQueueType::Activity, "Activities")];
+const KINDS: [(TaskQueueType, &str); 3] = [
+    (TaskQueueType::Workflow, "Workflow tasks"),
+    (TaskQueueType::Activity, "Activities"),
+    (TaskQueueType::Nexus, "Nexus tasks"),
+];
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -89,7 +92,12 @@ pub(crate) async fn one(
     };
     for (kind, name) in KINDS {
         let described = describe(&api, &namespace, &queue, kind).await?;
-        body.0.push_str(&section(name, &described).0);
+        if kind != TaskQueueType::Nexus
+            || !described.pollers.is_empty()
+            || described.stats.is_some_and(|stats| stats.tasks_add_rate > 0.0)
+        {
+            body.0.push_str(&section(name, &described).0);
+        }
     }
     Ok(Page::of(&namespace, Tab::TaskQueues, &queue, body).live())
 }
@@ -119,9 +127,8 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    fn of(described: &DescribeTaskQueueResponse) -> Self {
-        let polls =
-            || described.pollers.iter().filter_map(|poller| poller.last_access_time.as_ref()).map(nanos_of_timestamp);
+    fn of(pollers: &[PollerInfo]) -> Self {
+        let polls = || pollers.iter().filter_map(|poller| poller.last_access_time.as_ref()).map(nanos_of_timestamp);
         Self {
             recent: polls().filter(|poll| is_recent_poll(*poll, now())).count(),
             last_poll: polls().max().map(timestamp),
@@ -129,16 +136,37 @@ impl Workers {
     }
 }
 
-/// Returns a summary of a task queue's workers, or `None` if `DescribeTaskQueue` fails.
-pub(super) async fn workers(api: &Api, namespace: &str, queue: &str, kind: TaskQueueType) -> Option<Workers> {
-    describe(api, namespace, queue, kind).await.ok().as_ref().map(Workers::of)
+/// Returns the workers that can take a task for this version, or `None` if `DescribeTaskQueue` fails.
+#[expect(deprecated, reason = "only this mode describes a single version")]
+pub(super) async fn workers(api: &Api, namespace: &str, (queue, kind, version): QueueOfVersion<'_>) -> Option<Workers> {
+    let id = version.map(version::text).unwrap_or_default();
+    let request = DescribeTaskQueueRequest {
+        namespace: namespace.into(),
+        task_queue: Some(TaskQueue { name: queue.into(), ..Default::default() }),
+        api_mode: DescribeTaskQueueMode::Enhanced.into(),
+        versions: Some(TaskQueueVersionSelection { build_ids: vec![id.clone()], ..Default::default() }),
+        task_queue_types: vec![kind.into()],
+        report_pollers: true,
+        ..Default::default()
+    };
+    let described = api.describe_task_queue(request).await.ok()?;
+    Some(Workers::of(&described.versions_info.get(&id)?.types_info.get(&kind.into())?.pollers))
 }
+
+/// Returns the workers that get the new tasks of a task queue.
+pub(super) async fn current_workers(api: &Api, namespace: &str, queue: &str, kind: TaskQueueType) -> Option<Workers> {
+    let routing = describe(api, namespace, queue, kind).await.ok()?.versioning_info?;
+    workers(api, namespace, (queue, kind, routing.current_deployment_version.as_ref())).await
+}
+
+/// A task queue's name and type, and one of its versions.
+pub(super) type QueueOfVersion<'q> = (&'q str, TaskQueueType, Option<&'q Version>);
 
 fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
     let stats = described.stats.unwrap_or_default();
     html! {
         h2 { (name) }
-        @if stats.approximate_backlog_count > 0 && Workers::of(described).recent == 0 {
+        @if stats.approximate_backlog_count > 0 && Workers::of(&described.pollers).recent == 0 {
             p.note { "No worker has polled this queue in the last minute. Its backlog has " (format::counted(stats.approximate_backlog_count, "task")) "." }
         }
         div.scroll tabindex="0" { table {

@@ -2,11 +2,11 @@
 
 use everstep::cluster::Target;
 use everstep::node::Node;
-use proto::everstep::deployment::v1::{
-    op::Kind as Change, Limits, Op as DeploymentOp, Promotion, Register, SetCurrent,
-};
+use proto::everstep::deployment::v1::op::Kind as Change;
+use proto::everstep::deployment::v1::{Limits, Op as DeploymentOp, Promotion, Register, SetCurrent};
 use statemachine::deployment::version;
-use statemachine::op::{op::Kind, Op};
+use statemachine::op::op::Kind;
+use statemachine::op::Op;
 use statemachine::tables;
 use statemachine::workflow::run;
 
@@ -24,7 +24,8 @@ async fn waits_for(node: &Node, namespace_id: &str) -> (String, Option<version::
 async fn roll_out(node: &Node, namespace_id: &str, build_id: &str) {
     let (task_queue, _) = waits_for(node, namespace_id).await;
     let promotion = Some(Promotion { build_id: build_id.into(), ..Default::default() });
-    let register = Change::Register(Register { build_id: build_id.into(), task_type: 1, task_queue });
+    let register =
+        Change::Register(Register { build_id: build_id.into(), task_type: 1, task_queue, ..Default::default() });
     for kind in [register, Change::SetCurrent(SetCurrent { promotion })] {
         let op = DeploymentOp {
             namespace_id: namespace_id.into(),

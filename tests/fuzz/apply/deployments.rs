@@ -1,12 +1,12 @@
 //! Fuzzing steps for worker deployments.
 
-use proto::everstep::deployment::v1::{
-    op::Kind as Change, CopyRouting, Limits, Op, Promotion, Register, Reroute, SetCurrent, SetRamping,
-};
+use proto::everstep::deployment::v1::op::Kind as Change;
+use proto::everstep::deployment::v1::{CopyRouting, Limits, Op, Promotion, Register, Reroute, SetCurrent, SetRamping};
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::WorkerVersioningMode;
 use statemachine::deployment::version;
-use statemachine::op::{op::Kind, TaskRef};
+use statemachine::op::op::Kind;
+use statemachine::op::TaskRef;
 use statemachine::tables;
 
 use super::world::World;
@@ -63,7 +63,8 @@ pub fn roll_out(world: &mut World, choices: &mut Choices<'_>) {
     let (namespace_id, build_id) = (system_namespace(world), choices.of(&BUILD_IDS));
     let task_queue = choices.any(&known::runs(world)).map_or("a".into(), |run| run.task_queue.clone());
     for task_type in [1, 2] {
-        let register = Register { build_id: build_id.into(), task_type, task_queue: task_queue.clone() };
+        let register =
+            Register { build_id: build_id.into(), task_type, task_queue: task_queue.clone(), ..Default::default() };
         world.propose_to_system(op(&namespace_id, Change::Register(register)));
     }
     let promotion = Some(Promotion { build_id: build_id.into(), ..Default::default() });

@@ -3,11 +3,13 @@
 //! adds.
 
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status};
-use proto::temporal::api::history::v1::{history_event::Attributes as A, HistoryEvent};
+use proto::temporal::api::history::v1::history_event::Attributes as A;
+use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use proto::Message;
-use statemachine::op::{answer, op::Kind, ResetWorkflow};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, ResetWorkflow};
 use statemachine::state::Run;
 use statemachine::workflow::run;
 use statemachine::{tables, Effect, Outcome};
@@ -35,7 +37,7 @@ pub struct Attempt<'c> {
 impl<'c> Attempt<'c> {
     /// Returns `None` unless the request resets a run that exists.
     pub fn of(world: &World, call: &'c Call) -> Checked<Option<Self>> {
-        let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request) }) = &call.kind
+        let Kind::ResetWorkflow(ResetWorkflow { namespace: Some(namespace), request: Some(request), .. }) = &call.kind
         else {
             return Ok(None);
         };

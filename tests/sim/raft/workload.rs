@@ -46,7 +46,7 @@ pub fn signal_with_start(workflow_id: &str, name: &str) -> op::Op {
         request_id: name.into(),
         ..Default::default()
     };
-    let signal = op::SignalWithStart { namespace: namespace(), request: Some(request) };
+    let signal = op::SignalWithStart { namespace: namespace(), request: Some(request), ..Default::default() };
     op::Op { kind: Some(Kind::SignalWithStart(signal)) }
 }
 

@@ -4,7 +4,8 @@ use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy as Conflict, Work
 use proto::temporal::api::update::v1::{Input, Meta, Request};
 use proto::temporal::api::workflow::v1::OnConflictOptions;
 use proto::temporal::api::workflowservice::v1::*;
-use statemachine::op::{self, answer, op::Kind};
+use statemachine::op::op::Kind;
+use statemachine::op::{self, answer};
 use statemachine::tables::List;
 
 use crate::targets::Target;
@@ -125,7 +126,11 @@ pub fn signal_with_start(world: &mut World, random: &mut Random) -> Checked {
         priority: start.priority,
         ..Default::default()
     };
-    let kind = Kind::SignalWithStart(op::SignalWithStart { namespace: target.metadata(), request: Some(request) });
+    let kind = Kind::SignalWithStart(op::SignalWithStart {
+        namespace: target.metadata(),
+        request: Some(request),
+        ..Default::default()
+    });
     if let Some(answer::Kind::StartWorkflow(started)) = target.call(world, random, kind)?.kind {
         world.ledger.remember_signal(started.run_id, name);
     }

@@ -2,15 +2,18 @@
 //! routing to their shards, move ready tasks and check drainage.
 
 use prost_types::FieldMask;
+use proto::everstep::deployment::v1::op::Kind as Change;
 use proto::everstep::deployment::v1::{
-    op::Kind as Change, CopyRouting, Create, CreateVersion, Delete, DeleteVersion, Limits, Op, Promotion, Purge,
-    Register, Reroute, Routing, SetCurrent, SetDrainage, SetManager, SetRamping, UpdateMetadata,
+    CopyRouting, Create, CreateVersion, Delete, DeleteVersion, Limits, Op, Promotion, Purge, Register, Reroute,
+    Routing, SetCurrent, SetDrainage, SetManager, SetRamping, UpdateMetadata,
 };
 use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionOptionsRequest;
+use statemachine::deployment::reroute::misrouted;
 use statemachine::deployment::route::Stored;
-use statemachine::deployment::{reroute::misrouted, version, Version};
-use statemachine::op::{op::Kind, UpdateWorkflowOptions};
+use statemachine::deployment::{version, Version};
+use statemachine::op::op::Kind;
+use statemachine::op::UpdateWorkflowOptions;
 use statemachine::{tables, MemoryKv, Rule, TaskType};
 
 use super::clients;
@@ -53,7 +56,7 @@ pub fn register(world: &mut World, random: &mut Random) -> Checked {
     let (namespace_id, version, task_queue) = (world.namespace(random).id, versions::any(random), world.queue(random));
     for task_type in [TaskType::Workflow, TaskType::Activity].into_iter().take(random.one_of([1, 2, 2, 2])) {
         let (build_id, task_queue) = (version.build_id.clone(), task_queue.clone());
-        let register = Register { build_id, task_type: task_type as i32, task_queue };
+        let register = Register { build_id, task_type: task_type as i32, task_queue, ..Default::default() };
         propose(world, random, SYSTEM, (&namespace_id, &version.deployment_name), Change::Register(register))?;
     }
     Ok(())
@@ -65,6 +68,7 @@ fn promotion(random: &mut Random, build_id: String) -> Option<Promotion> {
         conflict_token: if random.percent(5) { "outdated".into() } else { Default::default() },
         allow_no_pollers: random.percent(20),
         lacks_active_queues: random.percent(5),
+        ..Default::default()
     })
 }
 

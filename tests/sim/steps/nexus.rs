@@ -1,8 +1,10 @@
 //! Nexus: operators who manage endpoints, leaders that report handlers' replies, and handlers' completions.
 
-use proto::everstep::nexus::v1::{op::Kind as Change, outcome, reply, *};
+use proto::everstep::nexus::v1::op::Kind as Change;
+use proto::everstep::nexus::v1::{outcome, reply, *};
 use proto::temporal::api::command::v1::ScheduleNexusOperationCommandAttributes;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, NexusHandlerFailureInfo};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::nexus::v1::{endpoint_target as target, EndpointSpec, EndpointTarget};
 use statemachine::nexus::{operation, progress};
@@ -115,7 +117,10 @@ pub fn settle(world: &mut World, random: &mut Random) -> Checked {
             Some(progress::Pending { of, row, .. }) => {
                 let (target, cancel) = (caller(world, &of), operation::is_started(&row));
                 let draw = &mut target.values(world, random);
-                let (reply, links) = (Some(Reply { kind: Some(reply(draw, cancel)), links: Vec::new() }), draw.links());
+                let (reply, links) = (
+                    Some(Reply { kind: Some(reply(draw, cancel)), links: Vec::new(), ..Default::default() }),
+                    draw.links(),
+                );
                 let attempt = operation::attempts(&row);
                 world.coverage.note(Situation::NexusRequestRetried, attempt > 0);
                 world.coverage.note(Situation::NexusCancelSent, cancel);

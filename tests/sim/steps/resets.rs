@@ -4,7 +4,8 @@ use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType, ResetR
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::{post_reset_operation as post, PostResetOperation};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
-use statemachine::op::{self, op::Kind};
+use statemachine::op::op::Kind;
+use statemachine::op::{self};
 use statemachine::tables::List;
 
 use super::clients;
@@ -21,7 +22,11 @@ pub fn reset(world: &mut World, random: &mut Random) -> Checked {
         .call(
             world,
             random,
-            Kind::ResetWorkflow(op::ResetWorkflow { namespace: target.metadata(), request: Some(request) }),
+            Kind::ResetWorkflow(op::ResetWorkflow {
+                namespace: target.metadata(),
+                request: Some(request),
+                ..Default::default()
+            }),
         )
         .map(drop)
 }

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use everstep_cluster::{now, Target};
 use everstep_effects::deployments::{has_pinned_workflows, Interrupted};
+use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{
-    op::Kind, Answer, Create, CreateVersion, Delete, DeleteVersion, Promotion, SetCurrent, SetManager, SetRamping,
-    UpdateMetadata,
+    Answer, Create, CreateVersion, Delete, DeleteVersion, Promotion, SetCurrent, SetManager, SetRamping, UpdateMetadata,
 };
 use proto::temporal::api::workflowservice::v1::set_worker_deployment_manager_request::NewManagerIdentity;
 use proto::temporal::api::workflowservice::v1::*;
@@ -95,6 +95,7 @@ pub async fn set_current(
         build_id,
         conflict_token: request.conflict_token.clone(),
         allow_no_pollers: request.allow_no_pollers,
+        ignore_missing_queues: request.ignore_missing_task_queues,
     };
     let (conflict_token, answer) =
         commit_for_token(changer, Kind::SetCurrent(SetCurrent { promotion: Some(promotion) })).await?;
@@ -119,6 +120,7 @@ pub async fn set_ramping(
         build_id,
         conflict_token: request.conflict_token.clone(),
         allow_no_pollers: request.allow_no_pollers,
+        ignore_missing_queues: request.ignore_missing_task_queues,
     };
     let set = SetRamping { promotion: Some(promotion), percentage: request.percentage };
     let (conflict_token, answer) = commit_for_token(changer, Kind::SetRamping(set)).await?;
@@ -224,6 +226,15 @@ pub async fn delete_version(
     // An op without an identity comes from the server itself, and passes the manager.
     let identity = if request.identity.is_empty() { "unknown" } else { &request.identity };
     let changer = changer(frontend, &call, &namespace, &version.deployment_name, identity)?;
+    if let Some(schedule) =
+        super::eviction::pinned_by_schedules(changer).await?.get(&version.build_id).filter(|_| !request.skip_drainage)
+    {
+        let text = format!(
+            "version '{}' cannot be deleted since the schedule '{schedule}' is pinned to it",
+            version::text(&version)
+        );
+        return Err(Reject::failed_precondition(text).into());
+    }
     changer.commit(Kind::DeleteVersion(deletion(changer, &version.build_id, request.skip_drainage).await?)).await?;
     Ok(DeleteWorkerDeploymentVersionResponse {})
 }
@@ -238,14 +249,14 @@ pub(super) async fn deletion(
     let version = version::new(name, build_id);
     let queues = queues_of(&frontend.router.read(Target::System, deadline).await?, namespace_id, &version)?;
     let queues: Vec<_> = queues.iter().map(|queue| queue.for_version(Some(&version))).collect();
-    let pollers = frontend.matching.describe_together(&queues).await.pollers;
+    let last_poll = frontend.matching.last_poll(&queues).await;
     let since = now().saturating_sub(frontend.config.deployments.poller_ttl.as_nanos() as i64);
     let has_pinned_workflows = match has_pinned_workflows(&frontend.router, namespace_id, &version, deadline).await {
         Ok(found) => found,
         Err(Interrupted::Route(error)) => return Err(error.into()),
         Err(Interrupted::Fault(fault)) => return Err(fault.into()),
     };
-    let has_pollers = pollers.iter().any(|poller| poller.last_access > since);
+    let has_pollers = last_poll > Some(since);
     Ok(DeleteVersion { build_id: build_id.into(), skip_drainage, has_pollers, has_pinned_workflows })
 }
 

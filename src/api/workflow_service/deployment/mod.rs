@@ -3,19 +3,23 @@
 
 pub mod change;
 pub mod describe;
+mod eviction;
 
 use std::time::Duration;
 
-use everstep_cluster::{Target, SYSTEM_SHARD};
-use proto::everstep::deployment::v1::{op::Kind, Limits, Op, Register};
+use everstep_cluster::SYSTEM_SHARD;
+use everstep_raft::ReadView;
+pub use eviction::NewVersions;
+use proto::everstep::deployment::v1::op::Kind;
+use proto::everstep::deployment::v1::{Limits, Op, Register, Version as VersionRow};
 use proto::everstep::migration_service::v1::ImportedDeployment;
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
-use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use statemachine::deployment::route::{Routes, Stored};
 use statemachine::deployment::routing::QueueRouting;
-use statemachine::deployment::{is_too_many_versions, version, Version};
+use statemachine::deployment::{is_too_many_versions, polled, version, Version};
 use statemachine::op::answer;
 use statemachine::{op, tables, QueueKey, Reject, Rule};
+use tokio::sync::MutexGuard;
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
@@ -35,19 +39,40 @@ struct Changer<'r> {
     deadline: Instant,
 }
 
-impl Changer<'_> {
-    /// Commits a change. If the deployment has no room for a new version, deletes its oldest unused one first.
+impl<'r> Changer<'r> {
+    /// Commits a change, and waits until the data shards have it.
     async fn commit(self, kind: Kind) -> Result<answer::Kind, ApiError> {
-        let answer = match self.propose(kind.clone()).await {
-            Err(ApiError::Reject(full)) if is_too_many_versions(&full) => {
-                self.delete_unused_version().await?;
-                self.propose(kind).await
-            }
-            answer => answer,
-        }?;
+        let answer = self.propose_with_room(kind, None).await?;
         await_copies(self.frontend, self.namespace_id, self.name, self.deadline.min(Instant::now() + COPY_TIMEOUT))
             .await;
         Ok(answer)
+    }
+
+    /// Proposes a change. While the deployment has no room for it, deletes unused versions.
+    async fn propose_with_room(
+        self,
+        kind: Kind,
+        mut turn: Option<MutexGuard<'r, ()>>,
+    ) -> Result<answer::Kind, ApiError> {
+        let kept = if let Kind::Register(register) = &kind { register.build_id.as_str() } else { "" };
+        loop {
+            match self.propose(kind.clone()).await {
+                Err(ApiError::Reject(full)) if is_too_many_versions(&full) => {
+                    if turn.is_none() {
+                        turn = Some(self.turn().await?);
+                    } else if !eviction::delete_unused_version(self, kept).await? {
+                        return Err(full.into());
+                    }
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Returns a version's row, as this node has it.
+    fn version(self, build_id: &str) -> Result<Option<VersionRow>, ApiError> {
+        let found = tables::deployment(&local_rows(self.frontend)?, self.namespace_id, self.name)?;
+        Ok(found.unwrap_or_default().versions.into_iter().find(|row| row.build_id == build_id))
     }
 
     async fn propose(self, kind: Kind) -> Result<answer::Kind, ApiError> {
@@ -66,22 +91,6 @@ impl Changer<'_> {
             kind: Some(kind),
         };
         Ok(self.frontend.propose_to_system(op::op::Kind::Deployment(op), self.deadline).await?.answer)
-    }
-
-    async fn delete_unused_version(self) -> Result<(), ApiError> {
-        let rows = self.frontend.router.read(Target::System, self.deadline).await?;
-        let versions = tables::deployment(&rows, self.namespace_id, self.name)?.unwrap_or_default().versions;
-        drop(rows);
-        let server = Self { identity: "", ..self };
-        for row in
-            versions.iter().filter(|row| matches!(row.status(), Status::Inactive | Status::Drained | Status::Created))
-        {
-            let delete = change::deletion(server, &row.build_id, false).await?;
-            if !delete.has_pollers && !delete.has_pinned_workflows {
-                return server.propose(Kind::DeleteVersion(delete)).await.map(drop);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -110,7 +119,7 @@ async fn await_copies(frontend: &Frontend, namespace_id: &str, name: &str, until
 /// Returns whether every data shard has the deployment's latest routing.
 async fn is_copied(frontend: &Frontend, namespace_id: &str, name: &str, deadline: Instant) -> Result<bool, ApiError> {
     let copies = frontend.read_all(deadline).await?;
-    let system = frontend.router.directory.local(SYSTEM_SHARD).ok_or_else(|| frontend.router.not_ready())?;
+    let system = local_rows(frontend)?;
     let routing =
         |rows| Ok::<_, ApiError>(tables::routing(rows, namespace_id, name)?.and_then(|stored| stored.routing));
     let original = routing(&system)?;
@@ -119,8 +128,17 @@ async fn is_copied(frontend: &Frontend, namespace_id: &str, name: &str, deadline
 
 /// Returns a task queue's versions, as this node's replica of the system shard has them.
 pub fn routing_of(frontend: &Frontend, queue: &QueueKey) -> Result<QueueRouting, ApiError> {
-    let rows = frontend.router.directory.local(SYSTEM_SHARD).ok_or_else(|| frontend.router.not_ready())?;
+    let rows = local_rows(frontend)?;
     Ok(Stored(&rows).routing(&queue.namespace_id, queue.task_type, &queue.name)?)
+}
+
+/// Returns the versions whose workers have polled a task queue.
+pub fn versions_of(frontend: &Frontend, queue: &QueueKey) -> Result<Vec<Version>, ApiError> {
+    Ok(routing_of(frontend, queue)?.versions(&local_rows(frontend)?, &queue.namespace_id)?)
+}
+
+fn local_rows(frontend: &Frontend) -> Result<ReadView, ApiError> {
+    Ok(frontend.router.directory.local(SYSTEM_SHARD).ok_or_else(|| frontend.router.not_ready())?)
 }
 
 /// Validates what a worker says about its version, and returns the version.
@@ -149,10 +167,26 @@ pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) 
         build_id: version.build_id.clone(),
         task_type: queue.task_type as i32,
         task_queue: queue.name.clone(),
+        is_refused: false,
     };
     let (namespace_id, name) = (&queue.namespace_id, &version.deployment_name);
     let worker = Changer { frontend, namespace_id, name, identity: "", deadline: Instant::now() + CALL_TIMEOUT };
-    worker.commit(Kind::Register(register)).await.map(drop)
+    let turn = worker.turn().await?;
+    let row = worker.version(&version.build_id)?;
+    let registered = worker.propose_with_room(Kind::Register(register.clone()), row.is_none().then_some(turn)).await;
+    let is_at_limit =
+        matches!(&registered, Err(ApiError::Reject(reject)) if reject.code() == tonic::Code::ResourceExhausted as i32);
+    if is_at_limit && row.is_some_and(|row| row.refused_queue.is_empty()) && frontend.has(Rule::CompactRouting) {
+        worker.propose(Kind::Register(Register { is_refused: true, ..register })).await?;
+    }
+    registered?;
+    // Whoever sees the poller can pin a workflow to its version.
+    let until = Instant::now() + COPY_TIMEOUT;
+    let has_it = |rows: &ReadView| QueueRouting::read(rows, queue).is_ok_and(|routing| routing.has(version));
+    while Instant::now() < until && frontend.read_all(until).await.is_ok_and(|shards| !shards.iter().all(has_it)) {
+        sleep(COPY_CHECK_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Returns the version that a request names, in the current field or else in the deprecated one.
@@ -168,11 +202,10 @@ fn named_version(given: Option<&Version>, dotted: &str) -> Result<Version, Rejec
 /// Returns the task queues that a version's workers have polled.
 fn queues_of(rows: &dyn statemachine::Kv, namespace_id: &str, version: &Version) -> Result<Vec<QueueKey>, ApiError> {
     let routing = tables::routing(rows, namespace_id, &version.deployment_name)?.and_then(|stored| stored.routing);
-    let polled =
-        routing.unwrap_or_default().queues.into_iter().filter(|queue| queue.build_ids.contains(&version.build_id));
-    let key = |queue: proto::everstep::deployment::v1::Queue| {
+
+    let key = |queue: &proto::everstep::deployment::v1::Queue| {
         let task_type = statemachine::TaskType::from_number(queue.task_type)?;
-        Some(QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name })
+        Some(QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name.clone() })
     };
-    Ok(polled.filter_map(key).collect())
+    Ok(polled::queues(&routing.unwrap_or_default(), &version.build_id).filter_map(key).collect())
 }

@@ -5,11 +5,13 @@ pub(crate) mod properties;
 
 use std::collections::BTreeMap;
 
-use proto::temporal::api::command::v1::{command::Attributes, Command};
+use proto::temporal::api::command::v1::command::Attributes;
+use proto::temporal::api::command::v1::Command;
 use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Cause};
 
 use super::run::Extras;
-use super::{start::NewRun, Run};
+use super::start::NewRun;
+use super::Run;
 use crate::activity::{self, EagerTarget};
 use crate::op::{self, NamespaceMetadata};
 use crate::reject::Stop;
@@ -59,6 +61,8 @@ impl From<Reject> for Refused {
 pub struct Results {
     /// Eagerly started activity tasks, which the worker gets in the response.
     pub activities: Vec<op::ActivityTaskStarted>,
+    /// New activities, which are dispatched after the last command.
+    pub scheduled: Vec<activity::schedule::Scheduled>,
     /// An activity was canceled before it started: the workflow must learn of it in a new task.
     pub needs_task: bool,
     /// The worker's messages about updates that no command has referred to yet.
@@ -66,6 +70,21 @@ pub struct Results {
     /// The successor of the closed run, with its run id.
     pub successor: Option<(String, NewRun)>,
     pub memo_size: Option<properties::MemoSize>,
+}
+
+impl Results {
+    /// Starts or queues the new activities.
+    pub fn dispatch(
+        &mut self,
+        ctx: &mut Context<'_, '_>,
+        run: &mut Run,
+        eager: Option<&EagerTarget>,
+    ) -> Result<(), Fault> {
+        for scheduled in self.scheduled.drain(..) {
+            self.activities.extend(activity::schedule::dispatch(ctx, run, scheduled, eager)?);
+        }
+        Ok(())
+    }
 }
 
 /// The inputs for executing commands.
@@ -145,8 +164,10 @@ pub fn execute(
     match CommandType::try_from(command.command_type).unwrap_or_default() {
         CommandType::ScheduleActivityTask => {
             let found = attributes!(ScheduleActivityTaskCommandAttributes);
-            let eager = scope.eager.as_ref();
-            results.activities.extend(activity::schedule::decide(ctx, run, found, extras, id, eager)?);
+            results.scheduled.push(activity::schedule::decide(ctx, run, found, extras, id)?);
+            if !ctx.has(Rule::CommandsTakeEffectTogether) {
+                results.dispatch(ctx, run, scope.eager.as_ref())?;
+            }
         }
         CommandType::RequestCancelActivityTask => {
             let found = attributes!(RequestCancelActivityTaskCommandAttributes);

@@ -27,10 +27,8 @@ use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use super::run::{self, Extras};
 use super::{close, retried_calls, task, Run};
 use crate::op::{answer, ResetWorkflowAnswer};
-use crate::reject::Decided;
-use crate::reject::{code, Stop};
-use crate::{callback, checked, state, Context, Reject};
-use crate::{tables, Rule};
+use crate::reject::{code, Decided, Stop};
+use crate::{callback, checked, state, tables, Context, Reject, Rule};
 
 /// Identity in the Terminated event of the open run that a reset replaces.
 const IDENTITY: &str = "history-resetter";
@@ -52,6 +50,10 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::ResetWorkflow<'_>) -> Deci
         }
     }
     check(&base, request)?;
+    let is_conditional = ctx.has(Rule::ConditionalReset) && !op.latest_run_id.is_empty();
+    if is_conditional && current.as_ref().is_none_or(|current| current.row.run_id != op.latest_run_id) {
+        return Err(Reject::failed_precondition("the workflow was not reset, because it has a later run now").into());
+    }
     let mark = ctx.mark();
     let draft = Draft::take(ctx, &base, request)?;
     let key = base.key;

@@ -23,8 +23,17 @@ pub(crate) async fn change(
     Path((namespace, workflow, run, name)): Path<(String, String, String, String)>,
     body: String,
 ) -> Result<Response, ErrorPage> {
-    let run = Run { namespace, id: workflow, run };
-    let fields = Fields::parse(&body);
+    let (mut run, fields) = (Run { namespace, id: workflow, run }, Fields::parse(&body));
+    // A message that is sent again must not reach two runs, so messages do not follow the chain.
+    if ["pause", "unpause", "cancel", "terminate"].contains(&name.as_str()) {
+        if let Some(latest) = run.latest(&api).await?.filter(|latest| latest.goes_on) {
+            run.run = latest.run_id;
+        }
+    }
+    change_run(api, run, name, fields).await
+}
+
+async fn change_run(api: Api, run: Run, name: String, fields: Fields) -> Result<Response, ErrorPage> {
     let (namespace, workflow_execution, identity) = (run.namespace.clone(), Some(run.execution()), api.identity());
     let (workflow_id, run_id) = (run.id.clone(), run.run.clone());
     let (reason, request_id) = (fields.get("reason").to_owned(), fields.request_id());
@@ -64,6 +73,10 @@ pub(crate) async fn change(
                 ..Default::default()
             };
             api.request_cancel_workflow_execution(request).await?;
+            // The API answers OK for a closed run too.
+            if !run.describe(&api).await?.rest.workflow_extended_info.is_some_and(|info| info.cancel_requested) {
+                return Err(Status::failed_precondition("Nothing was cancelled: this run has closed meanwhile.").into());
+            }
             "Cancellation requested."
         }
         "terminate" => {
@@ -115,7 +128,7 @@ async fn signal(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Statu
         request_id: fields.request_id(),
         ..Default::default()
     };
-    api.signal_workflow_execution(request).await?;
+    api.signal_workflow_execution(request).await.map_err(unsent)?;
     Ok(done(&format!("Signal sent: {name}"), &run.link()))
 }
 
@@ -133,7 +146,7 @@ async fn update(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Error
     };
     let outcome = match api.update_workflow_execution(request).await {
         Err(status) if status.code() == Code::DeadlineExceeded => None,
-        answer => answer?.outcome.and_then(|outcome| outcome.value),
+        answer => answer.map_err(unsent)?.outcome.and_then(|outcome| outcome.value),
     };
     match outcome {
         Some(outcome::Value::Success(result)) => {
@@ -144,5 +157,15 @@ async fn update(api: &Api, run: &Run, fields: &Fields) -> Result<Response, Error
             let no_worker = waiting::no_worker(api, run, &run.describe(api).await?).await.unwrap_or_default();
             Err(Status::deadline_exceeded(format!("The update has not ended yet. {no_worker}")).into())
         }
+    }
+}
+
+fn unsent(status: Status) -> Status {
+    match status.code() {
+        Code::NotFound => Status::not_found(format!(
+            "Nothing was delivered: {}. If the workflow has a next run, send it from there.",
+            status.message()
+        )),
+        _ => status,
     }
 }

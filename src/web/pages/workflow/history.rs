@@ -1,10 +1,12 @@
 //! `…/history`: all events of a run. The browser loads them in chunks as the user scrolls, and unloads distant chunks.
 
+use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::Extension;
 use everstep_base::proto_json;
+use futures::{stream, StreamExt, TryStreamExt};
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -187,16 +189,31 @@ fn colour(name: &str) -> &'static str {
 
 /// Returns the history as a file, like `temporal workflow show --output json`.
 pub(crate) async fn export(Extension(api): User, Path(run): Path<Run>) -> Result<Response, ErrorPage> {
-    let events = run.events(&api, 1..=i64::MAX).await?;
+    let last = run.describe(&api).await?.info.history_length;
+    let pages = api.history_pages(run.namespace.clone(), run.execution(), 1..=last).map_ok(|(events, memory)| {
+        let texts = events
+            .iter()
+            .map(|event| format!("{}{}", if event.event_id == 1 { "" } else { "," }, proto_json::to_json(event)));
+        Bytes::from_owner(Reserved { text: texts.collect(), _memory: memory })
+    });
+    let [open, close] = [r#"{"events":["#, "]}"].map(|text| stream::iter([Ok(Bytes::from(text))]));
     let name: String =
         run.id.chars().map(|c| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '_' }).collect();
     let headers = [
         (CONTENT_TYPE, "application/json".to_owned()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"{name}_events.json\"")),
     ];
-    Ok((
-        headers,
-        serde_json::json!({ "events": events.iter().map(proto_json::to_json).collect::<Vec<_>>() }).to_string(),
-    )
-        .into_response())
+    Ok((headers, Body::from_stream(open.chain(pages).chain(close))).into_response())
+}
+
+/// A part of a download, which keeps its memory reserved until it is sent.
+struct Reserved {
+    text: String,
+    _memory: tonic::Extensions,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
 }

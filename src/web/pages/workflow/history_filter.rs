@@ -36,10 +36,7 @@ pub(super) async fn search(
 ) -> Result<(Vec<HistoryEvent>, Option<i64>), Status> {
     let (mut found, text) = (Vec::new(), text.trim().to_lowercase());
     for from in (from..=last).step_by(WINDOW as usize) {
-        for event in run.events(api, from..=from + WINDOW - 1).await? {
-            if !matches(&event, kind, &text) {
-                continue;
-            }
+        for event in run.events_where(api, from..=from + WINDOW - 1, |event| matches(event, kind, &text)).await? {
             if found.len() == max {
                 return Ok((found, Some(event.event_id)));
             }

@@ -38,6 +38,7 @@ pub(crate) use self::queries::{ask, metadata, page as queries_page};
 pub(crate) use self::reset::form as reset_form;
 pub(crate) use self::state::state;
 pub(crate) use self::timeline::page as timeline;
+use super::chain::{self, Latest};
 use super::error::ErrorPage;
 use super::parts::{copyable, heading, status_label, workflow_link};
 use super::payloads;
@@ -105,6 +106,19 @@ impl Run {
 
     async fn events(&self, api: &Api, range: RangeInclusive<i64>) -> Result<Vec<HistoryEvent>, Status> {
         api.events(&self.namespace, &self.execution(), range).await
+    }
+
+    async fn events_where(
+        &self,
+        api: &Api,
+        range: RangeInclusive<i64>,
+        is_wanted: impl Fn(&HistoryEvent) -> bool + Sync,
+    ) -> Result<Vec<HistoryEvent>, Status> {
+        api.events_where(&self.namespace, &self.execution(), range, &is_wanted).await
+    }
+
+    async fn latest(&self, api: &Api) -> Result<Option<Latest>, Status> {
+        chain::latest(api, &self.namespace, &self.execution()).await
     }
 
     /// Wraps `body` in the layout that a run's pages share: the heading, the action buttons and the tabs.

@@ -3,6 +3,7 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::Extension;
+use everstep_reads::describe::LatestRun;
 use maud::{html, Markup};
 use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType as Exclude};
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -58,7 +59,12 @@ pub(crate) async fn form(
             steps(after).into_iter().filter(|step| !matches!(step.kind, Kind::Marker | Kind::FailedTask | Kind::Reset)),
         )
         .partition(|step| matches!(step.kind, Kind::Signal | Kind::Update));
+    let latest = run.latest(&api).await?;
     let fields = html! {
+        @if let Some(latest) = &latest {
+            (hidden("latest", &latest.run_id)) (latest.warning(&run.namespace, &run.id))
+            @if latest.is_later { (check_box("Reset this earlier run all the same", "despite_later", false)) }
+        }
         p { "A new run keeps the history before event " (point) " and goes on from there. If a run of this workflow id is open, it is terminated." }
         @if work.is_empty() { p { "No activity, timer or child workflow came after that." } } @else {
             p { b { "These steps will run again" } ", if the code takes the same way:" }
@@ -126,6 +132,14 @@ pub(super) async fn reset(api: &Api, run: &Run, fields: &Fields) -> Result<Respo
         identity: api.identity(),
         ..Default::default()
     };
-    let new = api.reset_workflow_execution(request).await?;
+    let latest = fields.value("latest");
+    if !latest.is_empty() && latest != run.run && !fields.is_set("despite_later") {
+        return Err(Status::failed_precondition(
+            "Nothing was reset: the workflow has a later run. Tick the box to reset this one.",
+        ));
+    }
+    let mut request = api.workflow_request(request)?;
+    request.extensions_mut().insert(LatestRun(latest));
+    let new = api.services.workflows.reset_workflow_execution(request).await?.into_inner();
     Ok(done("The workflow is reset. This is its new run.", &run.link_to_run(&new.run_id)))
 }

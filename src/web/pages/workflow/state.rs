@@ -5,7 +5,7 @@ use axum::Extension;
 use maud::{html, Markup};
 use serde::Deserialize;
 
-use super::steps::{steps, Outcome, Step};
+use super::steps::{is_routine, steps, Outcome, Step};
 use super::{history, Run, View};
 use crate::link::Link;
 use crate::page::Page;
@@ -26,7 +26,7 @@ pub(crate) async fn state(
     Query(At { event }): Query<At>,
 ) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
-    let events = run.events(&api, 1..=event).await?;
+    let events = run.events_where(&api, 1..=event, |one| one.event_id == event || !is_routine(one)).await?;
     let at = events.last().and_then(|event| event.event_time);
     let all = steps(&events);
     let (open, ended): (Vec<_>, Vec<_>) = all.iter().partition(|step| step.outcome == Outcome::Open);

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use proto::temporal::api::common::v1::{link::Variant, Payload, WorkflowExecution};
-use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
+use proto::temporal::api::common::v1::link::Variant;
+use proto::temporal::api::common::v1::{Payload, WorkflowExecution};
+use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, MarkerRecordedEventAttributes};
+use proto::temporal::api::sdk::v1::event_group_marker;
 use proto::temporal::api::update::v1::outcome;
 use serde_json::Value;
 
@@ -16,6 +18,7 @@ use crate::decode;
 
 /// Marker names of local activities: in the SDKs built on Temporal's Rust SDK Core, and in the Go and Java SDKs.
 const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];
+const UNFOLDED_MAX: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -78,12 +81,56 @@ pub(super) struct Step<'e> {
     pub(super) failure: Option<&'e Failure>,
     /// The namespace, the workflow id and the run id of a child workflow, or of the workflow behind a Nexus operation.
     pub(super) workflow: Option<[&'e str; 3]>,
+    /// The number of like messages that this step stands for.
+    pub(super) count: usize,
 }
 
 impl Step<'_> {
     pub(super) fn summary(&self) -> Option<&Payload> {
         self.first.user_metadata.as_ref()?.summary.as_ref()
     }
+
+    /// Returns the labels of the step's event groups.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &Payload> {
+        self.first.event_group_markers.iter().filter_map(|marker| match &marker.variant {
+            Some(event_group_marker::Variant::Label(label)) => label.label.as_ref(),
+            _ => None,
+        })
+    }
+}
+
+/// Returns whether an event belongs to a workflow task that has not failed, and so to no step.
+pub(super) fn is_routine(event: &HistoryEvent) -> bool {
+    [EventType::WorkflowTaskScheduled, EventType::WorkflowTaskStarted, EventType::WorkflowTaskCompleted]
+        .contains(&event.event_type())
+}
+
+pub(super) fn is_of_message(event: &HistoryEvent) -> bool {
+    [
+        EventType::WorkflowExecutionSignaled,
+        EventType::WorkflowExecutionUpdateAccepted,
+        EventType::WorkflowExecutionUpdateCompleted,
+    ]
+    .contains(&event.event_type())
+}
+
+/// Folds the signals and completed updates of one name into one step, if there are many, as in a stream.
+pub(super) fn folded(steps: Vec<Step<'_>>) -> Vec<Step<'_>> {
+    let key = |step: &Step<'_>| {
+        (is_of_message(step.first) && step.outcome == Outcome::Done).then(|| (step.kind.name(), step.name.clone()))
+    };
+    let mut totals = BTreeMap::new();
+    for step in &steps {
+        let (count, ended) = totals.entry(key(step)).or_insert((0, None));
+        (*count, *ended) = (*count + 1, step.ended);
+    }
+    totals.retain(|key, (count, _)| key.is_some() && *count > UNFOLDED_MAX);
+    let fold = |step| match totals.get_mut(&key(&step)) {
+        None => Some(step),
+        Some((0, _)) => None,
+        Some((count, ended)) => Some(Step { count: std::mem::take(count), ended: *ended, ..step }),
+    };
+    steps.into_iter().filter_map(fold).collect()
 }
 
 /// Returns the steps in the order of their first events.
@@ -103,6 +150,7 @@ pub(super) fn steps<'e>(events: impl IntoIterator<Item = &'e HistoryEvent>) -> V
                 attempt,
                 failure: None,
                 workflow: None,
+                count: 1,
             };
             steps.insert(event.event_id, step);
         }

@@ -11,7 +11,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use serde::Deserialize;
 use statemachine::time::{duration, nanos_of_timestamp, timestamp, DAY, HOUR, MILLISECOND, MINUTE, SECOND};
 
-use super::steps::{steps, Kind, Outcome, Step};
+use super::steps::{folded, steps, Kind, Outcome, Step};
 use super::{history, reset, Described, Run, View};
 use crate::api::Api;
 use crate::page::Page;
@@ -67,11 +67,11 @@ pub(super) fn latest(
     latest: &[HistoryEvent],
 ) -> Markup {
     let from = latest.first().map_or(1, |event| event.event_id);
-    let mut all = steps(first_events.iter().filter(|event| event.event_id < from).chain(latest));
+    let mut all = folded(steps(first_events.iter().filter(|event| event.event_id < from).chain(latest)));
     let (count, newest) = (all.len(), all.split_off(all.len().saturating_sub(LATEST_STEPS)));
     let open = all.into_iter().filter(|step| step.outcome == Outcome::Open).take(EARLIER_OPEN_STEPS);
     let shown: Vec<_> = open.chain(newest).collect();
-    let is_complete = from == 1 && shown.len() == count;
+    let is_complete = from == 1 && shown.len() == count && shown.iter().all(|step| step.count == 1);
     let begun = shown.first().filter(|_| !is_complete).map_or(described.info.start_time, |step| step.first.event_time);
     html! {
         section #steps {
@@ -181,7 +181,8 @@ impl<'r> Timeline<'r> {
         };
         html! {
             div.step id={ "step-" (id) } {
-                span.what { span.soft { (step.kind.name()) } " " a href=(link) { @if step.name.is_empty() { "event " (id) } @else { (step.name) } } }
+                span.what { span.soft { (step.kind.name()) } " " a href=(link) { @if step.name.is_empty() { "event " (id) } @else { (step.name) } }
+                    @if step.count > 1 { span.soft { " × " (step.count) } } }
                 svg aria-hidden="true" {
                     @if started != begun { (self.bar(colour, true, begun, started.or(step.ended))) }
                     @if started.is_some() { (self.bar(colour, false, started, step.ended)) }
@@ -195,8 +196,9 @@ impl<'r> Timeline<'r> {
                 @if self.may_reset && step.kind != Kind::Reset {
                     a.reset href=(reset::link(self.run, id)) data-dialog aria-label="Reset to before this step" title="Reset to before this step" { "Reset" }
                 }
-                @if step.summary().is_some() || step.attempt > 1 || step.failure.is_some() {
+                @if step.summary().or(step.groups().next()).is_some() || step.attempt > 1 || step.failure.is_some() {
                     span.remark {
+                        @for group in step.groups() { span.label { (payloads::summary(Some(group))) } " " }
                         (payloads::summary(step.summary()))
                         @if step.attempt > 1 { " " span.soft { "attempt " (step.attempt) @if step.outcome == Outcome::Done && step.failure.is_some() { ", after" } } }
                         @if let Some(failure) = step.failure { " " (payloads::cause(failure)) }

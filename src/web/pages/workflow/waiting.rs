@@ -10,6 +10,7 @@ use proto::temporal::api::enums::v1::{
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo};
+use statemachine::deployment::{version, Version};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::steps::{steps, Kind, Outcome};
@@ -18,7 +19,7 @@ use crate::api::Api;
 use crate::format::counted;
 use crate::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
 use crate::pages::payloads::cause;
-use crate::pages::task_queues::{workers, Workers};
+use crate::pages::task_queues::{workers, QueueOfVersion, Workers};
 
 /// Number of pending activities, children or timers that are described individually. Beyond that, only their total is
 /// shown.
@@ -79,7 +80,8 @@ async fn waits_for(
     }
     let (activities, children) = (activities::by_trouble(described), &described.rest.pending_children);
     for activity in activities.iter().take(NAMED) {
-        sentences.push(pending_activity(api, run, activity).await);
+        sentences
+            .push(pending_activity(api, run, activity, pending.activity_versions.get(&activity.activity_id)).await);
     }
     for child in children.iter().take(NAMED) {
         let link =
@@ -186,7 +188,7 @@ async fn workflow_task(
             false,
         ),
         _ => {
-            let queue = (described.info.task_queue.as_str(), TaskQueueType::Workflow);
+            let queue = (described.info.task_queue.as_str(), TaskQueueType::Workflow, pending.version.as_ref());
             for_worker(api, run, html! { "Its workflow task" }, task.scheduled_time.as_ref(), queue).await
         }
     };
@@ -196,7 +198,7 @@ async fn workflow_task(
     sentences
 }
 
-async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) -> Sentence {
+async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo, version: Option<&Version>) -> Sentence {
     let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } " (id " (activity.activity_id) ")" };
     let (sentence, is_trouble) = if activity.paused {
         (html! { (it) " is paused." }, false)
@@ -209,7 +211,7 @@ async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo) 
         (html! { (it) " is tried again " (time_after("at", Some(next))) " (attempt " (activity.attempt) ")." }, false)
     } else {
         let queue = activity.activity_options.clone().unwrap_or_default().task_queue.unwrap_or_default().name;
-        for_worker(api, run, it, activity.scheduled_time.as_ref(), (&queue, TaskQueueType::Activity)).await
+        for_worker(api, run, it, activity.scheduled_time.as_ref(), (&queue, TaskQueueType::Activity, version)).await
     };
     let failure = activity.last_failure.as_ref();
     (
@@ -224,10 +226,10 @@ async fn for_worker(
     run: &Run,
     task: Markup,
     since: Option<&Timestamp>,
-    (queue, kind): (&str, TaskQueueType),
+    (queue, kind, version): QueueOfVersion<'_>,
 ) -> Sentence {
-    let link = html! { a href=(task_queue_link(&run.namespace, queue)) { (queue) } };
-    let found = workers(api, &run.namespace, queue, kind).await;
+    let link = html! { a href=(task_queue_link(&run.namespace, queue)) { (queue) } (for_version(version)) };
+    let found = workers(api, &run.namespace, (queue, kind, version)).await;
     let sentence = html! {
         (task) " has been waiting for a worker " (time_after("since", since))
         @match &found {
@@ -248,6 +250,11 @@ async fn for_worker(
 /// Returns a warning if no worker has recently polled the run's workflow task queue.
 pub(super) async fn no_worker(api: &Api, run: &Run, described: &Described) -> Option<String> {
     let queue = &described.info.task_queue;
-    let found = workers(api, &run.namespace, queue, TaskQueueType::Workflow).await?;
-    (found.recent == 0).then(|| format!("No worker polls the task queue {queue}."))
+    let version = api.pending(run.describe_request()).await.ok()?.version;
+    let found = workers(api, &run.namespace, (queue, TaskQueueType::Workflow, version.as_ref())).await?;
+    (found.recent == 0).then(|| format!("No worker polls the task queue {queue}{}.", for_version(version.as_ref())))
+}
+
+fn for_version(version: Option<&Version>) -> String {
+    version.map(|it| format!(" for version {}", version::text(it))).unwrap_or_default()
 }

@@ -69,7 +69,7 @@ impl Change {
                     "first" => reset_options::Target::FirstWorkflowTask(()),
                     _ => reset_options::Target::LastWorkflowTask(()),
                 };
-                let options = Some(ResetOptions { target: Some(target), ..Default::default() });
+                let options = Some(ResetOptions { target: Some(target), current_run_only: true, ..Default::default() });
                 Operation::ResetOperation(BatchOperationReset { identity, options, ..Default::default() })
             }
             Self::Delete => Operation::DeletionOperation(BatchOperationDeletion { identity }),
@@ -127,11 +127,14 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
     };
     let operation = change.operation(fields, api.identity())?;
     let (mut visibility_query, mut executions) = (String::new(), executions(fields));
-    if !executions.is_empty() && change.needs_open() {
-        executions = confirm::open(api, namespace, executions).await?;
+    if !executions.is_empty() {
+        executions = confirm::affected(api, namespace, change, executions).await?;
         if executions.is_empty() {
-            return Err(Status::not_found("Nothing was changed: these workflows have closed meanwhile."));
+            let what = if change == Change::Reset { "got later runs" } else { "closed" };
+            return Err(Status::not_found(format!("Nothing was changed: these workflows have {what} meanwhile.")));
         }
+    }
+    if !executions.is_empty() && change.needs_open() {
         // Clear the run ids, so that the operation reaches the current run of a workflow that has continued as new.
         executions.iter_mut().for_each(|execution| execution.run_id.clear());
         executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));

@@ -7,10 +7,8 @@ use everstep_reads::query::only_running;
 use futures::{stream, StreamExt, TryStreamExt};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, DescribeWorkflowExecutionRequest};
-use tonic::{Code, Status};
+use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsRequest;
+use tonic::Status;
 
 use super::change_many::{executions, row, Change};
 use super::search::Search;
@@ -18,9 +16,9 @@ use crate::api::Api;
 use crate::format::counted;
 use crate::input::Fields;
 use crate::page::{Page, Tab};
-use crate::pages::attention;
 use crate::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
 use crate::pages::parts::{quoted, short_list, workflows_link};
+use crate::pages::{attention, chain};
 
 /// Number of concurrent requests that check whether the selected workflows are still open.
 const DESCRIBED_TOGETHER: usize = 16;
@@ -89,7 +87,7 @@ fn explanation(change: Change) -> Markup {
             Change::Cancel => p { "Each is asked to stop, and may clean up first. The request cannot be taken back." },
             Change::Terminate => p { "Each ends at once, without cleaning up." },
             Change::Reset => {
-                p { "The steps after the chosen point run again, in a new run. Of runs with the same workflow id, the search resets only the latest." }
+                p { "The steps after the chosen point run again, in a new run. A run that is open is terminated first, and a run that has a later one is left alone." }
                 (choice("Reset to", "target", &RESET_TARGETS, "last"))
             }
             Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first." },
@@ -135,39 +133,31 @@ async fn selected(
     mut runs: Vec<WorkflowExecution>,
 ) -> Result<Targets, Status> {
     let all = runs.len();
-    if change.needs_open() {
-        runs = open(api, namespace, runs).await?;
+    runs = affected(api, namespace, change, runs).await?;
+    if runs.is_empty() && change == Change::Reset {
+        return Err(Status::failed_precondition("Nothing was reset: each of these workflows has a later run."));
     }
-    let left = html! { @if all > runs.len() { p { "Left out, because closed: " (all - runs.len()) " of the " (all) " selected." } } };
+    let why = if change == Change::Reset { "they have a later run" } else { "closed" };
+    let left = html! { @if all > runs.len() { p { "Left out, because " (why) ": " (all - runs.len()) " of the " (all) " selected." } } };
     Ok(named(&runs, left))
 }
 
-/// Filters `runs` down to those that are open, or whose continue-as-new chain is still open.
-pub(super) async fn open(
+/// Keeps the runs to which a change applies. A reset leaves out a run with a later one, whose work it would repeat.
+pub(super) async fn affected(
     api: &Api,
     namespace: &str,
+    change: Change,
     runs: Vec<WorkflowExecution>,
 ) -> Result<Vec<WorkflowExecution>, Status> {
-    let open = stream::iter(runs).map(|run| async {
-        let latest = WorkflowExecution { run_id: String::new(), ..run.clone() };
-        let is_open = match describe(api, namespace, run.clone()).await? {
-            Some(info) if info.status() == WorkflowExecutionStatus::ContinuedAsNew => describe(api, namespace, latest)
-                .await?
-                .is_some_and(|latest| latest.close_time.is_none() && latest.first_run_id == info.first_run_id),
-            info => info.is_some_and(|info| info.close_time.is_none()),
+    let affected = stream::iter(runs).map(|run| async {
+        let is_affected = match change {
+            Change::Delete => true,
+            Change::Reset => chain::latest(api, namespace, &run).await?.is_some_and(|latest| !latest.is_later),
+            _ => chain::latest(api, namespace, &run).await?.is_some_and(|latest| latest.goes_on),
         };
-        Ok::<_, Status>(is_open.then_some(run))
+        Ok::<_, Status>(is_affected.then_some(run))
     });
-    Ok(open.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
-}
-
-/// Describes a run. Returns `None` if it does not exist.
-async fn describe(api: &Api, namespace: &str, run: WorkflowExecution) -> Result<Option<WorkflowExecutionInfo>, Status> {
-    let request = DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run) };
-    match api.describe_workflow_execution(request).await {
-        Err(status) if status.code() == Code::NotFound => Ok(None),
-        described => Ok(described?.workflow_execution_info),
-    }
+    Ok(affected.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
 }
 
 async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status> {

@@ -17,6 +17,7 @@ use crate::api::Api;
 use crate::input::{self, Fields};
 use crate::notice::done;
 use crate::page::{Page, Tab};
+use crate::pages::chain;
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
 use crate::pages::parts::{workflow_link, workflows_link};
@@ -36,6 +37,8 @@ pub(crate) async fn form(
     Query(again): Query<Again>,
 ) -> Result<Page, ErrorPage> {
     let earlier = earlier(&api, &namespace, &again).await?;
+    let run = WorkflowExecution { workflow_id: again.workflow.clone(), run_id: again.run.clone() };
+    let latest = if again.run.is_empty() { None } else { chain::latest(&api, &namespace, &run).await? };
     let kept = [
         ("memo", earlier.memo.as_ref().is_some_and(|memo| !memo.fields.is_empty())),
         ("search attributes", earlier.search_attributes.as_ref().is_some_and(|all| !all.indexed_fields.is_empty())),
@@ -50,6 +53,7 @@ pub(crate) async fn form(
     let timeout = earlier.workflow_execution_timeout.filter(|timeout| *timeout != Default::default());
     let body = html! {
         h1 { "Start a workflow" }
+        @if let Some(latest) = latest { (latest.warning(&namespace, &again.workflow)) }
         form #start.fields method="post" action=(workflows_link(&namespace).page("start")) {
             (request_id()) (hidden("workflow", &again.workflow)) (hidden("run", &again.run))
             (text_field("Workflow id", "id", &earlier.workflow_id, "a new one, if empty"))
