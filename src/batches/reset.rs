@@ -45,7 +45,10 @@ pub(super) fn op(
         ..Default::default()
     };
     let is_by_query = start.request.as_ref().is_some_and(|request| !request.visibility_query.is_empty());
-    let latest_run_id = if is_by_query || options.current_run_only { base.row.run_id } else { String::new() };
+    // A reset to a build goes back over the later runs of a chain on purpose.
+    let is_to_build = matches!(options.target, Some(reset_options::Target::BuildId(_)));
+    let latest_run_id =
+        if (is_by_query && !is_to_build) || options.current_run_only { base.row.run_id } else { String::new() };
     Ok(Kind::ResetWorkflow(ResetWorkflow { latest_run_id, namespace: start.namespace.clone(), request: Some(request) }))
 }
 

@@ -12,11 +12,14 @@ use parking_lot::Mutex;
 use proto::everstep::peer::v1::RunRef;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::{self, RunKey};
+use statemachine::Rule;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// Maximum number of queries waiting on one node.
 const WAITING_MAX: usize = 10_000;
+/// Maximum number of queries that one workflow task carries.
+const PER_TASK_MAX: usize = 5;
 /// Interval at which a waiting query checks its run, as the notification that ends the wait may have been lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +75,9 @@ impl QueryRegistry {
     fn of_run(&self, run_id: &str) -> Queries {
         let state = self.lock();
         let waiting = state.runs.get(run_id).map(Vec::as_slice).unwrap_or_default();
-        waiting.iter().map(|waiting| (waiting.id.clone(), waiting.query.clone())).collect()
+        // The answers must fit into one completion.
+        let max = if self.directory.format().has(Rule::LargeCompletions) { PER_TASK_MAX } else { 1 };
+        waiting.iter().take(max).map(|waiting| (waiting.id.clone(), waiting.query.clone())).collect()
     }
 
     pub(super) fn leadership_lost(&self, shard: u32) {
@@ -199,7 +204,7 @@ impl LeaderHooks for QueryRegistry {
     fn task_completed(&self, run: &RunRef, mut results: QueryResults, next: bool) {
         self.lock().answer(&run.run_id, |waiting| match results.remove(&waiting.id) {
             Some(result) => Some(Some(Buffered::Answered(result))),
-            // The query arrived after the task had started. It waits for the next workflow task if there is one, and
+            // The query was not part of this task. It waits for the next workflow task if there is one, and
             // otherwise goes through matching.
             None => (!next).then_some(Some(Buffered::Dispatch)),
         });

@@ -92,6 +92,7 @@ fn prepare_start(
     start: &mut StartWorkflowExecutionRequest,
 ) -> Result<(), Reject> {
     check_namespace(&start.namespace, name)?;
+    super::nexus_task::shorten_own_callbacks(frontend, &mut start.completion_callbacks);
     validate::start(start, &frontend.config.limits, &frontend.config.callbacks, frontend.router.directory.format())?;
     search_attributes::prepare(&mut start.search_attributes, &namespace_metadata(namespace))?;
     if !start.cron_schedule.is_empty() {

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use everstep_base::nexus::{self, failure, headers};
 use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
 use everstep_effects::nexus::handlers::find_endpoint;
-use everstep_effects::nexus::SYSTEM_ENDPOINT;
+use everstep_effects::nexus::{complete, SYSTEM_ENDPOINT};
 use everstep_matching::{PollRequest, Started, UnstartedTask};
 use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
 use proto::temporal::api::command::v1::{command, Command};
+use proto::temporal::api::common::v1::{callback, Callback};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::nexus::v1::start_operation_response::Variant as Start;
@@ -217,4 +218,15 @@ pub(super) async fn endpoints_of(
         ids.insert(sent.endpoint.clone(), endpoint.id);
     }
     Ok(ids)
+}
+
+/// Points the callbacks of this cluster's own operations back at the cluster, if handlers were given its HTTP URL.
+pub(super) fn shorten_own_callbacks(frontend: &Frontend, callbacks: &mut [Callback]) {
+    for callback in callbacks.iter_mut().filter(|_| !frontend.config.nexus.system_callback_url) {
+        let Some(callback::Variant::Nexus(to)) = &mut callback.variant else { continue };
+        let mut tokens = to.header.iter().filter(|(name, _)| name.eq_ignore_ascii_case(headers::CALLBACK_TOKEN));
+        if tokens.any(|(_, token)| complete::open_token(&frontend.router, token).is_ok_and(|token| !token.external)) {
+            to.url = nexus::SYSTEM_CALLBACK.into();
+        }
+    }
 }

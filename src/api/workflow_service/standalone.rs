@@ -95,6 +95,7 @@ pub async fn start(
         || call.message.on_conflict_options.is_some_and(|o| o.attach_request_id || o.attach_links)
     {
         frontend.require("callbacks and on_conflict_options of activities", Rule::Nexus)?;
+        super::nexus_task::shorten_own_callbacks(frontend, &mut call.message.completion_callbacks);
         validate::callbacks(&mut call.message.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
         validate::links(
             call.message.completion_callbacks.iter().flat_map(|callback| &callback.links),

@@ -25,6 +25,7 @@ pub async fn start(
     let _admitted = frontend.admission.admit(&namespace.id, Instant::now())?;
     require_registered(&namespace)?;
     require_room(frontend, &namespace).await?;
+    super::nexus_task::shorten_own_callbacks(frontend, &mut call.message.completion_callbacks);
     validate::start(
         &mut call.message,
         &frontend.config.limits,

@@ -108,6 +108,7 @@ pub(super) fn check_callbacks(
         .require("callbacks and links of updates", statemachine::Rule::Nexus)
         .map_err(Reject::failed_precondition)?;
     validate::length("RequestId", &update.request_id)?;
+    super::nexus_task::shorten_own_callbacks(frontend, &mut update.completion_callbacks);
     validate::callbacks(&mut update.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
     Ok(true)
 }

@@ -78,7 +78,7 @@ impl Fence {
     /// Returns when a cluster with a standby has long lacked a leader, or this node was paused for as long.
     async fn until_outage(&self) {
         let (directory, mut has_begun) = (&self.server.directory, false);
-        while !directory.is_unchecked() {
+        while !directory.is_unchecked() || directory.read_only() == Some(ReadOnly::Sealed) {
             if self.has_standby() && !(has_begun && self.lacks_leader()) {
                 directory.stay_checked_for(OUTAGE_MIN);
                 has_begun = true;
@@ -94,7 +94,7 @@ impl Fence {
     async fn check_every(&self, interval: Duration) {
         loop {
             sleep(interval.min(CHECK_INTERVAL_MAX)).await;
-            if self.is_in_charge() {
+            if self.is_in_charge() || self.server.directory.lease_left().is_some_and(|left| left < LEASE / 2) {
                 self.check().await;
             } else {
                 let has_standby = self.has_standby();
@@ -164,10 +164,10 @@ impl Fence {
              create that object with any content, and then all standbys again",
             self.storage,
             claims.probe());
-        if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
-            claims.announce_lease(wanted).await?;
-        }
         directory.extend_lease(lease_end);
+        if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
+            claims.announce_lease(wanted).await.context("cannot tell standbys of `backup.lease`")?;
+        }
         Ok(())
     }
 }

@@ -130,8 +130,13 @@ impl Server {
 
     pub fn fencing(&self) -> FencingStatus {
         let is_serving = self.backup_status().is_some() && !self.directory.is_unchecked();
-        let lease_left =
-            self.directory.lease_left().map(|left| if self.successor().is_some() { 0 } else { left.as_nanos() as u64 });
+        let lease_left = self.directory.lease_left().map(|left| {
+            if self.directory.read_only().is_some() {
+                0
+            } else {
+                left.as_nanos() as u64
+            }
+        });
         FencingStatus { is_serving, lease_left, ..self.failover.lock().fencing.clone() }
     }
 

@@ -32,6 +32,8 @@ pub struct Directory {
     system_reader: OnceLock<Reader>,
     /// From when on this node is [`ReadOnly::Unchecked`].
     pub(super) unchecked_from: RwLock<Option<tokio::time::Instant>>,
+    pub(super) was_checked: std::sync::atomic::AtomicBool,
+    /// `None` without `backup.lease`.
     pub(super) lease_end: RwLock<Option<tokio::time::Instant>>,
 }
 
@@ -64,6 +66,7 @@ impl Directory {
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
             lease_end: RwLock::default(),
+            was_checked: false.into(),
         })
     }
 

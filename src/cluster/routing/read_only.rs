@@ -10,6 +10,7 @@
 //! or founded with the same `peers` list, only one can gather a majority and accept writes. A recovered node refuses to
 //! start with that list (see `origin`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::quorum::is_majority;
@@ -83,6 +84,7 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 impl Directory {
     pub fn set_unchecked(&self, is_unchecked: bool) {
         *self.unchecked_from.write() = is_unchecked.then(Instant::now);
+        self.was_checked.fetch_or(!is_unchecked, Ordering::Relaxed);
         self.row_versions.cluster_changed();
     }
 
@@ -130,13 +132,16 @@ impl Directory {
         let passes = match read_only {
             ReadOnly::Frozen | ReadOnly::AwaitsNodes => op_metadata::is_about_cluster(kind),
             ReadOnly::Standby | ReadOnly::Sealed => access::accepts(self.access(), kind),
-            // A starting node stores its namespaces and time zones before the check.
-            ReadOnly::Unchecked => {
-                op_metadata::is_about_cluster(kind)
-                    || matches!(kind, Kind::RegisterNamespace(_) | Kind::ChangeSearchAttributes(_) | Kind::TimeZones(_))
-            }
+            ReadOnly::Unchecked => self.passes_unchecked(kind),
         };
         (!passes).then_some(read_only)
+    }
+
+    pub(super) fn passes_unchecked(&self, kind: &Kind) -> bool {
+        // A starting node stores its namespaces and time zones before the check.
+        let is_of_start =
+            matches!(kind, Kind::RegisterNamespace(_) | Kind::ChangeSearchAttributes(_) | Kind::TimeZones(_));
+        op_metadata::is_about_cluster(kind) || (is_of_start && !self.was_checked.load(Ordering::Relaxed))
     }
 
     /// Waits until the cluster stops accepting writes.

@@ -123,12 +123,16 @@ impl Router {
         if let Some(refused) = call.as_ref().ok().and_then(|call| self.refusal(op, call)) {
             return Box::pin(std::future::ready(refused));
         }
+        let needs_lease = op.kind.as_ref().is_some_and(|kind| !self.directory.passes_unchecked(kind));
         Box::pin(async move {
             let (mut call, mut unknown) = (call?, None);
             loop {
                 let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
                 let committing = self.commit_at_leader(&call, deadline, &mut unknown);
                 let committed = traces::step("propose", shard, committing).await?;
+                if needs_lease && self.directory.has_lease_ended() {
+                    return Err(RouteError::Unknown { why: crate::ReadOnly::Unchecked.explain().into() });
+                }
                 if let Some(slot) = call.slot.filter(|_| committed.answer.moved) {
                     let owner = Box::pin(self.find_owner(slot, deadline)).await;
                     call.shard =

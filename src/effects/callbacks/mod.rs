@@ -68,13 +68,6 @@ impl CallbackSender {
         }
     }
 
-    /// With `nexus.system_callback_url` off, only its token tells the callback of one of this cluster's handlers.
-    fn is_for_this_cluster(&self, completion: &Completion) -> bool {
-        let token = completion.header.get(headers::CALLBACK_TOKEN).filter(|_| !self.config.nexus.system_callback_url);
-        completion.url.starts_with(OWN_SCHEME)
-            || token.is_some_and(|token| complete::open_token(&self.router, token).is_ok_and(|token| !token.external))
-    }
-
     /// Completes an operation of this cluster. The shards' times are kept in the order of cause and effect, so that a
     /// point-in-time restore never has the delivered callback without the completed operation.
     async fn complete(&self, shard: u32, key: &CallbackKey, completion: &Completion) -> Result<(), Failure> {
@@ -120,7 +113,7 @@ impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
     async fn send(&self, shard: u32, key: &CallbackKey, permit: Permit) -> Result<bool, Fault> {
         let read = self.router.directory.local(shard).map(|rows| Completion::read(&rows, key));
         let Some(completion) = read.transpose()?.flatten() else { return Ok(false) };
-        let delivered = match self.is_for_this_cluster(&completion) {
+        let delivered = match completion.url.starts_with(OWN_SCHEME) {
             _ if self.is_after_export(&completion)? => {
                 Err(call_error("the namespace has moved to another server", true))
             }

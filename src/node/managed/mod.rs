@@ -134,7 +134,10 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
     let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
     let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
     if lifecycle::is_obsolete(&neighbours, node_id, &incarnation, &origin).await {
-        ensure!(lifecycle::refuse_only_copy(&neighbours, directory).await?, "the cluster no longer answers");
+        ensure!(
+            lifecycle::refuse_only_copy(&neighbours, directory).await?,
+            "no member has confirmed yet that it has this removed node's writes"
+        );
         tracing::warn!(
             node = node_id,
             "the data directory belongs to a node that was removed or replaced; emptying it"

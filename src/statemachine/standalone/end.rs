@@ -138,6 +138,9 @@ fn clear(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
         return Ok(());
     }
     let mut activity = execution.activity(ctx)?;
+    if execution.is_open() {
+        crate::activity::cancel::tell_worker(ctx, execution, &activity);
+    }
     transitions::release(ctx, execution, &mut activity);
     tables::delete_activity(ctx.txn, execution.key, &activity)?;
     tables::delete_definition(ctx.txn, execution.key);

@@ -19,7 +19,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::FailWorkflowTask<'_>) -> D
     if !task::is_running(&run, wanted) {
         return Err(Reject::workflow_task_not_found().into());
     }
-    if request.cause() == Cause::GrpcMessageTooLarge && !crate::update::send_singly(ctx, &mut run) {
+    let is_too_large = matches!(request.cause(), Cause::GrpcMessageTooLarge | Cause::RequestTooLarge);
+    let may_get_smaller = is_too_large && crate::update::send_singly(ctx, &mut run);
+    if request.cause() == Cause::GrpcMessageTooLarge && !may_get_smaller {
         // The worker's response would exceed the gRPC size limit on every retry, so the run is terminated (Temporal:
         // respondworkflowtaskfailed/api.go).
         close::terminate_by_server(ctx, &mut run, "GrpcMessageTooLarge")?;

@@ -13,16 +13,18 @@ use proto::everstep::admin::v1::GreetRequest;
 
 use super::Neighbours;
 
-/// Fails if the data directory has a committed entry that its cluster lacks. Returns false if no member answers.
+/// Fails if the data directory has a committed entry that its cluster lacks. Returns false if no member can tell yet.
 #[boxed]
 pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<bool> {
     let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
     let ask = |address| neighbours.greet_with(address, GreetRequest { wants_hashes: true, ..Default::default() });
     let answers = join_all(neighbours.others().map(String::as_str).map(ask)).await.into_iter().flatten();
     let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
+    let mut is_confirmed = !answers.is_empty();
     // A log that cannot be read is the copy of nothing.
     for (shard, committed) in blocking::in_place(|| committed(directory)).unwrap_or_default() {
         let mut applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);
+        is_confirmed &= applied.clone().any(|entry| entry.index >= committed.index);
         ensure!(
             !applied.any(|entry| exclude_each_other(id(entry), committed)),
             "this node was removed, but its cluster lacks entry {} of shard {shard}, which is committed here. This node may \
@@ -30,7 +32,8 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
             committed.index
         );
     }
-    Ok(!answers.is_empty())
+    // Versions before 0.4.0 can never tell.
+    Ok(is_confirmed || answers.iter().any(|answer| answer.own_incarnation.is_empty()))
 }
 
 fn committed(directory: &Path) -> Result<Vec<(u32, LogId)>, StoreError> {
