@@ -16,6 +16,7 @@ impl Core {
     /// Handles an offered task. The queue's home adds it to the backlog, and dispatches it from there. Any other node
     /// may give a fresh task to a local poller, and otherwise returns the task to be sent to the home.
     pub(super) fn offer(&mut self, now: i64, task: Task, reason: Reason, home: QueueHome) -> Offered {
+        self.wake(now);
         // Tasks are first offered as soon as they are ready, so an old task must come from a scan of its ready table.
         // More tasks may wait behind it, and only the home can put them in order.
         let is_found = reason == Reason::Listed || (reason == Reason::Ready && task.is_aged(now + self.skew));
@@ -119,6 +120,7 @@ impl Core {
     /// Adds the result of a pull to the backlog. If a shard leader did not respond, its periodic scan offers the
     /// missing tasks later.
     pub(super) fn pulled(&mut self, now: i64, key: &QueueKey, pages: &[Page], tasks: Vec<Task>) {
+        self.wake(now);
         let Some(Queue { backlog, rate_limits, recent_tasks, .. }) = self.queues.get_mut(key) else { return };
         backlog.pulled(pages, tasks, |task| {
             task.fairness_weight = rate_limits.weight(task);

@@ -159,6 +159,7 @@ impl Core {
     /// Fails if the poll needs a new queue or has to park, and the limit for that is reached. The limits on pollers are
     /// checked last, so a poll that can be served at once never fails because too many others are parked.
     pub(super) fn poll(&mut self, now: i64, poll: Poll) -> Result<Polled, Exhausted> {
+        self.wake(now);
         let goes = self.draining && poll.source == PollSource::Local;
         if goes || self.is_shut_down(now, &poll.queue.namespace_id, &poll.poller) {
             return Ok(Polled::Empty);
@@ -450,10 +451,15 @@ impl Core {
         self.due.first().map(|(time, _)| *time)
     }
 
-    /// Revisits the queues that are due, for example because their rate limit allows the next task.
+    /// Revisits the queues that are due, for example because their rate limit allows the next task. A poll or a task
+    /// that arrives just before the timer does this first, so that it cannot take the token of another version.
     pub(super) fn wake(&mut self, now: i64) {
+        if self.next_wake().is_none_or(|time| now < time) {
+            return;
+        }
+        // Versions that wait for the same token may have rounded its time differently.
         let mut due = Vec::new();
-        while self.next_wake().is_some_and(|time| time <= now) {
+        while self.next_wake().is_some_and(|time| time <= now + 1000) {
             let (_, key) = self.due.pop_first().expect("it was just there");
             if let Some(queue) = self.queues.get_mut(&key) {
                 queue.due = None;

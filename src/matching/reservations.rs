@@ -48,7 +48,7 @@ pub(super) enum Holder {
     /// The poller was parked when it was reserved, but its client has left since.
     Gone,
     /// The next poll of this worker, which has not arrived yet.
-    Expected(op::Poller),
+    Expected(Box<op::Poller>),
 }
 
 /// Recipient of a task that was started for a reservation.
@@ -115,7 +115,7 @@ impl Core {
         // histories show as a UUID like all others.
         let poller = op::Poller { request_id: uuid::Uuid::from_u64_pair(0, id).to_string(), ..worker.clone() };
         let task = waiting.as_ref().map(|waiting| waiting.task.clone());
-        self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker), waiting });
+        self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker.into()), waiting });
         Reservation { id, queue: key.clone(), poller, task }
     }
 

@@ -8,11 +8,12 @@
 //! heartbeats. openraft has such a check too, but acts as soon as the lease ends, so that a single late response would
 //! cause an election.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::Weak;
 use std::time::Duration;
 
-use tokio::time::{interval_at, Instant, MissedTickBehavior};
+use tokio::time::{interval_at, timeout, Instant, MissedTickBehavior};
 
 use super::{status, Group};
 
@@ -33,7 +34,8 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         // openraft's timer in the round after `election_min` has passed.
         let follows = group.leader().is_some() && group.silence() < group.config.election_min;
         let leads = group.is_leader();
-        group.raft.runtime_config().tick(!leads && !follows && group.may_lead());
+        let ticks = !leads && !follows && group.may_lead();
+        group.raft.runtime_config().tick(ticks);
         unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
         let steps_down = is_silent(interval.saturating_mul(unanswered), group.config.election_max);
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
@@ -43,6 +45,17 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         group.is_stepping_down.store(steps_down, Ordering::Relaxed);
         if leads && !steps_down && group.raft.trigger().heartbeat().await.is_err() {
             return;
+        }
+        if ticks {
+            let raft = group.raft.clone();
+            drop(group);
+            // Ticks queue up while openraft waits for the disk to store a vote. It then reports the vote to itself
+            // through the same queue, and would wait forever if that were full.
+            let mut response = pin!(raft.with_raft_state(|_| ()));
+            if timeout(interval, &mut response).await.is_err() {
+                raft.runtime_config().tick(false);
+                response.await.ok();
+            }
         }
     }
 }

@@ -279,7 +279,7 @@ mod tests {
                 let value = match ours {
                     "callbacks.allowed_addresses" | "frontend.http_allowed_hosts" => Value::Array(Vec::new()),
                     "nexus.callback_url" => Value::from("https://example.com/nexus/callback"),
-                    flag if flag.starts_with("features.") => Value::Bool(true),
+                    flag if flag.starts_with("features.") || flag == "nexus.system_callback_url" => Value::Bool(true),
                     _ => Value::from(7),
                 };
                 assert_eq!(set(&mut Config::default(), ours, &value), Ok(()), "{ours}");

@@ -124,8 +124,8 @@ fn remove_abandoned(folder: &Path) {
         let root = entry.path();
         let is_ours =
             entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX) && root.join(LOCK_FILE).is_file();
-        let Some(Ok(lock)) = is_ours.then(|| std::fs::File::open(root.join(LOCK_FILE))) else { continue };
-        if root.join(TEMPORARY_FILE).exists() && lock.try_lock().is_ok() {
+        let Some(Ok(lock)) = is_ours.then(|| fs_err::File::open(root.join(LOCK_FILE))) else { continue };
+        if root.join(TEMPORARY_FILE).exists() && lock.file().try_lock().is_ok() {
             fs_err::remove_dir_all(root).ok();
         }
     }

@@ -63,7 +63,7 @@ pub(super) async fn greet_and<T>(
 
 /// Result of a greeting.
 pub(super) enum Answer {
-    Greeting(GreetResponse),
+    Greeting(Box<GreetResponse>),
     /// No node listens at the address.
     Nobody,
     /// The connection was accepted, but no response came. A node behind a network partition looks like this.
@@ -73,7 +73,7 @@ pub(super) enum Answer {
 async fn ask_again(address: &str, server: &Server) -> Option<GreetResponse> {
     for _ in 0..GREETINGS_MAX {
         match greet_address(address, server).await {
-            Answer::Greeting(answer) => return Some(answer),
+            Answer::Greeting(answer) => return Some(*answer),
             Answer::Nobody => return None,
             Answer::Silence => {}
         }
@@ -88,7 +88,7 @@ pub(super) fn answer_timeout(server: &Server) -> Duration {
 
 pub(super) async fn ask(address: &str, server: &Server) -> Option<GreetResponse> {
     match timeout(answer_timeout(server), greet_address(address, server)).await {
-        Ok(Answer::Greeting(answer)) => Some(answer),
+        Ok(Answer::Greeting(answer)) => Some(*answer),
         Ok(Answer::Nobody | Answer::Silence) | Err(_) => None,
     }
 }
@@ -108,7 +108,7 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
         wants_hashes: false,
     };
     match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
-        Ok(Ok(answer)) => Answer::Greeting(answer.into_inner()),
+        Ok(Ok(answer)) => Answer::Greeting(Box::new(answer.into_inner())),
         Ok(Err(_)) => Answer::Nobody,
         Err(_) => Answer::Silence,
     }

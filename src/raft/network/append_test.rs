@@ -1,4 +1,4 @@
-//! Tests append streams whose follower responds late, or stops responding at the worst moments.
+//! Tests streams whose follower responds late, or stops responding at the worst moments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append;
 use super::connection::Connection;
-use crate::codec;
+use super::control::Control;
 use crate::storage::LogId;
 use crate::types::TypeConfig;
-use crate::{Identity, PeerDirectory};
+use crate::{codec, Identity, PeerDirectory};
 
 const SHARD: u32 = 0;
 /// A timeout longer than any response takes on a busy machine.
@@ -28,18 +28,25 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that answers the first `answers` requests of a stream and then stays silent, without even ending the stream, as if the network
 /// had lost everything after that.
+#[derive(Default)]
 struct Peer {
     answers: usize,
     delay: Duration,
+    /// Has a receiver for each open control stream.
+    controls: watch::Sender<()>,
 }
 
 #[tonic::async_trait]
 impl Raft for Peer {
     async fn control(
         &self,
-        _request: Request<Streaming<peer::ControlRequest>>,
+        request: Request<Streaming<peer::ControlRequest>>,
     ) -> Result<Response<BoxStream<peer::ControlReply>>, Status> {
-        Err(Status::unimplemented("not in this test"))
+        let open = (request, self.controls.subscribe());
+        Ok(Response::new(Box::pin(futures::stream::once(async move {
+            let _open = open;
+            std::future::pending().await
+        }))))
     }
 
     async fn append(
@@ -104,7 +111,7 @@ async fn open(
 /// Sends `requests` requests on a stream to a server that responds only to the first `answers`. Returns whether each
 /// result was a success, and whether the connection was replaced.
 async fn outcome(answers: usize, requests: u64) -> (Vec<bool>, bool) {
-    let connection = connection_to(Peer { answers, delay: Duration::ZERO }).await;
+    let connection = connection_to(Peer { answers, ..Peer::default() }).await;
     let epoch = connection.connect().expect("an address").epoch;
     let input = futures::stream::iter((1..=requests).map(request));
     let (_log, appended) = watch::channel(0);
@@ -125,7 +132,7 @@ async fn a_stream_whose_answers_are_lost_fails() {
 
 /// Runs a stream with two requests and a pause between them. Fails if that ends the stream or replaces the connection.
 async fn pause_between_requests(pause: Duration, delay: Duration) {
-    let connection = connection_to(Peer { answers: 2, delay }).await;
+    let connection = connection_to(Peer { answers: 2, delay, ..Peer::default() }).await;
     let epoch = connection.connect().expect("an address").epoch;
     let (requests, input) = tokio::sync::mpsc::channel(1);
     requests.send(request(1)).await.expect("it is open");
@@ -155,7 +162,7 @@ async fn a_request_after_a_pause_has_the_whole_time_for_its_answer() {
 /// Offers two requests without entries to a slow follower, while the leader's log ends at `appended`. Returns the number of requests that
 /// were taken before the first result, and the entry which that result names.
 async fn first_result(appended: u64) -> (usize, Option<u64>) {
-    let connection = connection_to(Peer { answers: 2, delay: ANSWER_TIMEOUT / 5 }).await;
+    let connection = connection_to(Peer { answers: 2, delay: ANSWER_TIMEOUT / 5, ..Peer::default() }).await;
     let (count, taken) = watch::channel(0);
     let input = futures::stream::iter([1, 2].map(request)).inspect(move |_| count.send_modify(|count| *count += 1));
     let (_log, appended) = watch::channel(appended);
@@ -174,4 +181,20 @@ async fn without_new_entries_the_next_request_waits_for_the_answer() {
 #[tokio::test]
 async fn an_acknowledgement_is_left_out_if_a_request_without_entries_follows() {
     assert_eq!(first_result(2).await, (2, Some(2)));
+}
+
+#[tokio::test]
+async fn a_control_stream_without_answers_is_closed_at_the_peer() {
+    let controls = watch::Sender::default();
+    let connection = connection_to(Peer { controls: controls.clone(), ..Peer::default() }).await;
+    let control = Control::new(connection, ANSWER_TIMEOUT);
+    let call = |ttl| control.call(SHARD, peer::control_request::Kind::PreVote(Default::default()), ttl);
+    let test = async {
+        while controls.is_closed() {
+            call(ANSWER_TIMEOUT / 100).await.expect_err("the peer is silent");
+        }
+        call(ANSWER_TIMEOUT).await.expect_err("the peer is silent");
+        controls.closed().await;
+    };
+    tokio::time::timeout(TEST_TIMEOUT, test).await.expect("the stream is closed");
 }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use proto::everstep::peer::v1::{control_reply, control_request, ControlReply, ControlRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::connection::Connection;
 use super::silence::Silence;
@@ -36,6 +37,8 @@ struct Link {
     next_id: AtomicU64,
     closed: AtomicBool,
     state: Mutex<LinkState>,
+    /// Cancels the stream. A peer with a stalled disk would never end it, and would run out of connections.
+    _reader: DropGuard,
 }
 
 #[derive(Default)]
@@ -91,15 +94,16 @@ impl Control {
         let connected = self.connection.connect()?;
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let request = self.connection.request(ReceiverStream::new(queue));
+        let dropped = CancellationToken::new();
         let link = Arc::new(Link {
             requests,
             epoch: connected.epoch,
             next_id: AtomicU64::new(1),
             closed: AtomicBool::new(false),
             state: Mutex::new(LinkState::default()),
+            _reader: dropped.clone().drop_guard(),
         });
-        // The task ends with the stream: when the peer closes it, or when the last sender of requests is dropped.
-        tokio::spawn(read(connected.client, request, Arc::downgrade(&link)));
+        tokio::spawn(dropped.run_until_cancelled_owned(read(connected.client, request, Arc::downgrade(&link))));
         *current = Some(link.clone());
         Ok(link)
     }

@@ -6,9 +6,11 @@ use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartW
 use proto::Message;
 
 use super::*;
-use crate::op::{self, op::Kind as OpKind, Answer, Proposal};
+use crate::op::op::Kind as OpKind;
+use crate::op::{self, Answer, Proposal};
 use crate::tables::Table;
-use crate::testing::{harness::apply_to, Harness};
+use crate::testing::harness::apply_to;
+use crate::testing::Harness;
 use crate::time::{duration, SECOND};
 use crate::{state, Format, MemoryKv};
 
@@ -35,7 +37,8 @@ impl Pair {
     }
 
     fn own_op(&mut self, kind: OpKind) -> Answer {
-        let mut proposal = Proposal { format: Format::V3.number(), ..self.primary.proposal(kind) };
+        let mut proposal =
+            Proposal { format: self.primary.format.max(Format::V3).number(), ..self.primary.proposal(kind) };
         proposal.time_and_seed.get_or_insert_default().now += 3600 * SECOND;
         apply_to(&mut self.standby, &proposal).expect("no fault").answer
     }

@@ -14,6 +14,7 @@
 //! reset 4 request=r run=1 exclude=signals then=signal:s  pause   unpause   options mask=priority priority=5
 //! tick 0s all                              also fires what becomes due meanwhile
 //! limit-events 20                          sets the maximum length of a history
+//! limit-callbacks 34                       sets the maximum number of a run's callbacks
 //! format 1                                 applies the following operations as in a cluster with an older format
 //! make-postings 2                          indexes two rows that are older than the index for lists
 //! start callbacks=http://a,http://b conflict=2 attach-request attach-callbacks   callbacks w   settle 1 ok   settle 2 retry
@@ -159,6 +160,10 @@ impl Script {
             "limit-events" => {
                 let history_events = words.pairs[0].0.parse().expect("a number");
                 self.harness.limits = Some(Limits { history_events, ..Default::default() });
+            }
+            "limit-callbacks" => {
+                let callbacks = words.pairs[0].0.parse().expect("a number");
+                self.harness.limits = Some(Limits { callbacks, ..Default::default() });
             }
             verb if namespaces::step(self, verb, &words) => {}
             verb if schedules::step(self, verb, &words) => {}

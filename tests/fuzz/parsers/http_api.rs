@@ -76,7 +76,10 @@ fn check_long_form(message: &MessageDescriptor, encoded: &[u8]) {
     let parse = |text: &[u8]| serde_json::from_slice::<Value>(text).expect("it is JSON");
     let as_json = |message: DynamicMessage| serde_json::to_vec(&message).ok().map(|text| parse(&text));
     let written = write(message.clone(), encoded.to_vec().into(), false).ok();
-    assert_eq!(written.as_deref().map(parse), decode(encoded).and_then(as_json));
+    // prost-reflect refuses the times and durations that the writer brings into their range.
+    if let Some(expected) = decode(encoded).and_then(as_json) {
+        assert_eq!(written.as_deref().map(parse), Some(expected));
+    }
     let Some(written) = written else { return };
     let expected = DynamicMessage::deserialize(message.clone(), &mut serde_json::Deserializer::from_slice(&written));
     let again = read(message, &pretty(&written), LONG).ok().and_then(|encoded| decode(&encoded));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everstep_base::clock;
+use everstep_base::simulation::DiskAccess;
 use proto::everstep::admin::v1::{DrainNodeRequest, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
 use tokio::time::sleep;
@@ -44,6 +45,23 @@ pub async fn run(lengths: &[u64]) {
     if has_backup {
         backup_catches_up().await;
     }
+}
+
+/// For an hour, the only majority needs the vote of a node that cannot store it.
+pub async fn election_on_a_hung_disk() {
+    let site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 1000);
+    let leader = checks::shards(&site).await[0].leader;
+    faults::inject(vec![
+        Fault::Disk(leader % 3 + 1, DiskFault::Hangs(Some(DiskAccess::LogSync))),
+        Fault::PoweredOff(leader),
+    ])
+    .await;
+    seconds(3600).await;
+    faults::heal();
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
 }
 
 /// Sometimes begins a change, which the faults then meet.

@@ -6,6 +6,7 @@ mod mishaps;
 
 pub async fn of_seed(seed: u64) {
     match seed % 10 {
+        0 if seed.is_multiple_of(1000) => mishaps::election_on_a_hung_disk().await,
         0 => mishaps::run(&[3600]).await,
         1 => mishaps::run(&[1, 4]).await,
         2 | 3 => mishaps::run(&[25]).await,
