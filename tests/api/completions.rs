@@ -83,15 +83,17 @@ async fn pages_come_in_any_order_and_take_effect_only_when_none_is_missing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_that_are_too_large_together_fail_only_the_task() {
     let (_directory, node, mut client) = started(|config| config.limits.entry_bytes /= 4).await;
-    let done = take_task(&mut client).await;
-    for number in 0..4 {
-        client.respond_workflow_task_completed(page(&done, number, 4, 1 << 20)).await.expect("it is kept");
+    let mut done = Completion::default();
+    for _attempt in 1..=2 {
+        done = take_task(&mut client).await;
+        for number in 0..4 {
+            client.respond_workflow_task_completed(page(&done, number, 4, 1 << 20)).await.expect("it is kept");
+        }
+        let refused = client.respond_workflow_task_completed(page(&done, 4, 4, 1)).await.expect_err("too large");
+        assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+        assert_eq!(first_task_failure(&mut client).await, Some(Cause::RequestTooLarge));
     }
-    let refused = client.respond_workflow_task_completed(page(&done, 4, 4, 1)).await.expect_err("too large");
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    assert_eq!(first_task_failure(&mut client).await, Some(Cause::RequestTooLarge));
-    let retry = take_task(&mut client).await;
-    client.respond_workflow_task_completed(retry).await.expect("the workflow goes on");
+    client.respond_workflow_task_completed(done).await.expect("the second attempt is not retried at once");
     node.shutdown().await;
 }
 

@@ -47,11 +47,13 @@ pub async fn completed(
         completion_pages::keep(frontend, &token, call.message.page_number, call.message.commands)?;
         return Ok(RespondWorkflowTaskCompletedResponse::default());
     }
+    let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.config.limits);
     let joined = match call.message.page_number {
         0 => Some(Default::default()),
         _ => Box::pin(completion_pages::join(frontend, token, &mut call.message)).await?,
     };
     let Some(_reserved) = joined else {
+        count_too_large();
         let why = "the commands of this task are too large (limits.entry_bytes); spread them over several tasks";
         fail(
             frontend,
@@ -68,7 +70,6 @@ pub async fn completed(
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
     check_versioning(frontend, &call.message)?;
     check_supported(frontend, &namespace, &task, &call).await?;
-    let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.config.limits);
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
     let other_namespaces = other_namespaces(frontend, &call, &namespace).await?;
@@ -95,7 +96,7 @@ pub async fn completed(
                 why,
                 "a workflow task does not fit into a log entry"
             );
-            metrics::counter!("everstep_workflow_tasks_too_large_total").increment(1);
+            count_too_large();
             if budget::is_too_heavy(&reject) {
                 let message = format!("{why}; spread the commands over several tasks");
                 fail(frontend, &namespace, task, WorkflowTaskFailedCause::RequestTooLarge, message, deadline).await?;
@@ -199,7 +200,12 @@ async fn check_supported(
     Err(reject.into())
 }
 
-/// Fails a workflow task whose completion cannot be proposed, so that the workflow's history shows the reason.
+fn count_too_large() {
+    metrics::counter!("everstep_workflow_tasks_too_large_total").increment(1);
+}
+
+/// Fails a workflow task whose completion cannot be proposed, so that the workflow's history shows the reason. A failed task
+/// is retried at once, so every second attempt is left to time out.
 async fn fail(
     frontend: &Frontend,
     namespace: &state::Namespace,
@@ -208,6 +214,9 @@ async fn fail(
     message: String,
     deadline: Instant,
 ) -> Result<(), ApiError> {
+    if task.attempt % 2 == 0 {
+        return Ok(());
+    }
     let request = RespondWorkflowTaskFailedRequest {
         cause: cause as i32,
         failure: Some(Failure { message, ..Default::default() }),
@@ -305,6 +314,12 @@ pub async fn failed(
     let namespace = frontend.namespace_of_task(&call, &call.message.namespace, TokenKind::WorkflowTask, &token).await?;
     let task = frontend.task(&namespace, TokenKind::WorkflowTask, &token)?;
     validate::length("Identity", &call.message.identity)?;
+    if matches!(
+        call.message.cause(),
+        WorkflowTaskFailedCause::GrpcMessageTooLarge | WorkflowTaskFailedCause::RequestTooLarge
+    ) {
+        count_too_large();
+    }
     let failure = call.message.failure.as_ref();
     if let Some(short) = validate::shortened_failure(failure, &frontend.config.limits) {
         call.message.failure = Some(short);

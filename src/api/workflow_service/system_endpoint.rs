@@ -41,7 +41,10 @@ pub(super) fn check(
         return Err(Reject::invalid_argument(text));
     }
     let mut request = read(frontend, namespace, [&command.service, &command.operation], command.input.as_ref())?;
-    start::check_signal_with_start(frontend, namespace, &mut request)
+    start::check_signal_with_start(frontend, namespace, &mut request).map_err(|reject| {
+        let id = statemachine::text::truncate(&request.workflow_id, 200);
+        Reject::invalid_argument(format!("signal-with-start of {id:?}: {}", reject.message()))
+    })
 }
 
 fn read(

@@ -29,6 +29,7 @@ const FIELDS: &[&str] = &[
     "node_id",
     "nodes",
     "open_workflows",
+    "operation_id",
     "permissions",
     "pollers",
     "replaced_by",
@@ -83,6 +84,8 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
         if MESSAGES.contains(&field.name()) {
             let items = value.as_list().unwrap_or(std::slice::from_ref(value));
             items.iter().filter_map(Value::as_message).for_each(|inner| collect(inner, found));
+        } else if let Some(kind) = field.name().strip_suffix("_operation") {
+            found.insert("operation".into(), kind.into());
         } else if let Some(text) = text(value).filter(|_| FIELDS.contains(&field.name())) {
             found.entry(field.name().to_owned()).or_insert_with(|| truncate(&text, VALUE_BYTES_MAX).into());
         }
@@ -142,6 +145,16 @@ mod tests {
         };
         let create = CreateKeyRequest { key: Some(key) };
         assert_eq!(pairs(&of(&create)), [("id", "1f"), ("name", "ci"), ("permissions", "a:read b:write")]);
+    }
+
+    #[test]
+    fn a_batch_names_its_operation() {
+        use proto::temporal::api::workflowservice::v1::{start_batch_operation_request, StartBatchOperationRequest};
+        let operation = Some(start_batch_operation_request::Operation::DeletionOperation(Default::default()));
+        assert_eq!(
+            pairs(&of(&StartBatchOperationRequest { operation, ..Default::default() })),
+            [("operation", "deletion")]
+        );
     }
 
     #[test]

@@ -62,7 +62,15 @@ impl AdminService {
         let rows = self.server.router.read(Target::System, Instant::now() + REQUEST_TIMEOUT).await;
         let rows = rows.map_err(|error| Status::unavailable(error.to_string()))?;
         let page = tables::endpoints_after(&rows, &request.after, usize::MAX);
-        Ok(admin::ListEndpointsResponse { endpoints: page.map_err(|fault| Status::internal(fault.to_string()))? })
+        let mut endpoints = page.map_err(|fault| Status::internal(fault.to_string()))?;
+        // A deleted caller is left out, because a new namespace with its name does not have its permission.
+        let is_deleted = |id: &str, name: &str| {
+            tables::namespace_by_name(&rows, name).is_ok_and(|row| row.is_none_or(|row| row.id != id))
+        };
+        for endpoint in &mut endpoints {
+            endpoint.callers.retain(|id, name| !is_deleted(id, name));
+        }
+        Ok(admin::ListEndpointsResponse { endpoints })
     }
 
     pub(super) async fn allow_callers(

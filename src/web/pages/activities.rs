@@ -6,7 +6,7 @@ use axum::Extension;
 use maud::{html, Markup};
 use proto::temporal::api::activity::v1::activity_execution_outcome::Value as Outcome;
 use proto::temporal::api::activity::v1::ActivityExecutionListInfo;
-use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
+use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, PendingActivityState, TaskQueueType};
 use proto::temporal::api::workflowservice::v1::{
     DescribeActivityExecutionRequest, ListActivityExecutionsRequest, RequestCancelActivityExecutionRequest,
     TerminateActivityExecutionRequest,
@@ -16,6 +16,7 @@ use statemachine::quarantine::SubjectKind;
 use super::error::ErrorPage;
 use super::forms::{drastic, hidden, reason_field};
 use super::parts::{copyable, detail, heading, label, older, taken, task_queue_link, time, PageOf, PAGE_SIZE};
+use super::task_queues::current_workers;
 use crate::format::pascal;
 use crate::input::Fields;
 use crate::link::Link;
@@ -94,6 +95,9 @@ pub(crate) async fn one(
     let answer = api.describe_activity_execution(request).await?;
     let info = answer.info.unwrap_or_default();
     let link = activity_link(&namespace, &id, &run);
+    let is_waiting = info.status() == Status::Running && info.run_state() == PendingActivityState::Scheduled;
+    let workers = current_workers(&api, &namespace, &info.task_queue, TaskQueueType::Activity);
+    let lacks_workers = is_waiting && workers.await.is_some_and(|workers| workers.recent == 0);
     let quarantined = quarantine::note(&api, SubjectKind::Activity, &namespace, &id).await?;
     let body = html! {
         (heading(html! { (status_label(info.status())) " " (copyable(&id)) }, html! {
@@ -103,6 +107,7 @@ pub(crate) async fn one(
             }
         }))
         (quarantined)
+        @if lacks_workers { p.note { "No worker has polled its task queue in the last minute." } }
         dl {
             (detail("Type", info.activity_type.as_ref().map_or("", |kind| &kind.name)))
             (detail("Run", &info.run_id))

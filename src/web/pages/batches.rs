@@ -100,7 +100,7 @@ pub(crate) async fn one(
             (detail("By", &answer.identity))
             (detail("Started", time(answer.start_time.as_ref())))
             (detail("Ended", time(answer.close_time.as_ref())))
-            (detail("Workflows", total))
+            (detail("Total", total))
             (detail("Done", answer.complete_operation_count))
             (detail("Failed", answer.failure_operation_count))
         }

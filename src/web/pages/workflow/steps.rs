@@ -9,9 +9,13 @@ use proto::temporal::api::common::v1::{Payload, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::{HistoryEvent, MarkerRecordedEventAttributes};
+use proto::temporal::api::history::v1::{
+    HistoryEvent, MarkerRecordedEventAttributes, NexusOperationScheduledEventAttributes,
+};
 use proto::temporal::api::sdk::v1::event_group_marker;
 use proto::temporal::api::update::v1::outcome;
+use proto::temporal::api::workflowservice::v1::SignalWithStartWorkflowExecutionRequest;
+use proto::Message;
 use serde_json::Value;
 
 use crate::decode;
@@ -199,7 +203,7 @@ fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
         A::TimerStartedEventAttributes(event) => (Kind::Timer, event.timer_id.clone()),
         A::StartChildWorkflowExecutionInitiatedEventAttributes(event) => (Kind::Child, event.workflow_id.clone()),
         A::NexusOperationScheduledEventAttributes(event) => {
-            (Kind::Nexus, format!("{}/{}", event.service, event.operation))
+            (Kind::Nexus, signal_with_start(event).unwrap_or_else(|| format!("{}/{}", event.service, event.operation)))
         }
         A::WorkflowExecutionSignaledEventAttributes(event) => (Kind::Signal, event.signal_name.clone()),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(event) => {
@@ -292,6 +296,13 @@ fn end(own: i64, attributes: &Attributes) -> Option<(i64, Outcome, Option<&Failu
         A::WorkflowTaskFailedEventAttributes(event) => (own, Failed, event.failure.as_ref()),
         _ => return None,
     })
+}
+
+/// Names the target and the signal of an operation at the system endpoint.
+fn signal_with_start(event: &NexusOperationScheduledEventAttributes) -> Option<String> {
+    let input = event.input.as_ref().filter(|_| event.operation == "SignalWithStartWorkflowExecution")?;
+    let request = SignalWithStartWorkflowExecutionRequest::decode(input.data.clone()).ok()?;
+    Some(format!("signal-with-start {}: {}", request.workflow_id, request.signal_name))
 }
 
 #[cfg(test)]
