@@ -170,7 +170,8 @@ pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) 
         is_refused: false,
     };
     let (namespace_id, name) = (&queue.namespace_id, &version.deployment_name);
-    let worker = Changer { frontend, namespace_id, name, identity: "", deadline: Instant::now() + CALL_TIMEOUT };
+    let begun = Instant::now();
+    let worker = Changer { frontend, namespace_id, name, identity: "", deadline: begun + CALL_TIMEOUT };
     let turn = worker.turn().await?;
     let row = worker.version(&version.build_id)?;
     let registered = worker.propose_with_room(Kind::Register(register.clone()), row.is_none().then_some(turn)).await;
@@ -183,10 +184,13 @@ pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) 
     // Whoever sees the poller can pin a workflow to its version.
     let until = Instant::now() + COPY_TIMEOUT;
     let has_it = |rows: &ReadView| QueueRouting::read(rows, queue).is_ok_and(|routing| routing.has(version));
-    while Instant::now() < until && frontend.read_all(until).await.is_ok_and(|shards| !shards.iter().all(has_it)) {
-        sleep(COPY_CHECK_INTERVAL).await;
+    loop {
+        // The pause grows with the wait, because all polls of a release wait here together.
+        sleep(begun.elapsed().clamp(COPY_CHECK_INTERVAL, COPY_CHECK_INTERVAL * 20)).await;
+        if Instant::now() >= until || !frontend.read_all(until).await.is_ok_and(|shards| !shards.iter().all(has_it)) {
+            return Ok(());
+        }
     }
-    Ok(())
 }
 
 /// Returns the version that a request names, in the current field or else in the deprecated one.
