@@ -165,6 +165,18 @@ def test_a_selected_workflow_is_terminated_although_it_has_continued_as_new(page
     assert cluster.run(handle.describe()).status == Status.TERMINATED
 
 
+def test_all_matches_include_a_workflow_that_has_continued_but_no_new_one(page, cluster):
+    handle = cluster.start(Renewed.run, None, new_id("renewed"))
+    page.goto(f"{WORKFLOWS}?query=WorkflowId STARTS_WITH '{handle.id}'")
+    send = open_dialog(page, "Terminate", reason="a test")
+    new = cluster.start(Renewed.run, None, f"{handle.id}-new")
+    renew(cluster, handle)
+    renew(cluster, new)
+    send.click()
+    expect_completed_batch(page, cluster)
+    assert [cluster.run(one.describe()).status for one in (handle, new)] == [Status.TERMINATED, Status.RUNNING]
+
+
 def test_changes_without_a_request_id_succeed_when_they_are_sent_again(page, cluster):
     wallet(page, cluster)
     for action, notice in (("Terminate", "is terminated"), ("Delete", "is deleted")):

@@ -88,8 +88,9 @@ async fn change_run(api: Api, run: Run, name: String, fields: Fields) -> Result<
                 ..Default::default()
             };
             let result = api.terminate_workflow_execution(request).await;
+            let notice = if result.is_ok() { "The workflow is terminated." } else { "This run is terminated already." };
             unless_in(WorkflowExecutionStatus::Terminated, &api, &run, result).await?;
-            "The workflow is terminated."
+            notice
         }
         "delete" => {
             let request = service::DeleteWorkflowExecutionRequest { namespace, workflow_execution };

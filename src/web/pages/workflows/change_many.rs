@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, StartBatchOperationRequest};
 use tonic::{Code, Status};
 
-use super::confirm;
+use super::{confirm, cutoff};
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::done;
@@ -112,21 +112,27 @@ pub(crate) async fn change(
     let job_id = format!("{}-{}", change.verb().to_lowercase(), fields.request_id());
     let link = Tab::Batches.link(&namespace).then(&job_id);
     let earlier = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job_id.clone() };
-    match api.describe_batch_operation(earlier).await {
-        Ok(_) => {}
+    let takes_all = match api.describe_batch_operation(earlier).await {
+        Ok(_) => true,
         Err(status) if status.code() == Code::NotFound => start(&api, &namespace, job_id, change, &fields).await?,
         Err(status) => return Err(status.into()),
-    }
-    Ok(done("The batch operation has started.", &link))
+    };
+    let caveat = if takes_all {
+        ""
+    } else {
+        " It may miss workflows that got a new run while you were deciding, because so many runs began."
+    };
+    Ok(done(&format!("The batch operation has started.{caveat}"), &link))
 }
 
-async fn start(api: &Api, namespace: &str, job_id: String, change: Change, fields: &Fields) -> Result<(), Status> {
+/// Returns whether the operation takes all workflows that the user agreed to.
+async fn start(api: &Api, namespace: &str, job_id: String, change: Change, fields: &Fields) -> Result<bool, Status> {
     let reason = match fields.get("reason") {
         "" if !change.needs_reason() => "changed in the web UI",
         _ => fields.require("reason", "Reason")?,
     };
     let operation = change.operation(fields, api.identity())?;
-    let (mut visibility_query, mut executions) = (String::new(), executions(fields));
+    let (mut visibility_query, mut executions, mut takes_all) = (String::new(), executions(fields), true);
     if !executions.is_empty() {
         executions = confirm::affected(api, namespace, change, executions).await?;
         if executions.is_empty() {
@@ -140,7 +146,11 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));
         executions.dedup();
     } else if executions.is_empty() {
-        visibility_query = confirm::started_until(&fields.value("query"), &fields.value("until"));
+        let (query, until) = (fields.value("query"), fields.value("until"));
+        (visibility_query, takes_all) = match change.needs_open() {
+            true => cutoff::begun_until(api, namespace, &query, &until).await?,
+            false => (cutoff::started_until(&query, &until), true),
+        };
         let (count, agreed) = (confirm::count(api, namespace, change, &visibility_query).await?, fields.get("count"));
         if count > agreed.parse().unwrap_or_default() {
             let why =
@@ -158,5 +168,6 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         operation: Some(operation),
         ..Default::default()
     };
-    fields.unless_done_before(Code::AlreadyExists, api.start_batch_operation(request).await)
+    fields.unless_done_before(Code::AlreadyExists, api.start_batch_operation(request).await)?;
+    Ok(takes_all)
 }

@@ -11,17 +11,18 @@ use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsRequest;
 use tonic::Status;
 
 use super::change_many::{executions, row, Change};
+use super::cutoff::started_until;
 use super::search::Search;
 use crate::api::Api;
 use crate::format::counted;
 use crate::input::Fields;
 use crate::page::{Page, Tab};
 use crate::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
-use crate::pages::parts::{quoted, short_list, workflows_link};
+use crate::pages::parts::{short_list, workflows_link};
 use crate::pages::{attention, chain};
 
 /// Number of concurrent requests that check whether the selected workflows are still open.
-const DESCRIBED_TOGETHER: usize = 16;
+pub(super) const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
 const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
 
@@ -103,16 +104,6 @@ pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &st
         .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
         .await?
         .count)
-}
-
-/// Restricts a query to workflows that started at or before `time`.
-pub(super) fn started_until(query: &str, time: &str) -> String {
-    let until = format!("StartTime <= {}", quoted(time));
-    if query.is_empty() {
-        until
-    } else {
-        format!("({query}) AND {until}")
-    }
 }
 
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {

@@ -4,6 +4,7 @@
 mod change_many;
 mod columns;
 mod confirm;
+mod cutoff;
 mod search;
 mod start;
 mod views;
