@@ -35,6 +35,10 @@ impl<T> Call<T> {
         Self { message, received, deadline, client_name, client_version, follows_next_run, extensions }
     }
 
+    pub fn client_version(&self) -> &str {
+        self.client_version.as_ref().and_then(|version| version.to_str().ok()).unwrap_or_default()
+    }
+
     /// Returns the client's deadline, but at most `timeout` from now.
     pub fn until(&self, timeout: Duration) -> Instant {
         let ours = Instant::now() + timeout;

@@ -67,6 +67,11 @@ pub fn can_ask_for_activity_details(name: &str, version: &str) -> bool {
     Version::parse_whole(version) >= Some(Version(first))
 }
 
+/// Returns whether a worker fails its workflow task on a result that is marked as a system payload.
+pub fn fails_on_system_payloads(name: &str, version: &str) -> bool {
+    name == "temporal-python" && Version::parse_whole(version) < Some(Version([1, 33, 0]))
+}
+
 fn client_not_supported(client: Client<'_>, supported: &str) -> Reject {
     let Client { name, version, .. } = client;
     Reject::with_detail(

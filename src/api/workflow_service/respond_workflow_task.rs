@@ -70,6 +70,9 @@ pub async fn completed(
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
     check_versioning(frontend, &call.message)?;
     check_supported(frontend, &namespace, &task, &call).await?;
+    if crate::versions::fails_on_system_payloads(&call.client_name, call.client_version()) {
+        system_endpoint::ask_for_plain_results(&mut call.message.commands);
+    }
     let deadline = call.until(CALL_TIMEOUT);
     let ends = call.message.commands.iter().any(ends_run);
     let other_namespaces = other_namespaces(frontend, &call, &namespace).await?;

@@ -158,8 +158,7 @@ pub async fn describe(
     mut call: Call<service::DescribeActivityExecutionRequest>,
 ) -> Result<service::DescribeActivityExecutionResponse, ApiError> {
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
-    let version = call.client_version.as_ref().and_then(|version| version.to_str().ok()).unwrap_or_default();
-    if !crate::versions::can_ask_for_activity_details(&call.client_name, version) {
+    if !crate::versions::can_ask_for_activity_details(&call.client_name, call.client_version()) {
         (call.message.include_last_failure, call.message.include_heartbeat_details) = (true, true);
     }
     let request = &call.message;

@@ -2,11 +2,11 @@
 
 use everstep_base::nexus::{self, links};
 use everstep_base::{http_json as json, proto_json};
-use everstep_effects::nexus::SystemHandler;
+use everstep_effects::nexus::{SystemHandler, SYSTEM_ENDPOINT};
 use futures::future::BoxFuture;
 use prost::Name;
 use proto::everstep::nexus::v1::{outcome, reply, Reply, Success};
-use proto::temporal::api::command::v1::ScheduleNexusOperationCommandAttributes;
+use proto::temporal::api::command::v1::{command, Command, ScheduleNexusOperationCommandAttributes};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::nexus::v1::StartOperationRequest;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::SERVICE_NAME;
@@ -28,6 +28,21 @@ use crate::Frontend;
 const OPERATION: &str = "SignalWithStartWorkflowExecution";
 /// By this much the time of the target's shard may be behind the caller's.
 const CLOCK_MARGIN: i64 = 10 * SECOND;
+/// Metadata of a result, which keeps SDKs from passing it to the application's codec.
+const SYSTEM_PAYLOAD: &str = "__temporal_system_payload";
+/// Metadata of an input whose result must not have [`SYSTEM_PAYLOAD`].
+const PLAIN_RESULT: &str = "everstep-plain-result";
+
+pub(super) fn ask_for_plain_results(commands: &mut [Command]) {
+    for command in commands {
+        let Some(command::Attributes::ScheduleNexusOperationCommandAttributes(sent)) = &mut command.attributes else {
+            continue;
+        };
+        if let Some(input) = sent.input.as_mut().filter(|_| sent.endpoint == SYSTEM_ENDPOINT) {
+            input.metadata.insert(PLAIN_RESULT.into(), "true".into());
+        }
+    }
+}
 
 /// Refuses a command whose operation could never succeed.
 pub(super) fn check(
@@ -96,6 +111,7 @@ impl SystemHandler for Frontend {
         scheduled: i64,
         deadline: Instant,
     ) -> BoxFuture<'a, Reply> {
+        let is_plain = sent.payload.as_ref().is_some_and(|input| input.metadata.contains_key(PLAIN_RESULT));
         let signaled = async move {
             let namespace =
                 self.namespaces.by_id(namespace_id).await.map_err(|error| namespace_error(error, namespace_id))?;
@@ -111,18 +127,16 @@ impl SystemHandler for Frontend {
             };
             start::signal_with_start_in(self, &namespace, request, scheduled - CLOCK_MARGIN, deadline).await
         };
-        Box::pin(async { signaled.await.map_or_else(|error| failed(&error.into()), |response| succeeded(&response)) })
+        Box::pin(async move {
+            signaled.await.map_or_else(|error| failed(&error.into()), |response| succeeded(&response, is_plain))
+        })
     }
 }
 
-fn succeeded(response: &Response) -> Reply {
-    // The last entry keeps SDKs from passing the payload to the application's codec.
-    let metadata = [
-        ("encoding", "binary/protobuf".into()),
-        ("messageType", Response::full_name()),
-        ("__temporal_system_payload", "true".into()),
-    ];
-    let metadata = metadata.map(|(name, value)| (name.into(), value.into())).into();
+fn succeeded(response: &Response, is_plain: bool) -> Reply {
+    let metadata = [("encoding", "binary/protobuf".into()), ("messageType", Response::full_name())];
+    let metadata = metadata.into_iter().chain((!is_plain).then(|| (SYSTEM_PAYLOAD, "true".into())));
+    let metadata = metadata.map(|(name, value)| (name.into(), value.into())).collect();
     let result = Some(Payload { metadata, data: response.encode_to_vec().into(), ..Default::default() });
     let links = response.signal_link.iter().filter_map(links::to_nexus).collect();
     Reply { links, ..ended(outcome::Kind::Succeeded(Success { result })) }

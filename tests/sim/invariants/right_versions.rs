@@ -10,7 +10,8 @@ use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::workflow::v1::versioning_override::Override;
 use proto::Message;
 use statemachine::deployment::{version, Version};
-use statemachine::op::{answer, op::Kind, Answer, Proposal, TaskRef};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, Answer, Proposal, TaskRef};
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey, Table};
 use statemachine::{Format, MemoryKv, Rule, TaskType};
@@ -147,9 +148,12 @@ impl Offer {
         for routing in routings.filter(|routing| routing.namespace_id == task.namespace_id) {
             let queue = routing.queues.iter().find(|queue| queue.task_type == task.task_type && queue.name == name);
             let Some(queue) = queue else { continue };
-            offer.polling.extend(queue.build_ids.iter().map(|build_id| version::new(&routing.name, build_id)));
+            let has_bit = |at: usize| queue.versions.get(at / 8).is_some_and(|byte| byte & 1 << (at % 8) != 0);
+            let marked = routing.build_ids.iter().enumerate().filter_map(|(at, id)| has_bit(at).then_some(id));
+            let build_ids = Vec::from_iter(marked.chain(&queue.build_ids));
+            offer.polling.extend(build_ids.iter().map(|build_id| version::new(&routing.name, build_id)));
             let config = routing.config.clone().unwrap_or_default();
-            let polls = |version: &Version| queue.build_ids.contains(&version.build_id);
+            let polls = |version: &Version| build_ids.contains(&&version.build_id);
             if let Some(current) = config.current_deployment_version.filter(polls) {
                 has_current = true;
                 offer.targets.push(Some(current));
