@@ -1,11 +1,11 @@
 //! One simulated shard: its log, the rows of its leader, and followers that apply the same entries later, in larger batches, and restart
 //! from dumps.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use statemachine::op::Proposal;
-use statemachine::{apply, tables, Format, MemoryKv, Outcome, Txn};
+use statemachine::{apply, tables, Format, MemoryKv, Outcome, Rule, Txn};
 
 use crate::{is_same, require, Checked, Random, Violation};
 
@@ -43,6 +43,8 @@ pub struct Shard {
     /// The cluster's format as the leader's node knows it.
     pub leader_format: Format,
     first_format: Format,
+    /// The keys of the run rows that were written in a format without worker deployments.
+    pub early_runs: BTreeSet<Vec<u8>>,
     log: VecDeque<Entry>,
     /// Index of the first entry in `log`.
     first: u64,
@@ -71,7 +73,11 @@ impl Shard {
     }
 
     pub fn write(&mut self, proposal: Rc<Proposal>, outcome: Rc<Outcome>, writes: Writes) {
+        let runs = Vec::from_iter(writes.keys().filter(|key| key[2] == tables::Table::Run as u8).cloned());
         self.kv.write(writes);
+        if !self.format().has(Rule::WorkerDeployments) {
+            self.early_runs.extend(runs);
+        }
         if let Some((_, entries)) = &mut self.standby {
             entries.push(proposal.clone());
         }

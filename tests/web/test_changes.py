@@ -358,9 +358,9 @@ def test_only_a_shorter_retention_needs_a_confirmation(page, cluster):
         return described.config.workflow_execution_retention_ttl.ToTimedelta().days
 
     page.goto(f"/everstep/namespaces/{namespace}/settings")
-    fill_and_send(page, "Edit", retention="30d")
+    with page.expect_navigation():
+        fill_and_send(page, "Edit", retention="30d")
     expect(page.locator("#messages")).to_contain_text("Saved")
-    page.reload()
     fill_and_send(page, "Edit", retention="2d")
     expect(page.get_by_text("This deletes 0 closed workflows now")).to_be_visible()
     assert days() == 30

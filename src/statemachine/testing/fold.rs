@@ -173,6 +173,7 @@ fn project_row(mut row: Row) -> Row {
     }
     Row {
         updates_in_flight: Vec::new(),
+        sends_updates_singly: false,
         updates_refused: Vec::new(),
         task: row.task.filter(|task| task.attempt <= 1 && task.r#type() != Type::Speculative && !closed).map(|task| {
             crate::state::WorkflowTask {

@@ -136,7 +136,7 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
             for check in OF_RUNS {
                 check(&subject)?;
             }
-            folded::check(&subject, &world.shards[at].kv)?;
+            folded::check(&subject, *key, &world.shards[at])?;
             signals_once::check(&subject, ledger)?;
         }
     }

@@ -13,7 +13,7 @@ use super::{reset, waiting, Run};
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::{done, done_with};
-use crate::pages::error::{refused, ErrorPage};
+use crate::pages::error::{explained, refused, ErrorPage};
 use crate::pages::parts::workflows_link;
 use crate::pages::payloads::{cause, payloads};
 use crate::User;
@@ -165,7 +165,7 @@ fn unsent(status: Status) -> Status {
     match status.code() {
         Code::NotFound => Status::not_found(format!(
             "Nothing was delivered: {}. If the workflow has a next run, send it from there.",
-            status.message()
+            explained(&status).trim_end_matches('.')
         )),
         _ => status,
     }
