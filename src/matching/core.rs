@@ -454,10 +454,7 @@ impl Core {
     /// Revisits the queues that are due, for example because their rate limit allows the next task. A poll or a task
     /// that arrives just before the timer does this first, so that it cannot take the token of another version.
     pub(super) fn wake(&mut self, now: i64) {
-        if self.next_wake().is_none_or(|time| now < time) {
-            return;
-        }
-        // Versions that wait for the same token may have rounded its time differently.
+        // Because of rounding, a token can be there just before its time.
         let mut due = Vec::new();
         while self.next_wake().is_some_and(|time| time <= now + 1000) {
             let (_, key) = self.due.pop_first().expect("it was just there");
