@@ -8,7 +8,7 @@ use everstep_base::token::TokenKind;
 use everstep_cluster::{NamespaceError, QueryResults};
 use everstep_effects::nexus::SYSTEM_ENDPOINT;
 use proto::temporal::api::command::v1::{command, Command};
-use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause};
+use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::query::v1::WorkflowQueryResult;
 use proto::temporal::api::taskqueue::v1::StickyExecutionAttributes;
@@ -55,15 +55,7 @@ pub async fn completed(
     let Some(_reserved) = joined else {
         count_too_large();
         let why = "the commands of this task are too large (limits.entry_bytes); spread them over several tasks";
-        fail(
-            frontend,
-            &namespace,
-            task,
-            WorkflowTaskFailedCause::RequestTooLarge,
-            why.into(),
-            call.until(CALL_TIMEOUT),
-        )
-        .await?;
+        fail(frontend, &namespace, task, Cause::RequestTooLarge, why.into(), call.until(CALL_TIMEOUT)).await?;
         return Err(Reject::invalid_argument(why).into());
     };
     call.message.worker_control_task_queue = worker::control_queue(frontend, &call.message.worker_control_task_queue);
@@ -102,7 +94,7 @@ pub async fn completed(
             count_too_large();
             if budget::is_too_heavy(&reject) {
                 let message = format!("{why}; spread the commands over several tasks");
-                fail(frontend, &namespace, task, WorkflowTaskFailedCause::RequestTooLarge, message, deadline).await?;
+                fail(frontend, &namespace, task, Cause::RequestTooLarge, message, deadline).await?;
             }
             return Err(reject.into());
         }
@@ -188,13 +180,13 @@ async fn check_supported(
     let checked = call.message.commands.iter().try_for_each(|command| match &command.attributes {
         Some(command::Attributes::ScheduleActivityTaskCommandAttributes(activity)) => {
             validate::no_session(activity.session_options.as_ref().and_then(|options| options.placement.as_ref()))
-                .map_err(|reject| (WorkflowTaskFailedCause::BadScheduleActivityAttributes, reject))
+                .map_err(|reject| (Cause::BadScheduleActivityAttributes, reject))
         }
         Some(command::Attributes::ScheduleNexusOperationCommandAttributes(sent))
             if sent.endpoint == SYSTEM_ENDPOINT =>
         {
             system_endpoint::check(frontend, namespace, sent)
-                .map_err(|reject| (WorkflowTaskFailedCause::BadScheduleNexusOperationAttributes, reject))
+                .map_err(|reject| (Cause::BadScheduleNexusOperationAttributes, reject))
         }
         _ => Ok(()),
     });
@@ -213,7 +205,7 @@ async fn fail(
     frontend: &Frontend,
     namespace: &state::Namespace,
     task: TaskRef,
-    cause: WorkflowTaskFailedCause,
+    cause: Cause,
     message: String,
     deadline: Instant,
 ) -> Result<(), ApiError> {
@@ -317,10 +309,7 @@ pub async fn failed(
     let namespace = frontend.namespace_of_task(&call, &call.message.namespace, TokenKind::WorkflowTask, &token).await?;
     let task = frontend.task(&namespace, TokenKind::WorkflowTask, &token)?;
     validate::length("Identity", &call.message.identity)?;
-    if matches!(
-        call.message.cause(),
-        WorkflowTaskFailedCause::GrpcMessageTooLarge | WorkflowTaskFailedCause::RequestTooLarge
-    ) {
+    if matches!(call.message.cause(), Cause::GrpcMessageTooLarge | Cause::RequestTooLarge) {
         count_too_large();
     }
     let failure = call.message.failure.as_ref();

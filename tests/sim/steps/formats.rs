@@ -1,7 +1,8 @@
 //! Upgrades: the cluster switches to a newer format, data shard leaders learn of it one by one, and they index the
 //! visibility rows that predate the list index.
 
-use statemachine::op::{answer, op::Kind, MakePostings, SwitchFormat};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, MakePostings, SwitchFormat};
 use statemachine::{tables, Format, Rule};
 
 use crate::coverage::Situation;
@@ -33,6 +34,11 @@ pub fn learn(world: &mut World, random: &mut Random) -> Checked {
     let shard = world.data_shard(random);
     world.shards[shard].leader_format = world.format();
     Ok(())
+}
+
+/// Returns the format of a standby or of an import's target. Neither exists before format 3.
+pub fn of_spare_cluster(world: &World) -> Format {
+    world.format().max(Format::V3)
 }
 
 /// Returns the format that a new leader knows, which may be older than the previous leader's.

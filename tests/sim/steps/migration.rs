@@ -2,13 +2,16 @@
 //! finishes it. The world itself does not change.
 
 use proto::everstep::deployment::v1 as deployment;
-use proto::everstep::migration::v1::{self as migration, op::Kind as Step};
+use proto::everstep::migration::v1::op::Kind as Step;
+use proto::everstep::migration::v1::{self as migration};
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::workflowservice::v1::DescribeScheduleResponse;
-use statemachine::op::{answer, op::Kind, EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed};
-use statemachine::{migration::standalone, tables, Format, MemoryKv, Txn};
+use statemachine::migration::standalone;
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed};
+use statemachine::{tables, MemoryKv, Txn};
 
-use super::StepKind;
+use super::{formats, StepKind};
 use crate::invariants::{current_runs, no_orphans, outbox_ids, ready_rows, standalones, visible_rows};
 use crate::ops::OpName;
 use crate::shard::Shard;
@@ -31,8 +34,9 @@ struct Target<'w> {
 impl Target<'_> {
     fn apply(&mut self, is_system: bool, kind: Kind) -> Checked<Option<answer::Kind>> {
         let (name, seed) = (OpName::of(&kind), [self.random.word(), self.random.word()].map(u64::to_be_bytes).concat());
+        let format = self.system.format();
         let proposal = Proposal {
-            format: Format::NEWEST.number(),
+            format: format.number(),
             time_and_seed: Some(TimeAndSeed { now: self.world.now, seed: seed.clone().into() }),
             op: Some(Op { kind: Some(kind) }),
             op_id: seed.into(),
@@ -43,8 +47,8 @@ impl Target<'_> {
         shard.kv.write(writes);
         let answer = outcome.answer.kind.filter(|answer| !matches!(answer, answer::Kind::Reject(_)));
         match (name, &answer) {
-            (Some(name), Some(_)) => self.world.coverage.accepted(name, Format::NEWEST, Some(StepKind::Migrate)),
-            (Some(name), None) => self.world.coverage.refused(name, Format::NEWEST),
+            (Some(name), Some(_)) => self.world.coverage.accepted(name, format, Some(StepKind::Migrate)),
+            (Some(name), None) => self.world.coverage.refused(name, format),
             (None, _) => {}
         }
         Ok(answer)
@@ -186,12 +190,13 @@ impl Target<'_> {
 
 pub fn migrate(world: &mut World, random: &mut Random) -> Checked {
     let (namespace, source) = (world.namespace(random), world.shards[world.data_shard(random)].kv.clone());
-    let mut system = Shard::new(0, Format::NEWEST);
+    let format = formats::of_spare_cluster(world);
+    let mut system = Shard::new(0, format);
     let mut txn = Txn::new(&system.kv);
     tables::put_cluster(&mut txn, &sound(tables::cluster(&world.shards[SYSTEM].kv))?.unwrap_or_default());
     system.kv.write(txn.into_writes());
     let info = NamespaceInfo { name: namespace.name.clone(), id: namespace.id.clone(), ..Default::default() };
-    let mut target = Target { world, random, system, data: Shard::new(0, Format::NEWEST), namespace, epoch: 0 };
+    let mut target = Target { world, random, system, data: Shard::new(0, format), namespace, epoch: 0 };
     let begun = target.must(Step::BeginImport(migration::BeginImport { info: Some(info), ..Default::default() }))?;
     if let answer::Kind::Namespace(begun) = begun {
         target.epoch = begun.namespace.unwrap_or_default().import_epoch;

@@ -1,10 +1,11 @@
 //! An operator who seals the cluster, and a standby that replays all shards' logs and must end with the same rows.
 
 use proto::Message;
-use statemachine::op::{op::Kind, Op, Proposal, SealShard, TimeAndSeed};
+use statemachine::op::op::Kind;
+use statemachine::op::{Op, Proposal, SealShard, TimeAndSeed};
 use statemachine::standby::{self, Advance, Begin, Cut, End, Fenced, Kind as Step, Primary, Replay};
 use statemachine::tables::{self, Table};
-use statemachine::{apply, Format, MemoryKv, Txn};
+use statemachine::{apply, MemoryKv, Txn};
 
 use super::StepKind;
 use crate::ops::OpName;
@@ -73,11 +74,12 @@ fn must(world: &mut World, rows: &mut MemoryKv, step: Step) -> Checked {
     let name = OpName::of(&kind).expect("it has a kind");
     let time_and_seed = Some(TimeAndSeed { now: world.now + 3600 * statemachine::time::SECOND, ..Default::default() });
     let op = Some(Op { kind: Some(kind) });
-    let proposal = Proposal { format: Format::NEWEST.number(), time_and_seed, op, ..Default::default() };
+    let format = super::formats::of_spare_cluster(world);
+    let proposal = Proposal { format: format.number(), time_and_seed, op, ..Default::default() };
     let mut txn = Txn::new(rows);
     let (answer, writes) = (sound(apply(&mut txn, &proposal))?.answer, txn.into_writes());
     rows.write(writes);
-    world.coverage.accepted(name, Format::NEWEST, Some(StepKind::Standby));
+    world.coverage.accepted(name, format, Some(StepKind::Standby));
     require(!is_reject(&answer), NAME, || format!("{name:?} was refused: {answer:?}"))
 }
 
