@@ -68,7 +68,7 @@ async def repeat(step: Callable[[], Awaitable[None]], at_once: int, seconds: flo
 
     async def one_after_the_other() -> int:
         made = 0
-        while time.monotonic() < end:
+        while not made or time.monotonic() < end:
             await step()
             made += 1
         return made
