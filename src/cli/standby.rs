@@ -71,8 +71,8 @@ struct Promote {
     /// are lost with it. A primary that still runs seals itself.
     #[arg(long)]
     force: bool,
-    /// With --force: do not wait for a storage that is slow or silent, or for log that the standby cannot apply. Writes
-    /// that the storage has may be lost, and another standby may have been promoted already.
+    /// With --force: do not wait for a storage that is slow or silent, for log that the standby cannot apply, or for
+    /// the primary's seal. Writes that the storage has may be lost, and the primary or another standby may write too.
     #[arg(long, requires = "force")]
     ignore_storage: bool,
     /// After a promotion without the storage: stop trying to tell the primary, because it is gone for good.
@@ -132,8 +132,8 @@ impl Promote {
             self.confirm.ask(&format!(
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
                  A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n\
-                 If it has `backup.lease`, the promotion waits up to a minute for that. Otherwise BOTH clusters write for as long\n\
-                 as the primary runs without reaching the storage.\n"
+                 Continue only if the primary is stopped, or has `backup.lease`. If it runs cut off from the storage, BOTH clusters write.\n\
+                 The promotion waits for the primary's seal, for 14 seconds or, with a lease, 66.\n"
             ))?;
         }
         if self.forget_primary {

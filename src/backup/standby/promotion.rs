@@ -38,6 +38,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS_MAX: usize = 5;
 /// A storage that refuses all calls for this long counts as gone.
 const GONE_AFTER: Duration = Duration::from_secs(10);
+/// A primary whose backup stands still for this long counts as lost. One that runs has looked for the claim by then, and one
+/// that was frozen looks before it writes.
+const SILENCE: Duration = Duration::from_secs(14);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -68,11 +71,10 @@ pub(super) async fn promote(
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
         };
-        if claimed.is_some() && force && !is_hasty && PrimaryBackup::open(&before)?.claims().standbys().await?.has_lease
-        {
-            outwait_lease(server, claimed).await;
-            take_log(server, &before, claimed).await?;
-            has_lease_ended = true;
+        if claimed.is_some() && force && !is_hasty {
+            has_lease_ended = outwait_primary(server, &before, claimed).await.context(
+                "this standby is not promoted, but the primary will seal itself if it finds the claim, so try again",
+            )?;
         }
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }
@@ -153,14 +155,27 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
     Ok(claimed)
 }
 
-/// Waits until a primary whose seal is claimed has sealed itself, or has no lease any more.
-async fn outwait_lease(server: &Server, claimed: Option<u32>) {
+/// Waits until a primary whose seal is claimed has sealed itself, or is silent. Fails if its backup goes on without a seal.
+/// Returns whether it had a lease, which has ended by then.
+async fn outwait_primary(server: &Arc<Server>, before: &Standby, claimed: Option<u32>) -> anyhow::Result<bool> {
+    let has_lease = PrimaryBackup::open(before)?.claims().standbys().await?.has_lease;
+    tracing::info!(has_lease, "waiting until the primary has sealed itself, or is silent");
     // The margin is for writes that were under way, and for clocks that run at different speeds.
-    let end = Instant::now() + LEASE.mul_f64(1.1);
-    tracing::info!("waiting until the primary's lease has ended");
-    while Instant::now() < end && server.primary_seal() != claimed {
-        sleep(RETRY_DELAY).await;
+    let long = LEASE.mul_f64(1.1);
+    for wait in [if has_lease { long } else { SILENCE }, long] {
+        let (reached, end) = (row(server)?.reached, Instant::now() + wait);
+        while Instant::now() < end && server.primary_seal() != claimed {
+            sleep(CHECK_INTERVAL * 5).await;
+        }
+        take_log(server, before, claimed).await?;
+        if server.primary_seal() == claimed || row(server)?.reached == reached {
+            return Ok(has_lease);
+        }
     }
+    bail!(
+        "the primary still runs, and has not sealed itself: seal or stop it. Does it use a copy of the storage, or a data \
+         format before 3?"
+    )
 }
 
 /// Claims the primary's first seal that was not undone. Returns its number.

@@ -137,7 +137,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
-        backup(status),
+        backup(status) + &lease(status),
         quarantined(status),
         problem_list(&problems(status))
     )
@@ -228,6 +228,18 @@ fn replicas(shard: &ShardStatus) -> String {
         }
     };
     shard.replicas.iter().map(one).collect::<Vec<_>>().join(", ")
+}
+
+/// Names the nodes that lack `backup.lease`, if others have it.
+fn lease(status: &ClusterStatusResponse) -> String {
+    let known =
+        status.nodes.iter().filter_map(|node| Some((node.node_id, node.fencing.as_ref()?.lease_left.is_some())));
+    let (with, without): (Vec<_>, Vec<_>) = known.partition(|(_, has_lease)| *has_lease);
+    let without = Vec::from_iter(without.iter().map(|(node, _)| node.to_string())).join(", ");
+    match with.is_empty() || without.is_empty() {
+        true => String::new(),
+        false => format!("`backup.lease` does not rule out two writers yet. Nodes without it: {without}.\n"),
+    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use parking_lot::Mutex;
@@ -31,6 +31,11 @@ pub fn install() {
 
 pub fn image() -> InMemory {
     OBJECTS.lock().fork()
+}
+
+pub async fn remove(name: &str) {
+    let objects = OBJECTS.lock().clone();
+    objects.delete(&format!("orders/{name}").into()).await.expect("it is in memory");
 }
 
 pub fn set_back(image: InMemory) {

@@ -28,6 +28,7 @@ pub async fn run() {
     restore(&standby, true).await;
     seconds(12).await;
     let until = match world::random(|random| random.below(6)) {
+        0 if percent(40) => return beside_a_primary_that_sees_no_claim(&primary, &standby).await,
         0 => return beside_a_restored_primary(&primary, &standby).await,
         1 => planned(&primary, &standby).await,
         2 | 3 => beside_a_running_primary(&primary, &standby).await,
@@ -119,6 +120,12 @@ async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Dura
             "the primary writes without its lease".into()
         });
     }
+    let is_hindered = |fault: &Fault| matches!(fault, Fault::Bucket(node, how) if primary.nodes.contains(node) && !matches!(how, BucketFault::Slow(..=1100)));
+    if !faults::current().iter().any(is_hindered) {
+        require(promoted.is_complete && !writes(primary).await, "safety", || {
+            "the promotion has not waited for the seal".into()
+        });
+    }
     seconds(40).await;
     if writes(primary).await {
         let is_cut_off = !primary.nodes.iter().any(|node| can_read_bucket(*node));
@@ -129,12 +136,31 @@ async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Dura
     until
 }
 
+/// The claim does not reach the primary, as with a standby that follows a copy of the bucket.
+async fn beside_a_primary_that_sees_no_claim(primary: &Site, standby: &Site) {
+    let uuid = everstep_backup::select(&storage(), None).await.expect("the bucket works for the operator").uuid;
+    let claim = format!("{uuid}/claims/0000000001");
+    let hide_claim = async {
+        loop {
+            bucket::remove(&claim).await;
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let promoted = tokio::select! {
+        promoted = promote(standby, true) => promoted,
+        never = hide_claim => never,
+    };
+    let writers = [writes(primary).await, writes(standby).await];
+    require(writers == [promoted.is_err(), promoted.is_ok()], "safety", || {
+        format!("{writers:?} write after {promoted:?}")
+    });
+}
+
 /// All nodes of the primary are frozen, and find calls waiting when they wake.
 async fn beside_a_paused_primary(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject(primary.nodes.iter().copied().map(Fault::Paused)).await;
     let until = copied_until().await;
     eventually(0, "progress", async || promote(standby, true).await).await;
-    seconds(15).await;
     let wake = async {
         seconds(1).await;
         faults::heal();
