@@ -6,7 +6,7 @@ use std::time::Duration;
 use everstep_base::config::{duration, Config};
 use everstep_base::output::Output;
 use everstep_node::managed;
-use proto::everstep::lifecycle::v1::Restore;
+use proto::everstep::lifecycle::v1::{InitRequest, Restore};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -29,6 +29,9 @@ pub(super) struct Args {
     /// Make the restored cluster a standby, which goes on to follow the backup.
     #[arg(long, requires = "restore", conflicts_with_all = ["to", "frozen"])]
     standby: bool,
+    /// An id for this restore. If the command is interrupted, and run again with the same id, it recognises the restored cluster.
+    #[arg(long, value_name = "ID", env = "EVERSTEP_INIT_REQUEST_ID")]
+    request_id: Option<String>,
     /// How long to wait for the nodes, in seconds or with a unit.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
@@ -40,6 +43,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let (to, cluster) = (args.to.unwrap_or_default(), args.cluster.unwrap_or_default());
     let restore =
         args.restore.map(|storage| Restore { storage, to, cluster, frozen: args.frozen, standby: args.standby });
+    let request_id = args.request_id.filter(|id| !id.is_empty()).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let step = |line: &str| drop(args.output.step(line));
-    args.output.result(&managed::init(&Config::load(&args.config)?, restore, args.timeout, step).await?)
+    args.output.result(
+        &managed::init(&Config::load(&args.config)?, InitRequest { restore, request_id }, args.timeout, step).await?,
+    )
 }

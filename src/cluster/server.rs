@@ -63,6 +63,10 @@ impl Server {
         written.map_err(|error| StoreError::io("data directory", error))?
     }
 
+    pub fn data_dir(&self) -> &std::path::Path {
+        &self.metadata.data_dir
+    }
+
     /// Starts the group of a shard on this node.
     pub(crate) async fn start_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<Group>, OpenError> {
         let group = self.groups.start_shard(shard).await?;

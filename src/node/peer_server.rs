@@ -61,7 +61,7 @@ impl PeerServer {
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .layer(tower::util::MapFutureLayer::new(everstep_base::panics::answer_internal))
             .add_routes(routes)
-            .add_service(LifecycleService::server(phase, None))
+            .add_service(LifecycleService::server(phase, None, backend.server.data_dir()))
             .add_service(AdminServer::from_arc(admin.clone()))
             .add_service(
                 SourceServer::new(BackupSource::new(backend.server.clone(), audit))

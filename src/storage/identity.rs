@@ -29,10 +29,12 @@ pub enum Note {
     Rival,
     /// Another cluster has called this node as its member.
     Called,
+    /// The request id of the `everstep init` that has restored this directory.
+    RestoredBy,
 }
 
 impl Note {
-    const ALL: [Self; 5] = [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Called];
+    const ALL: [Self; 6] = [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Called, Self::RestoredBy];
 
     fn file(self) -> &'static str {
         match self {
@@ -41,6 +43,7 @@ impl Note {
             Self::Standby => "has-standby",
             Self::Rival => "rival",
             Self::Called => "called",
+            Self::RestoredBy => "restored-by",
         }
     }
 

@@ -200,6 +200,12 @@ def test_backup_and_restore(release):
     release.await_whole(1, 2, 3)
     release.assert_has(kept)
 
+    # Another pod of the same Job recognises the restore, and no other request does.
+    config = release.folder / release.pods()["orders-0"]["metadata"]["uid"] / "config/orders-0.toml"
+    job = max(release.get("batch:jobs")["items"], key=lambda job: job["metadata"]["creationTimestamp"])
+    release.run(EVERSTEP, "init", "-c", config, "--restore=/backups/orders", "--request-id", job["metadata"]["uid"])
+    release.run(EVERSTEP, "init", "-c", config, "--restore=/backups/orders", succeeds=False)
+
     # The values still name the backup, but it is not restored again.
     until("the Job is complete", lambda: job_has(release, "Complete"))
     release.acknowledged = kept

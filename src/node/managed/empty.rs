@@ -36,7 +36,8 @@ pub(super) async fn wait_for_cluster(config: &Config, file: &Path) -> anyhow::Re
     let listener = Listener::bind("listen.peer", config.listen.peer, CONNECTIONS_MAX).await?;
     let connections = listener.with_tls(certificates.peers.clone()).cut_by(cut.clone()).into_stream();
     let ((phase, seen), (inits, requested)) = (watch::channel(Phase::Empty), mpsc::channel(1));
-    let server = tonic::transport::Server::builder().add_service(LifecycleService::server(seen, Some(inits)));
+    let server =
+        tonic::transport::Server::builder().add_service(LifecycleService::server(seen, Some(inits), &config.data_dir));
     let mut server = tokio::spawn(server.serve_with_incoming_shutdown(connections, stop.clone().cancelled_owned()));
 
     let node = EmptyNode { config, file, neighbours: Neighbours::new(config, certificates.connector.clone()), phase };
@@ -102,7 +103,13 @@ impl EmptyNode<'_> {
         let failed = |error: anyhow::Error| Status::failed_precondition(format!("{error:#}"));
         identity::discard(&self.config.data_dir).map_err(|error| failed(error.into()))?;
         let report = match request.restore {
-            Some(restore) => self.restore(restore).await.map_err(failed)?,
+            Some(restore) => {
+                let report = self.restore(restore).await.map_err(failed)?;
+                identity::Note::RestoredBy
+                    .write(&self.config.data_dir, &request.request_id)
+                    .map_err(|error| failed(error.into()))?;
+                report
+            }
             None => format!("node {} creates the cluster `{}`", self.config.node_id, self.config.cluster_id),
         };
         tracing::info!("{report}");

@@ -18,7 +18,7 @@ use everstep_cluster::tasks::Fatal;
 use everstep_cluster::Bootstrap;
 use everstep_raft::Origin;
 use everstep_storage::identity;
-use proto::everstep::lifecycle::v1::Restore;
+use proto::everstep::lifecycle::v1::InitRequest;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -95,12 +95,12 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
 /// messages.
 pub async fn init(
     config: &Config,
-    restore: Option<Restore>,
+    request: InitRequest,
     time_limit: Duration,
     report: impl Fn(&str),
 ) -> anyhow::Result<String> {
     let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
-    lifecycle::init(&neighbours, restore, time_limit, report).await
+    lifecycle::init(&neighbours, request, time_limit, report).await
 }
 
 async fn start(config: Config, options: &Options, readiness: &watch::Sender<Readiness>) -> anyhow::Result<Node> {

@@ -22,6 +22,10 @@ spec:
         - --config=/etc/everstep/nodes/{{ .Release.Name }}-0.toml
         - --timeout=1h
         {{- include "everstep.restore" . | nindent 8 }}
+      env:
+        # A later pod of this Job recognises what an earlier one has restored.
+        - name: EVERSTEP_INIT_REQUEST_ID
+          valueFrom: { fieldRef: { fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']" } }
       resources: { requests: { cpu: 10m, memory: 32Mi }, limits: { memory: 256Mi } }
       volumeMounts: {{- include "everstep.mounts" . | nindent 8 }}
   volumes: {{- include "everstep.volumes" . | nindent 4 }}

@@ -8,7 +8,7 @@ use everstep_base::boxed;
 use everstep_base::config::duration;
 use futures::future::join_all;
 use proto::everstep::lifecycle::v1::lifecycle_client::LifecycleClient;
-use proto::everstep::lifecycle::v1::{InitRequest, Phase, Restore};
+use proto::everstep::lifecycle::v1::{InitRequest, Phase};
 use tokio::time::{sleep, Instant};
 use tonic::{Code, Status};
 
@@ -32,7 +32,7 @@ pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
 /// that names the cluster. The time that a restore takes does not count towards `time_limit`.
 pub async fn init(
     neighbours: &Neighbours,
-    restore: Option<Restore>,
+    request: InitRequest,
     time_limit: Duration,
     report: impl Fn(&str),
 ) -> anyhow::Result<String> {
@@ -41,13 +41,24 @@ pub async fn init(
     loop {
         if let Some((address, answer)) = neighbours.greet_all(0).await.first() {
             let found = format!("{address} has the cluster `{}`", answer.cluster_id);
-            return match (created, &restore) {
+            return match (created, &request.restore) {
                 (true, _) => Ok(found),
                 (false, None) => Ok(format!("{found} already")),
-                (false, Some(_)) => bail!("nothing was restored, because {found} already. It may come from an earlier attempt: look at its workflows before you empty the nodes"),
+                (false, Some(_))
+                    if neighbours
+                        .describe(first)
+                        .await
+                        .is_ok_and(|node| node.init_request_id == request.request_id) =>
+                {
+                    Ok(format!("{found}, which this request has restored"))
+                }
+                (false, Some(_)) => bail!(
+                    "nothing was restored, because {found} already. It may come from an earlier attempt: look at its \
+                     workflows before you empty the nodes"
+                ),
             };
         }
-        let why = match ask(neighbours, first, restore.clone()).await {
+        let why = match ask(neighbours, first, request.clone()).await {
             Ok(done) => {
                 report(&done);
                 (created, deadline) = (true, Instant::now() + time_limit);
@@ -68,7 +79,7 @@ pub async fn init(
     }
 }
 
-async fn ask(neighbours: &Neighbours, address: &str, restore: Option<Restore>) -> Result<String, Status> {
+async fn ask(neighbours: &Neighbours, address: &str, request: InitRequest) -> Result<String, Status> {
     let mut client = LifecycleClient::new(neighbours.connect(address).await?);
-    Ok(client.init(InitRequest { restore }).await?.into_inner().report)
+    Ok(client.init(request).await?.into_inner().report)
 }

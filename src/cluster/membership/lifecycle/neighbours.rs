@@ -8,7 +8,7 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
 use proto::everstep::lifecycle::v1::lifecycle_client::LifecycleClient;
-use proto::everstep::lifecycle::v1::{GetPhaseRequest, Phase};
+use proto::everstep::lifecycle::v1::{GetPhaseRequest, GetPhaseResponse, Phase};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -53,11 +53,15 @@ impl Neighbours {
     }
 
     pub(super) async fn phase(&self, address: &str) -> Result<Phase, Status> {
+        Ok(self.describe(address).await?.phase())
+    }
+
+    pub(super) async fn describe(&self, address: &str) -> Result<GetPhaseResponse, Status> {
         let mut client = LifecycleClient::new(self.connect(address).await?);
         match timeout(ANSWER_TIMEOUT, client.get_phase(GetPhaseRequest {})).await {
-            Ok(Ok(answer)) => Ok(answer.get_ref().phase()),
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
             // Version 0.2.0 has no `Lifecycle` service, so treat such a node as running.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Phase::Running),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(GetPhaseResponse::default()),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable(format!("{address} does not answer"))),
         }
     }

@@ -1,5 +1,8 @@
 //! The `Lifecycle` gRPC service: reports a node's phase, and receives the requests of `everstep init`.
 
+use std::path::Path;
+
+use everstep_storage::identity::Note;
 use proto::everstep::lifecycle::v1::lifecycle_server::{Lifecycle, LifecycleServer};
 use proto::everstep::lifecycle::v1::{GetPhaseRequest, GetPhaseResponse, InitRequest, InitResponse, Phase};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -12,18 +15,27 @@ pub struct LifecycleService {
     phase: watch::Receiver<Phase>,
     /// Passes `Init` requests to the empty node. `None` if the node has data, so that `Init` is refused.
     inits: Option<mpsc::Sender<InitCall>>,
+    init_request_id: String,
 }
 
 impl LifecycleService {
-    pub fn server(phase: watch::Receiver<Phase>, inits: Option<mpsc::Sender<InitCall>>) -> LifecycleServer<Self> {
-        LifecycleServer::new(Self { phase, inits })
+    pub fn server(
+        phase: watch::Receiver<Phase>,
+        inits: Option<mpsc::Sender<InitCall>>,
+        data_dir: &Path,
+    ) -> LifecycleServer<Self> {
+        let init_request_id = Note::RestoredBy.read(data_dir).ok().flatten().unwrap_or_default();
+        LifecycleServer::new(Self { phase, inits, init_request_id })
     }
 }
 
 #[tonic::async_trait]
 impl Lifecycle for LifecycleService {
     async fn get_phase(&self, _request: Request<GetPhaseRequest>) -> Result<Response<GetPhaseResponse>, Status> {
-        Ok(Response::new(GetPhaseResponse { phase: (*self.phase.borrow()).into() }))
+        Ok(Response::new(GetPhaseResponse {
+            phase: (*self.phase.borrow()).into(),
+            init_request_id: self.init_request_id.clone(),
+        }))
     }
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
