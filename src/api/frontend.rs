@@ -37,7 +37,7 @@ use super::quotas::Quotas;
 use super::searches::Searches;
 use super::stored_usage::StoredUsage;
 use super::validate;
-use super::workflow_service::deployment::NewVersions;
+use super::workflow_service::deployment::Registrations;
 
 /// Timeout for proposing an op or reading, unless the client's deadline is earlier.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,7 +74,7 @@ pub struct Frontend {
     pub stored_usage: StoredUsage,
     authenticator: Option<Arc<Authenticator>>,
     pub(crate) audit: Option<Arc<AuditLog>>,
-    pub(crate) new_versions: NewVersions,
+    pub(crate) registrations: Registrations,
     tokens: OnceLock<Tokens>,
 }
 
@@ -99,7 +99,7 @@ impl Frontend {
             stored_usage: StoredUsage::default(),
             authenticator,
             audit,
-            new_versions: NewVersions::default(),
+            registrations: Registrations::default(),
             tokens: OnceLock::new(),
         }
     }

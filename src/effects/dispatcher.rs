@@ -114,6 +114,7 @@ impl EffectDispatcher {
                 telemetry::activity_timed_out(&namespace, kind);
             }
             Effect::RunEnded { .. } | Effect::ActivityTimedOut { .. } | Effect::RoutingChanged => {}
+            Effect::VersionDeleted(queues) => self.parts.matching.retire(&queues),
             Effect::ClusterChanged => {
                 self.parts.directory.row_versions.cluster_changed();
                 self.parts.directory.row_versions.namespaces_changed();

@@ -326,6 +326,11 @@ impl Core {
         });
     }
 
+    /// Drops a deleted version's queue at the next tick, unless it is in use.
+    pub(super) fn retire(&mut self, key: &QueueKey) {
+        self.queues.get_mut(key).into_iter().for_each(Queue::retire);
+    }
+
     /// Removes a poller whose client left. Does nothing if the poller was served already.
     pub(super) fn leave(&mut self, now: i64, poller: PollerId) {
         let Some(parked) = self.remove_poller(now, poller) else { return };
@@ -426,7 +431,7 @@ impl Core {
             queue.set_home(if is_home(key) { QueueHome::Here } else { QueueHome::Elsewhere });
             if !queue.is_home() {
                 moved.extend(queue.remotes());
-            } else if queue.is_polled(now) {
+            } else if queue.is_polled(now) && !queue.is_at_rest() {
                 waiting.push(key.clone());
             }
             queue.unload_if_unused(now);

@@ -125,6 +125,10 @@ impl Queue {
         self.worker_gone = true;
     }
 
+    pub(super) fn retire(&mut self) {
+        (self.last_poll, self.last_use) = (None, i64::MIN);
+    }
+
     pub(super) fn park(&mut self, source: PollSource, poller: PollerId) {
         match source {
             PollSource::Local => self.local.insert(poller),
@@ -239,6 +243,11 @@ impl Queue {
     /// Returns whether the queue can leave memory. Its tasks stay in their shards, where its next poll finds them.
     pub(super) fn idle(&self, now: i64) -> bool {
         self.is_abandoned(now) && self.last_use + span::IDLE_QUEUE <= now
+    }
+
+    /// Returns whether the queue is known to have neither a task nor a parked poller.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.listing == Listing::Done && self.backlog.is_empty() && self.parked() == 0
     }
 
     /// Returns whether no worker polls the queue, and no query waits in it.

@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::boxed;
-use everstep_base::periodic;
+use everstep_base::{boxed, periodic};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
@@ -141,6 +140,11 @@ impl Matching {
                 inner.core.configure(now, queue, config.into());
             }
         });
+    }
+
+    /// Reports that the version to which these queues belong was deleted.
+    pub fn retire(&self, queues: &[QueueKey]) {
+        self.with_inner(|inner, _| queues.iter().for_each(|queue| inner.core.retire(queue)));
     }
 
     /// Reports that a shard's leader has changed or is unknown, so queue homes may have moved. Polls follow at once.

@@ -92,6 +92,8 @@ pub enum Effect {
     /// The routing of a worker deployment changed: on the system shard, or in a data shard's copy. Also sent when
     /// ready tasks return from quarantine, where they may have missed such a change.
     RoutingChanged,
+    /// A deployment's version was deleted. These were its own queues.
+    VersionDeleted(Vec<QueueKey>),
     /// A namespace was registered or changed.
     NamespaceChanged {
         id: String,

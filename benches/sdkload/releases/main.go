@@ -1,4 +1,5 @@
 // Releases rolls out many versions of one worker deployment, and compares what the last ones cost with the tenth.
+// The tenth are those of new servers, in turn with the last, so that a change in the machine's speed affects both.
 // It reads the server's CPU time from /proc, so it runs on the server's machine.
 package main
 
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -95,33 +97,58 @@ func cpuMilliseconds(pid int) float64 {
 	return 10 * (user + system)
 }
 
-func main() {
-	address := flag.String("address", "127.0.0.1:7233", "the server's address")
-	pid := flag.Int("pid", 0, "the server's process id")
-	count := flag.Int("releases", 7300, "the number of releases, at least 25")
-	flag.Parse()
-	if *count < 25 || *pid == 0 {
-		log.Fatal("this needs -pid, and at least 25 releases")
-	}
-	connection, err := grpc.NewClient(*address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	check(err)
-	client := service.NewWorkflowServiceClient(connection)
+type server struct {
+	client   service.WorkflowServiceClient
+	pid      int
+	releases int
+}
 
-	// run rolls out the releases from first to last, and returns the mean milliseconds of one.
-	run := func(first, last int) (cpu, wall float64) {
-		cpuBefore, begun, releases := cpuMilliseconds(*pid), time.Now(), float64(last-first+1)
-		for number := first; number <= last; number++ {
-			release(client, number)
-		}
-		cpu, wall = (cpuMilliseconds(*pid)-cpuBefore)/releases, 1000*time.Since(begun).Seconds()/releases
-		fmt.Printf("releases %d to %d: %.1f ms of the server's CPU and %.1f ms of wall time each\n", first, last, cpu, wall)
-		return cpu, wall
+// connect takes PID@ADDRESS.
+func connect(argument string) *server {
+	number, address, _ := strings.Cut(argument, "@")
+	pid, err := strconv.Atoi(number)
+	check(err)
+	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	check(err)
+	return &server{client: service.NewWorkflowServiceClient(connection), pid: pid}
+}
+
+// rollOut rolls out further releases, and returns the mean milliseconds of one.
+func (s *server) rollOut(count int) (cpu, wall float64) {
+	cpuBefore, begun := cpuMilliseconds(s.pid), time.Now()
+	for range count {
+		s.releases++
+		release(s.client, s.releases)
 	}
-	run(1, 5)
-	earlyCPU, earlyWall := run(6, 15)
-	for first := 16; first <= *count-10; first += 500 {
-		run(first, min(first+499, *count-10))
+	cpu, wall = (cpuMilliseconds(s.pid)-cpuBefore)/float64(count), 1000*time.Since(begun).Seconds()/float64(count)
+	fmt.Printf("releases %d to %d: %.1f ms of the server's CPU and %.1f ms of wall time each\n",
+		s.releases-count+1, s.releases, cpu, wall)
+	return cpu, wall
+}
+
+func summary(ratios []float64) string {
+	slices.Sort(ratios)
+	return fmt.Sprintf("%.2f (%.2f to %.2f)", ratios[len(ratios)/2], ratios[0], ratios[len(ratios)-1])
+}
+
+func main() {
+	count := flag.Int("releases", 7300, "the number of releases before the comparison")
+	flag.Parse()
+	if flag.NArg() < 2 {
+		log.Fatal("this needs PID@ADDRESS of the server that gets all releases, and of a new server for each round")
 	}
-	lateCPU, lateWall := run(*count-9, *count)
-	fmt.Printf("the last ten against 6 to 15: %.2f times the CPU, %.2f times the wall time\n", lateCPU/earlyCPU, lateWall/earlyWall)
+	aged := connect(flag.Arg(0))
+	for aged.releases < *count {
+		aged.rollOut(min(500, *count-aged.releases))
+	}
+	var cpu, wall []float64
+	for _, argument := range flag.Args()[1:] {
+		young := connect(argument)
+		young.rollOut(5)
+		earlyCPU, earlyWall := young.rollOut(10)
+		lateCPU, lateWall := aged.rollOut(10)
+		cpu, wall = append(cpu, lateCPU/earlyCPU), append(wall, lateWall/earlyWall)
+	}
+	fmt.Printf("the last against 6 to 15, median of %d rounds: %s times the CPU, %s times the wall time\n",
+		len(cpu), summary(cpu), summary(wall))
 }

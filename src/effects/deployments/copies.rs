@@ -1,6 +1,5 @@
 //! Keeps a data shard's copy of all deployments' routing equal to the system shard's.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,19 +42,19 @@ async fn copy_differing(shard: u32, router: &Arc<Router>) -> Result<Duration, In
 }
 
 /// Returns the namespace id and name of each deployment whose routing is not the same on both shards.
-fn differing(one: &dyn Kv, other: &dyn Kv) -> Result<BTreeSet<(String, String)>, Fault> {
-    let mut names = BTreeSet::new();
-    for (here, there) in [(one, other), (other, one)] {
-        let mut last = None::<Routing>;
-        while let Some(row) = tables::next_routing(here, last.as_ref().map(|last| (&*last.namespace_id, &*last.name)))?
-        {
-            let routing = row.routing.ok_or_else(|| Fault::corrupt("routing row", "empty"))?;
-            let twin = tables::routing(there, &routing.namespace_id, &routing.name)?.and_then(|row| row.routing);
-            if twin.as_ref() != Some(&routing) {
-                names.insert((routing.namespace_id.clone(), routing.name.clone()));
-            }
-            last = Some(routing);
+fn differing(one: &dyn Kv, other: &dyn Kv) -> Result<Vec<(String, String)>, Fault> {
+    let name = |routing: &Routing| (routing.namespace_id.clone(), routing.name.clone());
+    let (mut names, mut last) = (Vec::new(), None::<(String, String)>);
+    loop {
+        let next = |kv| {
+            let row = tables::next_routing(kv, last.as_ref().map(|(id, name)| (id.as_str(), name.as_str())))?;
+            row.map(|row| row.routing.ok_or_else(|| Fault::corrupt("routing row", "empty"))).transpose()
+        };
+        let (here, there) = (next(one)?, next(other)?);
+        let Some(first) = here.iter().chain(&there).map(name).min() else { return Ok(names) };
+        if here != there {
+            names.push(first.clone());
         }
+        last = Some(first);
     }
-    Ok(names)
 }

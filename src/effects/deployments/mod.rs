@@ -28,6 +28,8 @@ use tokio::time::{sleep, timeout, Instant};
 
 /// Timeout of one proposal or read barrier.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A new version causes several changes in a row. A pass waits for this long, so that it covers them all.
+const SETTLE_TIME: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why a pass over a shard's rows did not finish.
@@ -46,7 +48,10 @@ where
 {
     loop {
         match pass().await {
-            Ok(wait) => drop(timeout(wait, changed.notified()).await),
+            Ok(wait) => {
+                timeout(wait, changed.notified()).await.ok();
+                sleep(SETTLE_TIME).await;
+            }
             Err(Interrupted::Route(error)) => {
                 tracing::debug!(shard, %error, "work for worker deployments was interrupted; retrying");
                 sleep(RETRY_DELAY).await;

@@ -324,6 +324,20 @@ fn unused_queues_are_forgotten() {
 }
 
 #[test]
+fn the_queue_of_a_deleted_version_makes_room_unless_a_poll_waits() {
+    for (polls, expected) in [(1, Offered::Kept), (2, Offered::Full)] {
+        let mut bench = Bench::new(Limits { queues: 1, ..Limits::default() });
+        bench.offer("a");
+        for _ in 0..polls {
+            bench.poll("w");
+        }
+        bench.core.retire(&queue("q"));
+        bench.core.tick(bench.now, &|_| true);
+        assert_eq!(bench.offer_task(task(&queue("other"), "b", 3, 0)), expected);
+    }
+}
+
+#[test]
 fn a_queue_description_has_its_pollers_and_rates() {
     let mut bench = Bench::new(Limits::default());
     for number in 0..60 {

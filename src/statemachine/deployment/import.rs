@@ -47,9 +47,9 @@ pub(super) fn decide(ctx: &mut Context<'_, '_>, op: &Op, import: &Import) -> Dec
                 build_id: build_id.clone(),
                 task_type: queue.r#type,
                 task_queue: queue.name.clone(),
-                is_refused: false,
+                ..Default::default()
             };
-            deployment.add_queue(ctx, op, &register)?;
+            deployment.add_queues(ctx, op, &register)?;
         }
     }
     deployment.routing.config = Some(routing_config(op, &mut deployment, info)?);

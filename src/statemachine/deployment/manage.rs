@@ -1,7 +1,7 @@
 //! Creates and deletes deployments and their versions, on the system shard.
 
 use proto::everstep::deployment::v1::{
-    Answer, Create, CreateVersion, DeleteVersion, Deployment, Op, Queue, Register, Routing, SetManager, UpdateMetadata,
+    Answer, Create, CreateVersion, DeleteVersion, Deployment, Op, Register, Routing, SetManager, UpdateMetadata,
     Version as VersionRow,
 };
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVersionStatus as Status};
@@ -9,10 +9,12 @@ use proto::Message;
 
 use super::{polled, routing, version};
 use crate::reject::{code, Decided, Limit};
-use crate::{tables, Context, QueueKey, Reject, Rule, TaskType};
+use crate::{tables, Context, Effect, QueueKey, Reject, Rule, TaskType};
 
 /// Maximum number of task queues in a deployment, counting each type of a queue. It grows with the limit of a version.
 const QUEUES_MAX: usize = 1000;
+/// Maximum number of task queues that one op registers beside its first.
+pub const MORE_QUEUES_MAX: usize = 255;
 /// Maximum number of versions on a task queue, over all deployments, before format 4.
 const VERSIONS_PER_QUEUE_MAX: usize = 200;
 /// Maximum size of a deployment's routing, which must fit into one log entry, and of a version's metadata.
@@ -75,21 +77,16 @@ impl Loaded {
         Ok(())
     }
 
-    /// Records that a version polls a task queue.
-    pub(super) fn add_queue(&mut self, ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
-        let Register { build_id, task_type, task_queue, .. } = register;
-        let known = routing::QueueRouting::read(ctx.txn, &queue_of(op, register)?)?;
-        let queues = &mut self.routing.queues;
-        let at = queues.binary_search_by_key(&(*task_type, task_queue), |queue| (queue.task_type, &queue.name));
-        if let Err(at) = at {
-            queues.insert(at, Queue { task_type: *task_type, name: task_queue.clone(), ..Default::default() });
+    /// Records that a version polls task queues.
+    pub(super) fn add_queues(&mut self, ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
+        let Register { build_id, task_queue, .. } = register;
+        let (is_compact, mut listed) = (ctx.has(Rule::CompactRouting), 0);
+        for queue in queues_of(ctx, op, register)? {
+            if !is_compact {
+                listed = routing::QueueRouting::read(ctx.txn, &queue)?.listed();
+            }
+            polled::add(&mut self.routing, queue, build_id);
         }
-        if let Some(queue) =
-            queues.get_mut(at.unwrap_or_else(|at| at)).filter(|queue| !queue.build_ids.contains(build_id))
-        {
-            queue.build_ids.push(build_id.clone());
-        }
-        let is_compact = ctx.has(Rule::CompactRouting);
         if is_compact {
             polled::compact(&mut self.routing);
         }
@@ -105,11 +102,7 @@ impl Loaded {
         check("task queues in the version", names.len(), per_version)?;
         let queues_max = if is_compact { (per_version * 10).clamp(QUEUES_MAX, 5 * QUEUES_MAX) } else { QUEUES_MAX };
         let of_all_versions = check("task queues in the deployment", self.routing.queues.len(), queues_max)
-            .and(check(
-                "versions on the task queue",
-                if is_compact { 0 } else { known.listed() + 1 },
-                VERSIONS_PER_QUEUE_MAX,
-            ))
+            .and(check("versions on the task queue", listed + 1, VERSIONS_PER_QUEUE_MAX))
             .and(check("bytes in the deployment's routing", self.routing.encoded_len(), ROW_BYTES_MAX));
         Ok(of_all_versions.map_err(|full| full.at_limit(Limit::DeploymentVersions))?)
     }
@@ -213,41 +206,48 @@ pub(super) fn create_version(ctx: &mut Context<'_, '_>, op: &Op, create: &Create
     deployment.store(ctx)
 }
 
-fn queue_of(op: &Op, register: &Register) -> Result<QueueKey, Reject> {
-    let task_type =
-        TaskType::from_number(register.task_type).ok_or_else(|| Reject::invalid_argument("unknown task queue type"))?;
-    Ok(QueueKey { namespace_id: op.namespace_id.clone(), task_type, name: register.task_queue.clone() })
+fn queues_of(ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Result<Vec<QueueKey>, Reject> {
+    let more = if ctx.has(Rule::CompactRouting) { register.more.as_slice() } else { &[] };
+    if more.len() > MORE_QUEUES_MAX {
+        return Err(Reject::invalid_argument("too many task queues in one registration"));
+    }
+    let key = |(task_type, name): (i32, &String)| {
+        let task_type =
+            TaskType::from_number(task_type).ok_or_else(|| Reject::invalid_argument("unknown task queue type"))?;
+        Ok(QueueKey { namespace_id: op.namespace_id.clone(), task_type, name: name.clone() })
+    };
+    let more = more.iter().map(|queue| (queue.task_type, &queue.name));
+    [(register.task_type, &register.task_queue)].into_iter().chain(more).map(key).collect()
 }
 
 pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
-    let (build_id, queue) = (&register.build_id, queue_of(op, register)?);
-    if routing::QueueRouting::read(ctx.txn, &queue)?.has(&version::new(&op.name, build_id)) {
-        return Ok(());
+    let (build_id, queues) = (&register.build_id, queues_of(ctx, op, register)?);
+    if let [only] = queues.as_slice() {
+        if routing::QueueRouting::read(ctx.txn, only)?.has(&version::new(&op.name, build_id)) {
+            return Ok(());
+        }
     }
     if register.is_refused && ctx.has(Rule::CompactRouting) {
         let mut deployment = Loaded::require(ctx, op)?;
-        deployment.version(build_id).ok_or_else(version_not_found)?.refused_queue = queue.name;
+        deployment.version(build_id).ok_or_else(version_not_found)?.refused_queue.clone_from(&register.task_queue);
         return deployment.store(ctx);
     }
     let mut deployment = Loaded::find_or_new(ctx, op)?;
     match deployment.version(build_id) {
-        Some(row) if row.status() == Status::Created || row.refused_queue == queue.name => {
+        Some(row) if row.status() == Status::Created || queues.iter().any(|queue| queue.name == row.refused_queue) => {
             row.refused_queue.clear();
             if row.status() == Status::Created {
                 row.set_status(Status::Inactive);
             }
         }
-        Some(_) if ctx.has(Rule::CompactRouting) => {
-            deployment.add_queue(ctx, op, register)?;
-            return routing::store(ctx, &op.namespace_id, &op.name, Some(&deployment.routing));
-        }
+
         Some(_) => {}
         None => {
             let new = VersionRow { build_id: build_id.clone(), status: Status::Inactive as i32, ..Default::default() };
             deployment.add_version(ctx, op, new)?;
         }
     }
-    deployment.add_queue(ctx, op, register)?;
+    deployment.add_queues(ctx, op, register)?;
     deployment.store(ctx)
 }
 
@@ -302,6 +302,10 @@ pub(super) fn delete_version(ctx: &mut Context<'_, '_>, op: &Op, delete: &Delete
         deployment.row.last_modifier.clone_from(&op.identity);
     }
     deployment.row.versions.retain(|row| row.build_id != delete.build_id);
+    if ctx.has(Rule::CompactRouting) {
+        let queues = polled::keys(&deployment.routing, &delete.build_id).map(|queue| queue.for_version(Some(&version)));
+        ctx.txn.effect(Effect::VersionDeleted(queues.collect()));
+    }
     polled::remove(&mut deployment.routing, &delete.build_id);
     tables::set_version_metadata(ctx.txn, &op.namespace_id, &version, None);
     deployment.store(ctx)

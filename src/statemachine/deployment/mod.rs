@@ -27,7 +27,7 @@ pub mod routing;
 pub mod transition;
 pub mod version;
 
-pub use manage::{deployment_not_found, is_too_many_versions, version_not_found};
+pub use manage::{deployment_not_found, is_too_many_versions, version_not_found, MORE_QUEUES_MAX};
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::Op;
 pub use version::Version;

@@ -6,6 +6,7 @@
 use proto::everstep::deployment::v1::{Queue, Routing};
 
 use super::fingerprint::fingerprint32;
+use crate::{QueueKey, TaskType};
 
 fn has_bit(queue: &Queue, at: usize) -> bool {
     queue.versions.get(at / 8).is_some_and(|byte| byte >> (at % 8) & 1 == 1)
@@ -30,6 +31,27 @@ pub fn queues<'r>(routing: &'r Routing, build_id: &'r String) -> impl Iterator<I
         .queues
         .iter()
         .filter(move |queue| at.is_some_and(|at| has_bit(queue, at)) || queue.build_ids.contains(build_id))
+}
+
+/// Returns the keys of the task queues that a version polls.
+pub fn keys<'r>(routing: &'r Routing, build_id: &'r String) -> impl Iterator<Item = QueueKey> + 'r {
+    queues(routing, build_id).filter_map(|queue| {
+        let task_type = TaskType::from_number(queue.task_type)?;
+        Some(QueueKey { namespace_id: routing.namespace_id.clone(), task_type, name: queue.name.clone() })
+    })
+}
+
+/// Lists a build id in a queue, which is added if it is new.
+pub(super) fn add(Routing { queues, .. }: &mut Routing, key: QueueKey, build_id: &String) {
+    let task_type = key.task_type as i32;
+    let at = queues.binary_search_by_key(&(task_type, &key.name), |queue| (queue.task_type, &queue.name));
+    if let Err(at) = at {
+        queues.insert(at, Queue { task_type, name: key.name, ..Default::default() });
+    }
+    if let Some(queue) = queues.get_mut(at.unwrap_or_else(|at| at)).filter(|queue| !queue.build_ids.contains(build_id))
+    {
+        queue.build_ids.push(build_id.clone());
+    }
 }
 
 /// Returns the number that stands for a build id in the rows of task queues, which every task reads.

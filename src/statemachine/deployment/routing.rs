@@ -58,13 +58,23 @@ fn by_queue(
         at.is_ok_and(|at| others.get(at) == Some(queue))
     };
     let hashes = Vec::from_iter(build_ids.iter().map(|build_id| polled::hash(build_id)));
+    // Most queues have the same versions.
+    let mut selections = BTreeMap::new();
     let rows = queues.iter().filter(|queue| !is_same(queue)).filter_map(|queue| {
         let task_type = TaskType::from_number(queue.task_type)?;
         let key = QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name.clone() };
-        let (build_ids, build_hashes) = (queue.build_ids.clone(), polled::selected(queue, &hashes).copied().collect());
+        let selected = selections
+            .entry(&queue.versions)
+            .or_insert_with(|| Vec::from_iter(polled::selected(queue, &hashes).copied()));
+        let (build_ids, build_hashes) = (queue.build_ids.clone(), selected.clone());
         Some((key, QueueVersions { deployment_name: name.clone(), build_ids, build_hashes, config: config.clone() }))
     });
     rows.collect()
+}
+
+/// Returns whether a version's workers have polled a task queue. Unlike [`QueueRouting::read`], this needs no scan.
+pub fn is_registered(kv: &dyn Kv, queue: &QueueKey, version: &Version) -> Result<bool, Fault> {
+    Ok(QueueRouting(Vec::from_iter(tables::queue_versions_of(kv, queue, &version.deployment_name)?)).has(version))
 }
 
 /// The version that a task queue sends a workflow's tasks to, unless the workflow is pinned.

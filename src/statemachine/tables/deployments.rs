@@ -117,6 +117,11 @@ pub fn queue_versions(kv: &dyn Kv, queue: &QueueKey) -> Result<Vec<QueueVersions
     read_all(kv, "queue versions row", &of_queue(queue).done(), usize::MAX)
 }
 
+/// Returns the versions that one deployment has on a queue.
+pub fn queue_versions_of(kv: &dyn Kv, queue: &QueueKey, deployment_name: &str) -> Result<Option<QueueVersions>, Fault> {
+    read(kv, "queue versions row", &of_queue(queue).raw(deployment_name.as_bytes()).done())
+}
+
 /// Stores the versions that one deployment has on a queue, or deletes them if `row` is `None`.
 pub fn set_queue_versions(txn: &mut Txn<'_>, queue: &QueueKey, deployment_name: &str, row: Option<&QueueVersions>) {
     set(txn, of_queue(queue).raw(deployment_name.as_bytes()).done(), row);

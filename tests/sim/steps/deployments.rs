@@ -4,7 +4,7 @@
 use prost_types::FieldMask;
 use proto::everstep::deployment::v1::op::Kind as Change;
 use proto::everstep::deployment::v1::{
-    CopyRouting, Create, CreateVersion, Delete, DeleteVersion, Limits, Op, Promotion, Purge, Register, Reroute,
+    CopyRouting, Create, CreateVersion, Delete, DeleteVersion, Limits, Op, Promotion, Purge, Queue, Register, Reroute,
     Routing, SetCurrent, SetDrainage, SetManager, SetRamping, UpdateMetadata,
 };
 use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
@@ -56,7 +56,9 @@ pub fn register(world: &mut World, random: &mut Random) -> Checked {
     let (namespace_id, version, task_queue) = (world.namespace(random).id, versions::any(random), world.queue(random));
     for task_type in [TaskType::Workflow, TaskType::Activity].into_iter().take(random.one_of([1, 2, 2, 2])) {
         let (build_id, task_queue) = (version.build_id.clone(), task_queue.clone());
-        let register = Register { build_id, task_type: task_type as i32, task_queue, ..Default::default() };
+        let other = Queue { task_type: task_type as i32, name: world.queue(random), ..Default::default() };
+        let more = Vec::from_iter(random.percent(20).then_some(other));
+        let register = Register { build_id, task_type: task_type as i32, task_queue, more, ..Default::default() };
         propose(world, random, SYSTEM, (&namespace_id, &version.deployment_name), Change::Register(register))?;
     }
     Ok(())

@@ -1,7 +1,6 @@
 //! Makes room in a deployment that is at a limit, by deleting the versions that nothing uses any more.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 
 use everstep_base::blocking;
 use everstep_cluster::Target;
@@ -11,25 +10,9 @@ use proto::temporal::api::schedule::v1::schedule_action::Action;
 use statemachine::deployment::overrides;
 use statemachine::tables::{self, List, VisibleKey};
 use statemachine::{Fault, Kv};
-use tokio::sync::{Mutex, MutexGuard};
 
 use super::{change, Changer};
 use crate::errors::ApiError;
-
-/// Lets one request at a time make room in a deployment, because all polls of a new version arrive together.
-#[derive(Default)]
-pub struct NewVersions {
-    hasher: RandomState,
-    turns: [Mutex<()>; 32],
-}
-
-impl<'r> Changer<'r> {
-    pub(super) async fn turn(self) -> Result<MutexGuard<'r, ()>, ApiError> {
-        let NewVersions { hasher, turns } = &self.frontend.new_versions;
-        let turn = &turns[hasher.hash_one((self.namespace_id, self.name)) as usize % turns.len()];
-        tokio::time::timeout_at(self.deadline, turn.lock()).await.map_err(|_| ApiError::DeadlineExceeded)
-    }
-}
 
 /// Deletes the oldest unused version other than `kept`. Returns false if there is none.
 pub(super) async fn delete_unused_version(changer: Changer<'_>, kept: &str) -> Result<bool, ApiError> {

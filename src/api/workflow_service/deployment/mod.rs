@@ -1,29 +1,29 @@
 //! Worker deployments: the RPCs that change them (`change`) and describe them (`describe`), and the registration of
-//! a version by its workers' polls.
+//! a version by its workers' polls (`registration`).
 
 pub mod change;
 pub mod describe;
 mod eviction;
+mod registration;
 
 use std::time::Duration;
 
 use everstep_cluster::SYSTEM_SHARD;
 use everstep_raft::ReadView;
-pub use eviction::NewVersions;
 use proto::everstep::deployment::v1::op::Kind;
-use proto::everstep::deployment::v1::{Limits, Op, Register, Version as VersionRow};
+use proto::everstep::deployment::v1::{Limits, Op};
 use proto::everstep::migration_service::v1::ImportedDeployment;
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
+pub use registration::{register, Registrations};
 use statemachine::deployment::route::{Routes, Stored};
 use statemachine::deployment::routing::QueueRouting;
 use statemachine::deployment::{is_too_many_versions, polled, version, Version};
 use statemachine::op::answer;
 use statemachine::{op, tables, QueueKey, Reject, Rule};
-use tokio::sync::MutexGuard;
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::Frontend;
 
 /// How long a change waits for all data shards to have the new routing. After that it returns, and they follow later.
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,37 +42,35 @@ struct Changer<'r> {
 impl<'r> Changer<'r> {
     /// Commits a change, and waits until the data shards have it.
     async fn commit(self, kind: Kind) -> Result<answer::Kind, ApiError> {
-        let answer = self.propose_with_room(kind, None).await?;
+        let answer = self.propose_or_make_room(kind).await?;
         await_copies(self.frontend, self.namespace_id, self.name, self.deadline.min(Instant::now() + COPY_TIMEOUT))
             .await;
         Ok(answer)
     }
 
+    /// Proposes a change, and waits for a turn only if the deployment has no room for it.
+    async fn propose_or_make_room(self, kind: Kind) -> Result<answer::Kind, ApiError> {
+        match self.propose(kind.clone()).await {
+            Err(ApiError::Reject(full)) if is_too_many_versions(&full) => {
+                self.propose_with_room(kind, &self.turn().await?).await
+            }
+            answer => answer,
+        }
+    }
+
     /// Proposes a change. While the deployment has no room for it, deletes unused versions.
-    async fn propose_with_room(
-        self,
-        kind: Kind,
-        mut turn: Option<MutexGuard<'r, ()>>,
-    ) -> Result<answer::Kind, ApiError> {
+    async fn propose_with_room(self, kind: Kind, _turn: &registration::Turn<'r>) -> Result<answer::Kind, ApiError> {
         let kept = if let Kind::Register(register) = &kind { register.build_id.as_str() } else { "" };
         loop {
             match self.propose(kind.clone()).await {
                 Err(ApiError::Reject(full)) if is_too_many_versions(&full) => {
-                    if turn.is_none() {
-                        turn = Some(self.turn().await?);
-                    } else if !eviction::delete_unused_version(self, kept).await? {
+                    if !eviction::delete_unused_version(self, kept).await? {
                         return Err(full.into());
                     }
                 }
                 answer => return answer,
             }
         }
-    }
-
-    /// Returns a version's row, as this node has it.
-    fn version(self, build_id: &str) -> Result<Option<VersionRow>, ApiError> {
-        let found = tables::deployment(&local_rows(self.frontend)?, self.namespace_id, self.name)?;
-        Ok(found.unwrap_or_default().versions.into_iter().find(|row| row.build_id == build_id))
     }
 
     async fn propose(self, kind: Kind) -> Result<answer::Kind, ApiError> {
@@ -158,41 +156,6 @@ pub fn version_of_worker(
     Ok(Some(version))
 }
 
-/// Adds a polled task queue to the worker's version, unless it is there already.
-pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) -> Result<(), ApiError> {
-    if routing_of(frontend, queue)?.has(version) {
-        return Ok(());
-    }
-    let register = Register {
-        build_id: version.build_id.clone(),
-        task_type: queue.task_type as i32,
-        task_queue: queue.name.clone(),
-        is_refused: false,
-    };
-    let (namespace_id, name) = (&queue.namespace_id, &version.deployment_name);
-    let begun = Instant::now();
-    let worker = Changer { frontend, namespace_id, name, identity: "", deadline: begun + CALL_TIMEOUT };
-    let turn = worker.turn().await?;
-    let row = worker.version(&version.build_id)?;
-    let registered = worker.propose_with_room(Kind::Register(register.clone()), row.is_none().then_some(turn)).await;
-    let is_at_limit =
-        matches!(&registered, Err(ApiError::Reject(reject)) if reject.code() == tonic::Code::ResourceExhausted as i32);
-    if is_at_limit && row.is_some_and(|row| row.refused_queue.is_empty()) && frontend.has(Rule::CompactRouting) {
-        worker.propose(Kind::Register(Register { is_refused: true, ..register })).await?;
-    }
-    registered?;
-    // Whoever sees the poller can pin a workflow to its version.
-    let until = Instant::now() + COPY_TIMEOUT;
-    let has_it = |rows: &ReadView| QueueRouting::read(rows, queue).is_ok_and(|routing| routing.has(version));
-    loop {
-        // The pause grows with the wait, because all polls of a release wait here together.
-        sleep(begun.elapsed().clamp(COPY_CHECK_INTERVAL, COPY_CHECK_INTERVAL * 20)).await;
-        if Instant::now() >= until || !frontend.read_all(until).await.is_ok_and(|shards| !shards.iter().all(has_it)) {
-            return Ok(());
-        }
-    }
-}
-
 /// Returns the version that a request names, in the current field or else in the deprecated one.
 fn named_version(given: Option<&Version>, dotted: &str) -> Result<Version, Reject> {
     let version = match given {
@@ -207,9 +170,5 @@ fn named_version(given: Option<&Version>, dotted: &str) -> Result<Version, Rejec
 fn queues_of(rows: &dyn statemachine::Kv, namespace_id: &str, version: &Version) -> Result<Vec<QueueKey>, ApiError> {
     let routing = tables::routing(rows, namespace_id, &version.deployment_name)?.and_then(|stored| stored.routing);
 
-    let key = |queue: &proto::everstep::deployment::v1::Queue| {
-        let task_type = statemachine::TaskType::from_number(queue.task_type)?;
-        Some(QueueKey { namespace_id: namespace_id.into(), task_type, name: queue.name.clone() })
-    };
-    Ok(polled::queues(&routing.unwrap_or_default(), &version.build_id).filter_map(key).collect())
+    Ok(polled::keys(&routing.unwrap_or_default(), &version.build_id).collect())
 }
