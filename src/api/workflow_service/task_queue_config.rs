@@ -42,12 +42,12 @@ pub fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     }
     validate::length("TaskQueue", &request.task_queue)?;
     match request.task_queue_type() {
-        TaskQueueType::Activity => {}
+        TaskQueueType::Activity | TaskQueueType::Nexus => {}
         TaskQueueType::Workflow if request.update_queue_rate_limit.is_some() => {
             return Err(Reject::invalid_argument("Setting rate limit on workflow task queues is not allowed."));
         }
         TaskQueueType::Workflow => {}
-        TaskQueueType::Nexus => return Err(Reject::invalid_argument("Nexus task queues have no settings here yet.")),
+
         TaskQueueType::Unspecified => return Err(Reject::invalid_argument("Task queue type is not set on request.")),
     }
     check_rate("UpdateQueueRateLimit", request.update_queue_rate_limit.as_ref())?;
