@@ -4,16 +4,19 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
 use everstep_cluster::Target;
+use everstep_raft::ReadView;
 use proto::everstep::batch::v1::{Start, Target as BatchTarget};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
-use statemachine::op::{answer, op::Kind, Op};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, Op};
 use statemachine::reject::{code, Stop};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{operation, reset, Batches};
+use super::{chains, operation, reset, Batches};
 
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,19 +67,21 @@ impl Shared {
     }
 
     async fn op(&self, target: &BatchTarget) -> Result<Kind, Outcome> {
-        let operation = self.start.request.as_ref().and_then(|request| request.operation.as_ref());
-        if let Some(Operation::ResetOperation(operation)) = operation {
-            let router = &self.batches.router;
-            let rows = router.read(self.route(target), Instant::now() + CALL_TIMEOUT).await;
-            let rows = rows.map_err(|error| Outcome::Unavailable(error.to_string()))?;
-            let op = reset::op(&rows, (&self.start, &self.run_id), operation, target);
+        if let Some(Operation::ResetOperation(operation)) = self.operation() {
+            let op = reset::op(&self.read(target).await?, (&self.start, &self.run_id), operation, target);
             return op.map_err(|stop| match stop {
                 Stop::Reject(reject) => refused(reject.code(), reject.message()),
                 Stop::Fault(fault) => Outcome::Unavailable(fault.to_string()),
             });
         }
+        let mut target = target.clone();
+        if self.signals_chain(&target) {
+            let rows = self.read(&target).await?;
+            let open = blocking::in_place(|| chains::unreached_run(&rows, self.namespace_id(), &self.run_id, &target));
+            target.run_id = open.map_err(|fault| Outcome::Unavailable(fault.to_string()))?.ok_or(Outcome::Done)?;
+        }
         let unknown = || Outcome::Refused("this operation is not implemented".into());
-        operation::op(&self.start, &self.run_id, target).ok_or_else(unknown)
+        operation::op(&self.start, &self.run_id, &target).ok_or_else(unknown)
     }
 
     async fn propose(&self, target: &BatchTarget, kind: Kind) -> Outcome {
@@ -91,6 +96,10 @@ impl Shared {
             {
                 Outcome::Done
             }
+            // The run has just closed, and the next attempt looks for its successor.
+            Ok(Some(answer::Kind::Reject(reject))) if reject.code == code::NOT_FOUND && self.signals_chain(target) => {
+                Outcome::Unavailable(reject.message)
+            }
             Ok(Some(answer::Kind::Reject(reject))) => refused(reject.code, &reject.message),
             Ok(_) => Outcome::Done,
             Err(error) => Outcome::Unavailable(error.to_string()),
@@ -98,13 +107,29 @@ impl Shared {
     }
 
     fn is_for_activities(&self) -> bool {
-        let operation = self.start.request.as_ref().and_then(|request| request.operation.as_ref());
-        operation.is_some_and(operation::is_for_activities)
+        self.operation().is_some_and(operation::is_for_activities)
+    }
+
+    /// Returns whether the job has a signal for whichever run of the target's chain is open.
+    fn signals_chain(&self, target: &BatchTarget) -> bool {
+        matches!(self.operation(), Some(Operation::SignalOperation(_))) && !target.first_run_id.is_empty()
+    }
+
+    fn operation(&self) -> Option<&Operation> {
+        self.start.request.as_ref()?.operation.as_ref()
+    }
+
+    fn namespace_id(&self) -> &str {
+        self.start.namespace.as_ref().map_or("", |metadata| &metadata.id)
+    }
+
+    async fn read(&self, target: &BatchTarget) -> Result<ReadView, Outcome> {
+        let rows = self.batches.router.read(self.route(target), Instant::now() + CALL_TIMEOUT).await;
+        rows.map_err(|error| Outcome::Unavailable(error.to_string()))
     }
 
     fn route<'t>(&'t self, target: &'t BatchTarget) -> Target<'t> {
-        let namespace_id = self.start.namespace.as_ref().map(|metadata| metadata.id.as_str()).unwrap_or_default();
-        Target::Workflow { namespace_id, workflow_id: &target.workflow_id }
+        Target::Workflow { namespace_id: self.namespace_id(), workflow_id: &target.workflow_id }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lets a job that terminates or cancels workflows follow them to their next runs.
+//! Lets a job that terminates or cancels workflows, or signals confirmed ones, follow them to their next runs.
 //!
 //! A workflow can continue as new at two moments. If the job has already read the run, the target has the chain's first
 //! run id, and the operation goes to the chain's latest run. If the job has not read the run yet, the run has left the
@@ -8,20 +8,32 @@
 use std::collections::BTreeSet;
 
 use everstep_reads::query::{Query, Record, DIVISION};
-use proto::everstep::batch::v1::Target;
+use proto::everstep::batch::v1::{Confirmation, Start, Target};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
-use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
-use statemachine::workflow::run::find;
-use statemachine::{Fault, Kv};
+use statemachine::workflow::run::{find, Run};
+use statemachine::{state, tables, Fault, Kv};
 
 /// Begins a job's position while the job reads the runs that have closed. No page token begins with these bytes.
 pub(super) const CLOSED_RUNS: &[u8] = b"closed runs:";
 
-/// Returns whether a request's operation is meant to end a whole chain of runs.
-pub(super) fn are_followed(request: &StartBatchOperationRequest) -> bool {
-    matches!(request.operation, Some(Operation::TerminationOperation(_) | Operation::CancellationOperation(_)))
+/// Returns whether a job's operation is meant for a whole chain of runs.
+pub(super) fn are_followed(start: &Start) -> bool {
+    match start.request.as_ref().and_then(|request| request.operation.as_ref()) {
+        Some(Operation::TerminationOperation(_) | Operation::CancellationOperation(_)) => true,
+        Some(Operation::SignalOperation(_)) => start.confirmation.is_some(),
+        _ => false,
+    }
+}
+
+/// Returns whether a run's chain had begun when the job was confirmed. A first run that is deleted counts as that old.
+pub(super) fn is_confirmed(rows: &dyn Kv, run: &state::Run, confirmation: Option<Confirmation>) -> Result<bool, Fault> {
+    let Some(Confirmation { time, .. }) = confirmation.filter(|confirmed| run.start_time > confirmed.time) else {
+        return Ok(true);
+    };
+    Ok(find(rows, &run.namespace_id, &run.workflow_id, &run.first_run_id)?
+        .is_none_or(|first| first.row.start_time <= time))
 }
 
 /// Returns the query for the runs that were open at `until`, and have closed in a way that allows a next run. It names
@@ -29,7 +41,7 @@ pub(super) fn are_followed(request: &StartBatchOperationRequest) -> bool {
 pub(super) fn closed_since(until: i64) -> String {
     format!(
         "StartTime <= {until} AND CloseTime > {until} \
-         AND ExecutionStatus IN ('ContinuedAsNew', 'Completed', 'Failed', 'TimedOut') \
+         AND ExecutionStatus IN ('ContinuedAsNew', 'Completed', 'Failed', 'TimedOut', 'Terminated') \
          AND ({DIVISION} IS NULL OR {DIVISION} IS NOT NULL)"
     )
 }
@@ -37,9 +49,10 @@ pub(super) fn closed_since(until: i64) -> String {
 /// Selects the targets among the runs that have closed since the job began.
 pub(super) struct Continued<'j> {
     pub(super) namespace_id: &'j str,
-    /// The job's UUID, which is the request id of its cancel requests.
+    /// The job's UUID, which is the request id of its cancel requests and signals.
     pub(super) job: &'j str,
     pub(super) query: &'j Query,
+    pub(super) confirmation: Option<Confirmation>,
     /// First run ids of the job's targets that have no result yet.
     pub(super) in_progress: BTreeSet<String>,
 }
@@ -51,14 +64,36 @@ impl Continued<'_> {
         let open = WorkflowExecutionInfo { status: Status::Running as i32, close_time: None, ..closed };
         let Some(run) = open.execution.as_ref().filter(|_| self.query.matches(&Record(&open))) else { return Ok(None) };
         let Some(run) = find(rows, self.namespace_id, &run.workflow_id, &run.run_id)? else { return Ok(None) };
-        let Some(latest) = find(rows, self.namespace_id, &run.row.workflow_id, "")? else { return Ok(None) };
-        let goes_on = latest.is_open() && latest.row.first_run_id == run.row.first_run_id;
-        let is_reached = self.in_progress.contains(&run.row.first_run_id)
-            || run.row.cancel_request_id == self.job
-            || latest.row.cancel_request_id == self.job;
-        let row = latest.row;
-        let target =
-            Target { workflow_id: row.workflow_id, run_id: row.run_id, first_run_id: row.first_run_id, number: 0 };
-        Ok((goes_on && !is_reached).then_some(target))
+        if self.in_progress.contains(&run.row.first_run_id) || !is_confirmed(rows, &run.row, self.confirmation)? {
+            return Ok(None);
+        }
+        let state::Run { workflow_id, run_id, first_run_id, .. } = *run.row;
+        let closed = Target { workflow_id, run_id, first_run_id, number: 0 };
+        Ok(unreached_run(rows, self.namespace_id, self.job, &closed)?.map(|run_id| Target { run_id, ..closed }))
     }
+}
+
+/// Returns the id of the open run of a target's chain, unless the target's run or a later one has the job's cancel request or
+/// signal.
+pub(super) fn unreached_run(
+    rows: &dyn Kv,
+    namespace_id: &str,
+    job: &str,
+    target: &Target,
+) -> Result<Option<String>, Fault> {
+    let find = |run_id: &str| find(rows, namespace_id, &target.workflow_id, run_id);
+    let has_it =
+        |run: &Run| Ok::<_, Fault>(run.row.cancel_request_id == job || tables::signal_seen(rows, run.key, job)?);
+    let mut next = find("")?.filter(|latest| latest.is_open() && latest.row.first_run_id == target.first_run_id);
+    let open = next.as_ref().map(|latest| latest.row.run_id.clone());
+    if open.is_none() || find(&target.run_id)?.as_ref().map_or(Ok(false), has_it)? {
+        return Ok(None);
+    }
+    while let Some(run) = next.filter(|run| run.row.run_id != target.run_id) {
+        if has_it(&run)? {
+            return Ok(None);
+        }
+        next = if run.row.replaced_run_id.is_empty() { None } else { find(&run.row.replaced_run_id)? };
+    }
+    Ok(open)
 }

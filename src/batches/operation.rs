@@ -14,8 +14,9 @@ use proto::temporal::api::workflowservice::v1::{
     SignalWorkflowExecutionRequest, TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest,
     UnpauseActivityRequest, UpdateActivityOptionsRequest, UpdateWorkflowExecutionOptionsRequest,
 };
+use statemachine::op::op::Kind;
 use statemachine::op::{
-    op::Kind, DeleteWorkflow, RequestCancelWorkflow, ResetActivity, SignalWorkflow, TerminateWorkflow, UnpauseActivity,
+    DeleteWorkflow, RequestCancelWorkflow, ResetActivity, SignalWorkflow, TerminateWorkflow, UnpauseActivity,
     UpdateActivityOptions, UpdateWorkflowOptions,
 };
 
@@ -49,10 +50,8 @@ pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
             Kind::TerminateWorkflow(TerminateWorkflow { namespace, request: Some(request) })
         }
         Operation::SignalOperation(operation) => {
-            // If the request named the workflow without a run id, the signal goes to whichever run is current.
-            let run_id = if first_run_id.is_empty() { run_id } else { String::new() };
             let request = SignalWorkflowExecutionRequest {
-                workflow_execution: Some(WorkflowExecution { workflow_id, run_id }),
+                workflow_execution: run,
                 signal_name: operation.signal,
                 input: operation.input,
                 header: operation.header,

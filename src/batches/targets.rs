@@ -11,7 +11,7 @@
 //!   run.
 //! * A run that starts after the job began, such as the result of a reset, is not a target. The query excludes runs
 //!   that started after `until`, the latest time on any shard when the job began. `until` is also the value of
-//!   `NOW()` in the query.
+//!   `NOW()` in the query. A confirmed job also leaves out the workflows whose first run started after the confirmation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -24,7 +24,7 @@ use everstep_raft::ReadView;
 pub use everstep_reads::query::only_running;
 use everstep_reads::query::Query;
 use everstep_reads::visibility::{self, PageRequest};
-use proto::everstep::batch::v1::{Beginning, Start, Target as BatchTarget};
+use proto::everstep::batch::v1::{Beginning, Confirmation, Start, Target as BatchTarget};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
@@ -42,6 +42,8 @@ use super::{chains, Batches};
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of pages of closed runs that are searched for one page of targets.
 const CLOSED_PAGES_MAX: usize = 100;
+/// Page size while the targets of a confirmed job are counted.
+const COUNTED_TOGETHER: usize = 1000;
 
 /// A page of targets, to which the job has not yet assigned sequence numbers.
 #[derive(Debug, Default)]
@@ -116,16 +118,19 @@ impl Shared {
     /// Reads the page at a position, with at most `size` targets. `key` is the job's.
     pub(super) async fn page(&self, key: RunKey, until: i64, position: Bytes, size: usize) -> Result<Page, ReadError> {
         let (batches, request) = (&self.batches, self.start.request.clone().unwrap_or_default());
+        // The job's rows are read first, so that a target that has left them has its effect in the other views.
+        let job = Target::Workflow { namespace_id: &namespace(&self.start).id, workflow_id: &request.job_id };
+        let in_progress = match position.starts_with(chains::CLOSED_RUNS) {
+            true => tables::batch_targets(&batches.router.read(job, Instant::now() + READ_TIMEOUT).await?, key)?,
+            false => Vec::new(),
+        };
         let shards = batches.read_all().await?;
         if request.visibility_query.is_empty() {
             return batches.named_page(&shards, &self.start, &request, &position, size);
         }
-        let directory = batches.router.directory.clone();
-        let follows_chains = chains::are_followed(&request) && directory.format().has(Rule::BatchFollowsChains);
-        let (namespace, job) = (namespace(&self.start), self.run_id.clone());
-        let search = Search { directory, shards, namespace, request, follows_chains, until, size };
+        let (search, job) = (Search::new(batches, &self.start, shards, until, size), self.run_id.clone());
         let search = move |is_wanted: &dyn Fn() -> bool| match position.strip_prefix(chains::CLOSED_RUNS) {
-            Some(after) => search.continued((key, &job), after, is_wanted),
+            Some(after) => search.continued((in_progress, &job), after, is_wanted),
             None => search.matching(&position, is_wanted),
         };
         batches.search(search).await
@@ -139,11 +144,48 @@ struct Search {
     namespace: state::Namespace,
     request: StartBatchOperationRequest,
     follows_chains: bool,
+    confirmation: Option<Confirmation>,
     until: i64,
     size: usize,
 }
 
 impl Search {
+    fn new(batches: &Batches, start: &Start, shards: BTreeMap<u32, ReadView>, until: i64, size: usize) -> Self {
+        let (directory, request) = (batches.router.directory.clone(), start.request.clone().unwrap_or_default());
+        let follows_chains = chains::are_followed(start) && directory.format().has(Rule::BatchFollowsChains);
+        Self {
+            directory,
+            shards,
+            namespace: namespace(start),
+            request,
+            follows_chains,
+            confirmation: start.confirmation,
+            until,
+            size,
+        }
+    }
+
+    /// Counts the targets. Fails if they are more than were confirmed.
+    fn count(&self, in_time: &dyn Fn() -> bool) -> Decided<i64> {
+        let list = (&self.namespace, list(&self.request));
+        let Some(Confirmation { count: agreed, .. }) = self.confirmation else {
+            let query = checked(&query(&self.request), list, self.until)?;
+            return Ok(visibility::count_of(&rows_of(&self.shards), list, &query, in_time)?.count);
+        };
+        let (mut count, mut page) = (0, Page::default());
+        while !page.is_last && page.position != chains::CLOSED_RUNS {
+            page = self.matching(&page.position, in_time)?;
+            count += page.targets.len() as i64;
+        }
+        match count <= agreed {
+            true => Ok(count),
+            false => Err(Reject::failed_precondition(format!(
+                "Nothing was changed: {count} workflows match now, not {agreed}."
+            ))
+            .into()),
+        }
+    }
+
     /// Returns the next runs that match the query.
     fn matching(&self, after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
         let list = (&self.namespace, list(&self.request));
@@ -156,8 +198,11 @@ impl Search {
             let WorkflowExecution { workflow_id, run_id } = execution;
             let (rows, namespace_id) = (self.rows(&workflow_id)?, &self.namespace.id);
             let latest = if only_latest { tables::current(rows, namespace_id, &workflow_id)? } else { None };
-            let run = if self.follows_chains { run::find(rows, namespace_id, &workflow_id, &run_id)? } else { None };
-            if latest.is_none_or(|latest| latest.run_id == run_id) {
+            let needs_run = self.follows_chains || self.confirmation.is_some();
+            let run = if needs_run { run::find(rows, namespace_id, &workflow_id, &run_id)? } else { None };
+            let is_confirmed =
+                run.as_ref().map_or(Ok(true), |run| chains::is_confirmed(rows, &run.row, self.confirmation))?;
+            if is_confirmed && latest.is_none_or(|latest| latest.run_id == run_id) {
                 let first_run_id = run.map(|run| run.row.first_run_id).unwrap_or_default();
                 targets.push(BatchTarget { workflow_id, run_id, first_run_id, ..Default::default() });
             }
@@ -169,13 +214,24 @@ impl Search {
     }
 
     /// Returns the next workflows that have gone on to another run since the job began.
-    fn continued(&self, (key, job): (RunKey, &str), after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
+    fn continued(
+        &self,
+        (in_progress, job): (Vec<BatchTarget>, &str),
+        after: &[u8],
+        in_time: &dyn Fn() -> bool,
+    ) -> Decided<Page> {
         let list = (&self.namespace, List::Workflows);
         let query = checked(&self.request.visibility_query, list, self.until)?;
         let closed = checked(&chains::closed_since(self.until), list, self.until)?;
-        let in_progress = tables::batch_targets(self.rows(&self.request.job_id)?, key)?;
+
         let in_progress = in_progress.into_iter().map(|target| target.first_run_id).collect();
-        let continued = chains::Continued { namespace_id: &self.namespace.id, job, query: &query, in_progress };
+        let continued = chains::Continued {
+            namespace_id: &self.namespace.id,
+            job,
+            query: &query,
+            in_progress,
+            confirmation: self.confirmation,
+        };
         let (mut targets, mut after) = (Vec::new(), after.to_vec());
         for _ in 0..CLOSED_PAGES_MAX {
             let page = PageRequest { size: (self.size - targets.len()) as i32, after: &after, in_time };
@@ -192,7 +248,7 @@ impl Search {
         Ok(Page { targets, is_last: after.is_empty(), position: [chains::CLOSED_RUNS, &after].concat().into() })
     }
 
-    /// Returns the rows of the shard that has a workflow or a job.
+    /// Returns the rows of the shard that has a workflow.
     fn rows(&self, workflow_id: &str) -> Result<&dyn Kv, Fault> {
         let shard = self.directory.shard_of(Target::Workflow { namespace_id: &self.namespace.id, workflow_id });
         let rows = self.shards.get(&shard).ok_or_else(|| Fault::corrupt("slot map", format!("no shard {shard}")))?;
@@ -217,12 +273,8 @@ impl Batches {
         for rows in shards.values() {
             until = until.max(tables::shard_row(rows)?.time);
         }
-        let namespace = namespace(start);
-        let search = move |is_wanted: &dyn Fn() -> bool| {
-            let query = checked(&query(&request), (&namespace, list(&request)), until)?;
-            visibility::count_of(&rows_of(&shards), (&namespace, list(&request)), &query, is_wanted)
-        };
-        Ok(Beginning { total: self.search(search).await?.count, until })
+        let search = Search::new(self, start, shards, until, COUNTED_TOGETHER);
+        Ok(Beginning { total: self.search(move |is_wanted| search.count(is_wanted)).await?, until })
     }
 
     /// Returns the next page of the executions that the request names. `position` is the number of executions already

@@ -11,6 +11,7 @@ use everstep_reads::attention::Attention;
 use everstep_reads::pending::Pending;
 use everstep_reads::trend::Trend;
 use everstep_web::{Inspect, Services};
+use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
 use tokio_util::sync::CancellationToken;
@@ -60,11 +61,11 @@ impl Inspect for Inspector {
         Ok(inspect::trend(&self.frontend, &self.backlogs, Call::new(request)).await?)
     }
 
-    async fn batch_request(
+    async fn batch_job(
         &self,
         request: Request<service::DescribeBatchOperationRequest>,
-    ) -> Result<service::StartBatchOperationRequest, Status> {
-        Ok(inspect::batch_request(&self.frontend, Call::new(request)).await?)
+    ) -> Result<(Job, service::StartBatchOperationRequest), Status> {
+        Ok(inspect::batch_job(&self.frontend, Call::new(request)).await?)
     }
 
     async fn preview(

@@ -232,6 +232,8 @@ rules! {
     CompactRouting since V4;
     /// A reset can name the run that must still be the latest.
     ConditionalReset since V4;
+    /// A batch operation can be limited to the workflows that a person has confirmed.
+    ConfirmedBatch since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

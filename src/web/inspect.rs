@@ -8,6 +8,7 @@ use everstep_reads::attention::Attention;
 use everstep_reads::pending::Pending;
 use everstep_reads::trend::Trend;
 use proto::everstep::admin::v1::ClusterStatusRequest;
+use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::{Schedule, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1 as service;
 use tonic::{Request, Status};
@@ -34,11 +35,11 @@ pub trait Inspect: Send + Sync {
 
     async fn trend(&self, request: Request<service::CountWorkflowExecutionsRequest>) -> Result<Trend, Status>;
 
-    /// Returns the request that started a batch operation.
-    async fn batch_request(
+    /// Returns a batch operation's job, and the request that started it.
+    async fn batch_job(
         &self,
         request: Request<service::DescribeBatchOperationRequest>,
-    ) -> Result<service::StartBatchOperationRequest, Status>;
+    ) -> Result<(Job, service::StartBatchOperationRequest), Status>;
 
     /// Returns a schedule's canonical spec and next start times, without creating the schedule.
     async fn preview(
@@ -71,11 +72,11 @@ impl Api {
         self.services.inspect.pending(self.workflow_request(request)?).await
     }
 
-    pub(super) async fn batch_request(
+    pub(super) async fn batch_job(
         &self,
         request: service::DescribeBatchOperationRequest,
-    ) -> Result<service::StartBatchOperationRequest, Status> {
-        self.services.inspect.batch_request(self.workflow_request(request)?).await
+    ) -> Result<(Job, service::StartBatchOperationRequest), Status> {
+        self.services.inspect.batch_job(self.workflow_request(request)?).await
     }
 
     pub(super) async fn preview(

@@ -13,6 +13,7 @@ use everstep_reads::pending::{FailureMessage, Pending};
 use everstep_reads::trend::Trend;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{NodeStatus, ShardReplica, ShardStatus};
+use proto::everstep::batch::v1::Job;
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
@@ -260,11 +261,12 @@ impl Inspect for Hostile {
         Ok(Trend::until(everstep_base::clock::now()))
     }
 
-    async fn batch_request(
+    async fn batch_job(
         &self,
         _: Call<DescribeBatchOperationRequest>,
-    ) -> Result<StartBatchOperationRequest, Status> {
-        Ok(StartBatchOperationRequest { visibility_query: HOSTILE.into(), ..Default::default() })
+    ) -> Result<(Job, StartBatchOperationRequest), Status> {
+        let job = Job { stop_reason: HOSTILE.into(), ..Default::default() };
+        Ok((job, StartBatchOperationRequest { visibility_query: HOSTILE.into(), ..Default::default() }))
     }
 
     async fn preview(&self, _: Call<CreateScheduleRequest>) -> Result<(ScheduleSpec, Vec<i64>), Status> {

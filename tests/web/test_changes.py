@@ -24,7 +24,7 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
 from temporalio.client import WorkflowExecutionStatus as Status
-from workflows import Long, Order, Renewed, Wallet
+from workflows import Long, Order, Renewed, Restless, Wallet
 
 
 def lose_answer(page, pattern, status=None):
@@ -175,6 +175,17 @@ def test_all_matches_include_a_workflow_that_has_continued_but_no_new_one(page, 
     send.click()
     expect_completed_batch(page, cluster)
     assert [cluster.run(one.describe()).status for one in (handle, new)] == [Status.TERMINATED, Status.RUNNING]
+
+
+def test_all_matches_get_a_signal_once_although_they_keep_continuing(page, cluster):
+    name = new_id("restless")
+    handles = [cluster.start(Restless.run, 0, f"{name}-{number}") for number in range(8)]
+    page.goto(f"{WORKFLOWS}?query=WorkflowId STARTS_WITH '{name}'")
+    open_dialog(page, "Signal", signal="count").click()
+    expect_completed_batch(page, cluster)
+    for handle in handles:
+        cluster.run(handle.signal(Restless.end))
+    assert [cluster.run(handle.result()) for handle in handles] == [1] * 8
 
 
 def test_changes_without_a_request_id_succeed_when_they_are_sent_again(page, cluster):
@@ -329,6 +340,17 @@ def test_a_cancellation_reaches_a_workflow_that_has_continued_as_new(page, clust
     send.click()
     expect(page.locator("#messages")).to_contain_text("Cancellation requested")
     wait_until(lambda: cluster.run(handle.describe()).status == Status.CANCELED)
+
+
+def test_start_again_does_not_repeat_a_run_that_came_after_the_form(page, cluster):
+    first = cluster.start(Order.run, False, new_id("again"))
+    cluster.run(first.terminate())
+    page.goto(link(first.id))
+    page.get_by_role("link", name="Start again").click()
+    expect(page.get_by_label("Workflow id")).to_have_value(first.id)
+    cluster.run(cluster.start(Order.run, False, first.id).terminate())
+    page.get_by_role("button", name="Start", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was started")
 
 
 def test_a_reset_of_selected_rows_leaves_out_those_with_a_later_run(page, cluster):

@@ -134,6 +134,29 @@ class Renewed:
 
 
 @workflow.defn
+class Restless:
+    """Counts signals, and continues as new five times a second."""
+
+    def __init__(self) -> None:
+        self.signals, self.is_ended = 0, False
+
+    @workflow.run
+    async def run(self, before: int) -> int:
+        await workflow.sleep(0.2)
+        if not self.is_ended:
+            workflow.continue_as_new(before + self.signals)
+        return before + self.signals
+
+    @workflow.signal
+    def count(self) -> None:
+        self.signals += 1
+
+    @workflow.signal
+    def end(self) -> None:
+        self.is_ended = True
+
+
+@workflow.defn
 class Buggy:
     @workflow.run
     async def run(self, number: int) -> None:
@@ -147,7 +170,7 @@ async def connect(address: str, **options) -> Client:
 
 async def main(address: str) -> None:
     client = await connect(address)
-    workflows = [Order, Sleeper, Long, Wallet, Shipment, Renewed, Buggy]
+    workflows = [Order, Sleeper, Long, Wallet, Shipment, Renewed, Restless, Buggy]
     runner = UnsandboxedWorkflowRunner()
     async with Worker(client, task_queue=QUEUE, workflows=workflows, activities=[charge, ship], workflow_runner=runner):
         await asyncio.Event().wait()

@@ -4,7 +4,7 @@ use everstep_base::config::Limits;
 use everstep_batches as batches;
 use everstep_reads::query::Query;
 use everstep_reads::visibility::{self, PageRequest};
-use proto::everstep::batch::v1::{op, Job, Op, Start, Stop};
+use proto::everstep::batch::v1::{op, Confirmation, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -38,6 +38,11 @@ pub async fn start(
 ) -> Result<service::StartBatchOperationResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     frontend.require(FEATURE, Rule::BatchOperations)?;
+    // Only the web UI, which calls within the process, can attach this.
+    let confirmation = call.extensions.get::<Confirmation>().copied();
+    if confirmation.is_some() {
+        frontend.require("batch operations that follow confirmed workflows", Rule::ConfirmedBatch)?;
+    }
     let request = &mut call.message;
     check_required(request)?;
     check_targets(request)?;
@@ -54,7 +59,7 @@ pub async fn start(
     let deadline = call.until(CALL_TIMEOUT);
     check_room(frontend, &namespace, deadline).await?;
     let job_id = call.message.job_id.clone();
-    let start = Start { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
+    let start = Start { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message), confirmation };
     let op = Op { kind: Some(op::Kind::Start(start)) };
     frontend.propose(&namespace.id, &job_id, Kind::Batch(op), deadline).await?;
     Ok(service::StartBatchOperationResponse {})

@@ -10,6 +10,7 @@ use everstep_reads::pending::{self, Pending};
 use everstep_reads::schedules;
 use everstep_reads::trend::Trend;
 use futures::{stream, StreamExt};
+use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::deployment::version;
@@ -90,12 +91,12 @@ fn share(parts: usize, in_time: &dyn Fn() -> bool) -> impl Fn() -> bool + '_ {
     move || Instant::now() < end && in_time()
 }
 
-/// Returns the request that started a batch operation.
-pub async fn batch_request(
+/// Returns a batch operation's job, and the request that started it.
+pub async fn batch_job(
     frontend: &Frontend,
     call: Call<service::DescribeBatchOperationRequest>,
-) -> Result<service::StartBatchOperationRequest, ApiError> {
-    Ok(batch::read(frontend, call).await?.1)
+) -> Result<(Job, service::StartBatchOperationRequest), ApiError> {
+    batch::read(frontend, call).await
 }
 
 /// Returns the canonical spec and the next action times of the schedule in a request, without creating the schedule.

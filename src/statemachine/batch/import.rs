@@ -35,7 +35,7 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &Batc
     tables::put_batch_start(
         ctx.txn,
         key,
-        &Start { namespace: Some(namespace.clone()), request: Some(request.clone()) },
+        &Start { namespace: Some(namespace.clone()), request: Some(request.clone()), ..Default::default() },
     );
     retention_end(key, &job).inspect(|deadline| deadline.put(ctx.txn, ""));
     let kind = WorkflowType { name: type_of(request.operation.as_ref()).as_str_name().into() };

@@ -6,8 +6,9 @@
 //! batch-advance b done=1 failed=2 all turn=0      results of targets; `all`: there are no more; `turn` names an old one
 //! ```
 
-use proto::everstep::batch::v1::{answer::Kind as AnswerKind, op::Kind, Answer, Job, Op};
-use proto::everstep::batch::v1::{Advance, Beginning, Result, Start, Stop, Target};
+use proto::everstep::batch::v1::answer::Kind as AnswerKind;
+use proto::everstep::batch::v1::op::Kind;
+use proto::everstep::batch::v1::{Advance, Answer, Beginning, Job, Op, Result, Start, Stop, Target};
 use proto::temporal::api::batch::v1::BatchOperationSignal;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
@@ -63,7 +64,11 @@ fn start(script: &Script, job_id: &str, words: &Words<'_>) -> Kind {
         operation: Some(Operation::SignalOperation(BatchOperationSignal { signal: "s".into(), ..Default::default() })),
         ..Default::default()
     };
-    Kind::Start(Start { namespace: Some(script.harness.namespace.clone()), request: Some(request) })
+    Kind::Start(Start {
+        namespace: Some(script.harness.namespace.clone()),
+        request: Some(request),
+        ..Default::default()
+    })
 }
 
 fn find(script: &Script, job_id: &str) -> Option<(RunKey, Job)> {

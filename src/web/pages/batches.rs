@@ -78,8 +78,8 @@ pub(crate) async fn one(
     Path((namespace, job)): Path<(String, String)>,
 ) -> Result<Page, ErrorPage> {
     let request = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job.clone() };
-    let (answer, started) =
-        tokio::try_join!(api.describe_batch_operation(request.clone()), api.batch_request(request))?;
+    let (answer, (row, started)) =
+        tokio::try_join!(api.describe_batch_operation(request.clone()), api.batch_job(request))?;
     let quarantined = quarantine::note(&api, SubjectKind::Batch, &namespace, &job).await?;
     let (total, ended) =
         (answer.total_operation_count, answer.complete_operation_count + answer.failure_operation_count);
@@ -90,6 +90,7 @@ pub(crate) async fn one(
             }
         }))
         (quarantined)
+        @if !row.stop_reason.is_empty() { p.note { (row.stop_reason) } }
         @if answer.state() == JobState::Running {
             p { progress max=(total.max(1)) value=(ended) aria-label="Progress" {} " " (ended) " of " (total) }
         }

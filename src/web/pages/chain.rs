@@ -1,7 +1,6 @@
 //! Finds what has become of a run. A page or a row shows one run, but the person who acts on it means the workflow.
 
 use maud::{html, Markup};
-use prost_types::Timestamp;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionRequest;
@@ -30,23 +29,6 @@ pub(super) async fn latest(api: &Api, namespace: &str, run: &WorkflowExecution) 
         && (!is_later
             || describe(api, namespace, run.clone()).await?.is_some_and(|own| own.first_run_id == info.first_run_id));
     Ok(Some(Latest { run_id, info, is_later, goes_on }))
-}
-
-/// Returns whether the first run of a run's chain started at or before `time`. One that is deleted counts as that old.
-pub(super) async fn has_begun_by(
-    api: &Api,
-    namespace: &str,
-    run: &WorkflowExecution,
-    time: Timestamp,
-) -> Result<bool, Status> {
-    let Some(info) = describe(api, namespace, run.clone()).await? else { return Ok(false) };
-    let first = match info.first_run_id == run.run_id {
-        true => Some(info),
-        false => describe(api, namespace, WorkflowExecution { run_id: info.first_run_id, ..run.clone() }).await?,
-    };
-    Ok(first
-        .and_then(|first| first.start_time)
-        .is_none_or(|start| (start.seconds, start.nanos) <= (time.seconds, time.nanos)))
 }
 
 impl Latest {

@@ -98,7 +98,7 @@ pub(crate) async fn one(
     let unpolled = versions
         .iter()
         .zip(&uses)
-        .map(|(row, (_, queues))| (build_id(row.deployment_version.as_ref()).into(), queues.clone()));
+        .filter_map(|(row, (_, queues))| Some((build_id(row.deployment_version.as_ref()).into(), queues.clone()?)));
     let actions = Actions {
         unpolled: unpolled.collect(),
         to: deployment_link(&namespace, &name),
@@ -144,7 +144,12 @@ fn status_label(status: Status) -> Markup {
 }
 
 /// Returns the cells with a version's open workflows and its task queues, and the queues that none of its workers polls.
-async fn use_of(api: &Api, namespace: &str, row: &Summary) -> Result<(Markup, BTreeSet<String>), tonic::Status> {
+/// Those are `None` if all that were looked up have workers, and the version has more.
+async fn use_of(
+    api: &Api,
+    namespace: &str,
+    row: &Summary,
+) -> Result<(Markup, Option<BTreeSet<String>>), tonic::Status> {
     let version = row.deployment_version.clone().unwrap_or_default();
     let query = format!(
         "TemporalWorkerDeploymentVersion = {} AND ExecutionStatus IN ('Running', 'Paused')",
@@ -169,7 +174,8 @@ async fn use_of(api: &Api, namespace: &str, row: &Summary) -> Result<(Markup, BT
             @if unpolled.contains(queue) { " " span.soft { "no worker" } }
         } } }
     };
-    Ok((cells, unpolled))
+    let is_known = !unpolled.is_empty() || described.version_task_queues.len() <= LOOKED_UP_MAX;
+    Ok((cells, is_known.then_some(unpolled)))
 }
 
 /// Returns the position of the version that was current before the current one.

@@ -10,7 +10,9 @@ use everstep_reads::attention::is_recent_poll;
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
-use proto::temporal::api::taskqueue::v1::{PollerInfo, TaskQueue, TaskQueueStats, TaskQueueVersionSelection};
+use proto::temporal::api::taskqueue::v1::{
+    PollerInfo, TaskQueue, TaskQueueStats, TaskQueueTypeInfo, TaskQueueVersionSelection,
+};
 use proto::temporal::api::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest, ListWorkflowExecutionsRequest,
 };
@@ -96,7 +98,11 @@ pub(crate) async fn one(
             || !described.pollers.is_empty()
             || described.stats.is_some_and(|stats| stats.tasks_add_rate > 0.0)
         {
-            body.0.push_str(&section(name, &described).0);
+            let has_backlog = described.stats.is_some_and(|stats| stats.approximate_backlog_count > 0);
+            let all = TaskQueueVersionSelection { all_active: true, ..Default::default() };
+            let versions =
+                if has_backlog { by_version(&api, &namespace, (&queue, kind), all).await? } else { BTreeMap::new() };
+            body.0.push_str(&section(name, &described, &versions).0);
         }
     }
     Ok(Page::of(&namespace, Tab::TaskQueues, &queue, body).live())
@@ -137,20 +143,32 @@ impl Workers {
 }
 
 /// Returns the workers that can take a task for this version, or `None` if `DescribeTaskQueue` fails.
-#[expect(deprecated, reason = "only this mode describes a single version")]
 pub(super) async fn workers(api: &Api, namespace: &str, (queue, kind, version): QueueOfVersion<'_>) -> Option<Workers> {
     let id = version.map(version::text).unwrap_or_default();
+    let one = TaskQueueVersionSelection { build_ids: vec![id.clone()], ..Default::default() };
+    Some(Workers::of(&by_version(api, namespace, (queue, kind), one).await.ok()?.get(&id)?.pollers))
+}
+
+/// Returns the pollers of some versions of a queue, and with `all_active` their backlogs. Unversioned workers have an empty key.
+#[expect(deprecated, reason = "only this mode describes single versions")]
+async fn by_version(
+    api: &Api,
+    namespace: &str,
+    (queue, kind): (&str, TaskQueueType),
+    versions: TaskQueueVersionSelection,
+) -> Result<BTreeMap<String, TaskQueueTypeInfo>, tonic::Status> {
     let request = DescribeTaskQueueRequest {
         namespace: namespace.into(),
         task_queue: Some(TaskQueue { name: queue.into(), ..Default::default() }),
         api_mode: DescribeTaskQueueMode::Enhanced.into(),
-        versions: Some(TaskQueueVersionSelection { build_ids: vec![id.clone()], ..Default::default() }),
+        report_stats: versions.all_active,
+        versions: Some(versions),
         task_queue_types: vec![kind.into()],
         report_pollers: true,
         ..Default::default()
     };
-    let described = api.describe_task_queue(request).await.ok()?;
-    Some(Workers::of(&described.versions_info.get(&id)?.types_info.get(&kind.into())?.pollers))
+    let found = api.describe_task_queue(request).await?.versions_info.into_iter();
+    Ok(found.filter_map(|(id, mut info)| Some((id, info.types_info.remove(&kind.into())?))).collect())
 }
 
 /// Returns the workers that get the new tasks of a task queue.
@@ -162,13 +180,25 @@ pub(super) async fn current_workers(api: &Api, namespace: &str, queue: &str, kin
 /// A task queue's name and type, and one of its versions.
 pub(super) type QueueOfVersion<'q> = (&'q str, TaskQueueType, Option<&'q Version>);
 
-fn section(name: &str, described: &DescribeTaskQueueResponse) -> Markup {
+fn section(
+    name: &str,
+    described: &DescribeTaskQueueResponse,
+    versions: &BTreeMap<String, TaskQueueTypeInfo>,
+) -> Markup {
     let stats = described.stats.unwrap_or_default();
     html! {
         h2 { (name) }
         @if stats.approximate_backlog_count > 0 && Workers::of(&described.pollers).recent == 0 {
             p.note { "No worker has polled this queue in the last minute. Its backlog has " (format::counted(stats.approximate_backlog_count, "task")) "." }
-        }
+        } @else { @for (id, info) in versions {
+            @let waiting = info.stats.unwrap_or_default().approximate_backlog_count;
+            @if waiting > 0 && Workers::of(&info.pollers).recent == 0 {
+                p.note {
+                    "No worker " @if id.is_empty() { "without a version" } @else { "of " (id) } " has polled in the last minute. "
+                    "Its backlog has " (format::counted(waiting, "task")) "."
+                }
+            }
+        } }
         div.scroll tabindex="0" { table {
             thead { tr { th { "Priority" } th { "Waiting" } th { "Oldest" } th { "Added/s" } th { "Taken/s" } } }
             tbody {

@@ -3,12 +3,12 @@
 //! The simulated leaders invent targets and results without touching any workflow. A real leader proposes an ordinary
 //! op for each target, and other steps already generate those ops.
 
-use proto::everstep::batch::v1::{self as batch, op::Kind, Advance, Beginning, Job, Op, Start, Stop};
+use proto::everstep::batch::v1::op::Kind;
+use proto::everstep::batch::v1::{self as batch, Advance, Beginning, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::*;
 use proto::temporal::api::enums::v1::BatchOperationState;
-use proto::temporal::api::workflowservice::v1::{
-    start_batch_operation_request::Operation, StartBatchOperationRequest, StopBatchOperationRequest,
-};
+use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
+use proto::temporal::api::workflowservice::v1::{StartBatchOperationRequest, StopBatchOperationRequest};
 use statemachine::batch::is_running;
 use statemachine::op::op;
 use statemachine::tables::{self, List, RunKey};
@@ -41,7 +41,12 @@ pub fn start(world: &mut World, random: &mut Random) -> Checked {
         operation: Some(operation(draw)),
         ..Default::default()
     };
-    call(world, random, &target, Kind::Start(Start { namespace: target.metadata(), request: Some(request) }))
+    call(
+        world,
+        random,
+        &target,
+        Kind::Start(Start { namespace: target.metadata(), request: Some(request), ..Default::default() }),
+    )
 }
 
 fn operation(draw: &mut Draw<'_>) -> Operation {

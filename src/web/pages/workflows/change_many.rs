@@ -4,6 +4,7 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::Extension;
+use proto::everstep::batch::v1::Confirmation;
 use proto::temporal::api::batch::v1::batch_operation_reset_activities::Activity;
 use proto::temporal::api::batch::v1::{
     BatchOperationCancellation, BatchOperationDeletion, BatchOperationReset, BatchOperationResetActivities,
@@ -12,9 +13,10 @@ use proto::temporal::api::batch::v1::{
 use proto::temporal::api::common::v1::{reset_options, ResetOptions, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, StartBatchOperationRequest};
+use statemachine::time::nanos_of_timestamp;
 use tonic::{Code, Status};
 
-use super::{confirm, cutoff};
+use super::confirm;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::done;
@@ -120,7 +122,7 @@ pub(crate) async fn change(
     let caveat = if takes_all {
         ""
     } else {
-        " It may miss workflows that got a new run while you were deciding, because so many runs began."
+        " It may miss workflows that get a new run meanwhile, because the cluster does not use data format 4 yet."
     };
     Ok(done(&format!("The batch operation has started.{caveat}"), &link))
 }
@@ -132,7 +134,7 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         _ => fields.require("reason", "Reason")?,
     };
     let operation = change.operation(fields, api.identity())?;
-    let (mut visibility_query, mut executions, mut takes_all) = (String::new(), executions(fields), true);
+    let (mut visibility_query, mut executions, mut confirmed) = (String::new(), executions(fields), None);
     if !executions.is_empty() {
         executions = confirm::affected(api, namespace, change, executions).await?;
         if executions.is_empty() {
@@ -147,12 +149,13 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         executions.dedup();
     } else if executions.is_empty() {
         let (query, until) = (fields.value("query"), fields.value("until"));
-        (visibility_query, takes_all) = match change.needs_open() {
-            true => cutoff::begun_until(api, namespace, &query, &until).await?,
-            false => (cutoff::started_until(&query, &until), true),
-        };
-        let (count, agreed) = (confirm::count(api, namespace, change, &visibility_query).await?, fields.get("count"));
-        if count > agreed.parse().unwrap_or_default() {
+        visibility_query = confirm::started_until(&query, &until);
+        let time = until.parse().map_err(|_| Status::invalid_argument("The form has no valid time."))?;
+        let agreed = fields.get("count").parse().unwrap_or_default();
+        let confirmation = Confirmation { time: nanos_of_timestamp(&time), count: agreed };
+        confirmed = change.needs_open().then(|| (confirm::or_every_open(&query).into(), confirmation));
+        let count = confirm::count(api, namespace, change, &visibility_query).await?;
+        if count > agreed {
             let why =
                 format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
             return Err(Status::aborted(why));
@@ -168,6 +171,16 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         operation: Some(operation),
         ..Default::default()
     };
+    let takes_all = confirmed.is_none();
+    if let Some((visibility_query, confirmation)) = confirmed {
+        let mut request = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
+        request.extensions_mut().insert(confirmation);
+        match api.services.workflows.start_batch_operation(request).await {
+            // Older data formats know only a cutoff for runs.
+            Err(status) if status.code() == Code::FailedPrecondition => {}
+            started => return fields.unless_done_before(Code::AlreadyExists, started).map(|_| true),
+        }
+    }
     fields.unless_done_before(Code::AlreadyExists, api.start_batch_operation(request).await)?;
     Ok(takes_all)
 }

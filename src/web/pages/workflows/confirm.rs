@@ -7,22 +7,21 @@ use everstep_reads::query::only_running;
 use futures::{stream, StreamExt, TryStreamExt};
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsRequest;
+use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
 use tonic::Status;
 
 use super::change_many::{executions, row, Change};
-use super::cutoff::started_until;
 use super::search::Search;
 use crate::api::Api;
 use crate::format::counted;
 use crate::input::Fields;
 use crate::page::{Page, Tab};
 use crate::pages::forms::{arguments_area, choice, confirmation, hidden, question, submit_drastic, text_field};
-use crate::pages::parts::{short_list, workflows_link};
+use crate::pages::parts::{quoted, short_list, workflows_link};
 use crate::pages::{attention, chain};
 
 /// Number of concurrent requests that check whether the selected workflows are still open.
-pub(super) const DESCRIBED_TOGETHER: usize = 16;
+const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
 const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
 
@@ -97,9 +96,34 @@ fn explanation(change: Change) -> Markup {
     }
 }
 
+/// Restricts a query to runs that started at or before `time`.
+pub(super) fn started_until(query: &str, time: &str) -> String {
+    match query {
+        "" => format!("StartTime <= {}", quoted(time)),
+        _ => format!("({query}) AND StartTime <= {}", quoted(time)),
+    }
+}
+
+/// Replaces an empty search for open workflows, because a batch operation needs a query.
+pub(super) fn or_every_open(query: &str) -> &str {
+    if query.is_empty() {
+        "CloseTime IS NULL"
+    } else {
+        query
+    }
+}
+
+fn targeted(change: Change, query: &str) -> String {
+    if change.needs_open() {
+        only_running(query)
+    } else {
+        query.into()
+    }
+}
+
 /// Counts the runs that a batch operation with this query would change.
 pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &str) -> Result<i64, Status> {
-    let query = if change.needs_open() { only_running(query) } else { query.into() };
+    let query = targeted(change, query);
     Ok(api
         .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
         .await?
@@ -109,10 +133,27 @@ pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &st
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {
     // Fix the cutoff time here, so that workflows that start while the user reads the confirmation are not affected.
     let until = DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true);
+    // Open workflows are counted without it, because their next runs stand for them.
+    let limited = started_until(query, &until);
+    let counted = if change.needs_open() { or_every_open(query) } else { &limited };
+    let request = ListWorkflowExecutionsRequest {
+        namespace: namespace.into(),
+        query: targeted(change, counted),
+        page_size: NAMED_MAX as i32,
+        ..Default::default()
+    };
+    let (count, newest) =
+        tokio::try_join!(count(api, namespace, change, counted), api.list_workflow_executions(request))?;
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
-        count: count(api, namespace, change, &started_until(query, &until)).await?,
-        description: html! { p { b { (which) } @if query.is_empty() { b { " of the namespace " (namespace) } "." } @else { " that match " code { (query) } } } },
+        count,
+        description: html! {
+            p { b { (which) } @if query.is_empty() { b { " of the namespace " (namespace) } "." } @else { " that match " code { (query) } } }
+            ul {
+                @for run in newest.executions.iter().flat_map(|info| &info.execution) { li { (run.workflow_id) } }
+                @if count > NAMED_MAX as i64 { li { "and " (count - NAMED_MAX as i64) " more" } }
+            }
+        },
         fields: html! { (hidden("query", query)) (hidden("until", &until)) },
     })
 }

@@ -4,7 +4,6 @@
 mod change_many;
 mod columns;
 mod confirm;
-mod cutoff;
 mod search;
 mod start;
 mod views;

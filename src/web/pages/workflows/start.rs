@@ -11,7 +11,7 @@ use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReuseP
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use serde::Deserialize;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::api::Api;
 use crate::input::{self, Fields};
@@ -53,9 +53,10 @@ pub(crate) async fn form(
     let timeout = earlier.workflow_execution_timeout.filter(|timeout| *timeout != Default::default());
     let body = html! {
         h1 { "Start a workflow" }
-        @if let Some(latest) = latest { (latest.warning(&namespace, &again.workflow)) }
+        @if let Some(latest) = &latest { (latest.warning(&namespace, &again.workflow)) }
         form #start.fields method="post" action=(workflows_link(&namespace).page("start")) {
             (request_id()) (hidden("workflow", &again.workflow)) (hidden("run", &again.run))
+            (hidden("latest", latest.as_ref().map_or("", |latest| &latest.run_id)))
             (text_field("Workflow id", "id", &earlier.workflow_id, "a new one, if empty"))
             (text_field("Type", "type", &earlier.workflow_type.unwrap_or_default().name, "as the worker names it"))
             (text_field("Task queue", "queue", &earlier.task_queue.unwrap_or_default().name, "the worker's"))
@@ -125,7 +126,14 @@ pub(crate) async fn start(
     fields.update("cron", &mut request.cron_schedule, |cron| Ok(cron.into()))?;
     let request_id = fields.request_id();
     let workflow_id = if request.workflow_id.is_empty() { request_id.clone() } else { request.workflow_id.clone() };
-    let conflict = match fields.is_set("replace") {
+    let seen = WorkflowExecution { workflow_id: again.workflow, run_id: fields.value("latest") };
+    let is_outdated = seen.workflow_id == workflow_id
+        && !seen.run_id.is_empty()
+        && chain::latest(&api, &namespace, &seen).await?.is_some_and(|latest| latest.is_later && !latest.goes_on);
+    // An outdated form is still sent, because the later run may be its own.
+    let reuse =
+        if is_outdated { WorkflowIdReusePolicy::RejectDuplicate } else { WorkflowIdReusePolicy::AllowDuplicate };
+    let conflict = match fields.is_set("replace") && !is_outdated {
         true => WorkflowIdConflictPolicy::TerminateExisting,
         false => WorkflowIdConflictPolicy::Fail,
     };
@@ -133,12 +141,17 @@ pub(crate) async fn start(
         namespace: namespace.clone(),
         workflow_id: workflow_id.clone(),
         workflow_start_delay: input::duration("Start delay", fields.get("delay"))?,
-        workflow_id_reuse_policy: WorkflowIdReusePolicy::AllowDuplicate.into(),
+        workflow_id_reuse_policy: reuse.into(),
         workflow_id_conflict_policy: conflict.into(),
         identity: api.identity(),
         request_id,
         ..request
     };
-    let started = api.start_workflow_execution(request).await?;
+    let started = api.start_workflow_execution(request).await.map_err(|status| match status.code() {
+        Code::AlreadyExists if is_outdated => {
+            Status::aborted("Nothing was started: the workflow has got another run meanwhile. Reload this page.")
+        }
+        _ => status,
+    })?;
     Ok(done("The workflow has started.", &workflow_link(&namespace, &workflow_id, &started.run_id)))
 }
