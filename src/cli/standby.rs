@@ -133,7 +133,7 @@ impl Promote {
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
                  A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n\
                  Continue only if the primary is stopped, or has `backup.lease`. If it runs cut off from the storage, BOTH clusters write.\n\
-                 The promotion waits for the primary's seal, for 14 seconds or, with a lease, 66.\n"
+                 The promotion waits for the primary's seal, for 14 seconds (66 with a lease), and 66 more if the primary is not silent.\n"
             ))?;
         }
         if self.forget_primary {

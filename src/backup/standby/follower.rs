@@ -29,6 +29,9 @@ const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Short, because a promotion waits for the follower.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
+const UNFINISHED: &str =
+    "its promotion is unfinished, and keeps the primary sealed: run `everstep standby promote` again, \
+                          unless that command is still waiting";
 
 /// The error for entries that the primary has applied and the standby's replicas could not.
 #[derive(Debug, thiserror::Error)]
@@ -117,12 +120,14 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
         readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
     let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
-    let mut next_check = Instant::now();
+    let (mut next_check, mut has_claimed) = (Instant::now(), false);
     while server.directory.leads(SYSTEM_SHARD) && is_following() {
         let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
         ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
         if next_check <= Instant::now() {
-            look_for_rival(server, &storage, &primary).await?;
+            let claims = Claims { storage: &storage, primary: &primary.uuid };
+            let ((), successor) = tokio::try_join!(look_for_rival(server, &storage, &primary), claims.successor())?;
+            has_claimed = successor.is_some() && successor == server.directory.uuid();
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
         let (storage, copied) = (&storage, Progress::of_all(&progress));
@@ -133,7 +138,7 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
         if moment > reached {
             replay_up_to(server, &mut readers, moment).await?;
         }
-        server.note_standby_error(String::new());
+        server.note_standby_error(if has_claimed { UNFINISHED.into() } else { String::new() });
         if moment >= copied {
             server.note_caught_up();
         }

@@ -79,7 +79,9 @@ impl Failover for Switch {
     async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status> {
         let why = match timeout(STORAGE_TIMEOUT, self.claim_unsealed(number, force)).await {
             Ok(Ok(None)) => return Ok(()),
-            Ok(Ok(Some(uuid))) => format!("a standby ({uuid}) was promoted, and has the later writes"),
+            Ok(Ok(Some(uuid))) => {
+                format!("a standby ({uuid}) was promoted, or is about to be, and gets the later writes")
+            }
             Ok(Err(error)) => format!("it is unknown whether a standby was promoted: {error:#}"),
             Err(_) => "it is unknown whether a standby was promoted, because the backup storage is silent".into(),
         };

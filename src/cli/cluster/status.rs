@@ -238,7 +238,7 @@ fn lease(status: &ClusterStatusResponse) -> String {
     let without = Vec::from_iter(without.iter().map(|(node, _)| node.to_string())).join(", ");
     match with.is_empty() || without.is_empty() {
         true => String::new(),
-        false => format!("`backup.lease` does not rule out two writers yet. Nodes without it: {without}.\n"),
+        false => format!("\n`backup.lease` does not rule out two writers yet. Nodes without it: {without}."),
     }
 }
 

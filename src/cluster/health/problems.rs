@@ -126,9 +126,10 @@ fn slow_syncs(node: &NodeStatus) -> String {
 }
 
 fn fencing_error(status: &ClusterStatusResponse) -> Option<String> {
-    let mut errors = status.nodes.iter().filter_map(|node| Some((node.node_id, &node.fencing.as_ref()?.error)));
-    let (node, error) = errors.find(|(_, error)| !error.is_empty())?;
-    Some(format!("node {node} cannot check whether a standby was promoted: {error}"))
+    let mut known = status.nodes.iter().filter_map(|node| Some((node.node_id, node.fencing.as_ref()?)));
+    let (node, fencing) = known.find(|(_, fencing)| !fencing.error.is_empty())?;
+    let effect = if fencing.is_serving { "" } else { ", and accepts no writes" };
+    Some(format!("node {node} cannot check whether a standby was promoted{effect}: {}", fencing.error))
 }
 
 fn rival(status: &ClusterStatusResponse) -> Option<String> {

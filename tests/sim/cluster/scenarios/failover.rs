@@ -7,7 +7,7 @@ use everstep_cluster::{failover, problems};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
 use statemachine::testing::harness::START;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::faults::{self, BucketFault, Fault};
 use crate::load::{self, Load};
@@ -159,6 +159,12 @@ async fn beside_a_primary_that_sees_no_claim(primary: &Site, standby: &Site) {
 /// All nodes of the primary are frozen, and find calls waiting when they wake.
 async fn beside_a_paused_primary(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject(primary.nodes.iter().copied().map(Fault::Paused)).await;
+    if percent(50) {
+        timeout(Duration::from_secs(3), promote(standby, true)).await.ok();
+        seconds(8).await;
+        let is_reported = status(standby.nodes[0]).await.is_ok_and(|status| failover::standby_error(&status).is_some());
+        require(is_reported, "truth", || "an interrupted promotion is not reported".into());
+    }
     let until = copied_until().await;
     eventually(0, "progress", async || promote(standby, true).await).await;
     let wake = async {
