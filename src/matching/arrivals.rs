@@ -32,10 +32,10 @@ impl Core {
         let Some((poller, queue)) = queue.and_then(|queue| Some((queue.first_local()?, queue))) else {
             return Offered::Away(Box::new(task));
         };
-        if reason == Reason::Ready {
+        if reason == Reason::Ready && !task.is_sent_anew(now + self.skew) {
             queue.added.count(now, task.priority);
         }
-        queue.count_dispatched(now, &task);
+        queue.count_dispatched(now, now + self.skew, &task);
         self.serve(now, poller, Delivery::Task(Box::new(task)));
         Offered::Taken
     }
@@ -54,6 +54,7 @@ impl Core {
         if !self.queues.contains_key(&key) && (is_found || self.room_for_queue(&key).is_err()) {
             return Offered::Full;
         }
+        let is_sent_anew = task.is_sent_anew(now + self.skew);
         let (tasks_max, has_room_for_lanes) = (self.tasks_max(), self.has_room_for_lanes());
         let queue = self.queue(now, &key);
         queue.set_home(QueueHome::Here);
@@ -67,7 +68,7 @@ impl Core {
         let lane = task.lane();
         let is_query = lane == LaneKey::QUERIES;
         let is_known = queue.recent_tasks.contains(now, &id) || queue.backlog.contains(&task);
-        if !is_known && reason == Reason::Ready && !is_found {
+        if !is_known && reason == Reason::Ready && !is_found && !is_sent_anew {
             queue.added.count(now, task.priority);
         }
         if !(has_room_for_lanes || is_query || queue.backlog.has_lane(&lane) || queue.backlog.lanes().len() < SHARE_MIN)

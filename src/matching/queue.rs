@@ -177,10 +177,12 @@ impl Queue {
         (self.backlog.upcoming().next().map(|task| task.priority), self.last_dispatch)
     }
 
-    /// Counts a task that is dispatched to a poller.
-    pub(super) fn count_dispatched(&mut self, now: i64, task: &Task) {
+    /// Counts a task that is dispatched to a poller. `time` is shard time.
+    pub(super) fn count_dispatched(&mut self, now: i64, time: i64, task: &Task) {
         self.rate_limits.count(now, task, 1.0);
-        self.dispatched.count(now, task.priority);
+        if !task.is_too_late(time) {
+            self.dispatched.count(now, task.priority);
+        }
         self.recent_tasks.insert(now, task.key());
         self.last_dispatch = Some(now);
         self.last_use = now;
@@ -205,7 +207,7 @@ impl Queue {
     /// Takes a task out of the backlog to dispatch it. `time` is shard time.
     pub(super) fn take(&mut self, now: i64, time: i64, (lane, place): &(LaneKey, Place)) -> Option<Task> {
         let mut task = self.backlog.take(lane, place)?;
-        self.count_dispatched(now, &task);
+        self.count_dispatched(now, time, &task);
         task.more_pollers = self.wants_pollers(now, time, &task);
         task.backlog = self.backlog.loaded().max(self.backlog.lanes().len()) as u32;
         Some(task)

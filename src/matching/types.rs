@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::RunKey;
+use statemachine::time::nanos_of_timestamp;
 use statemachine::{op, QueueKey};
 use tokio::time::Instant;
 
@@ -58,7 +59,19 @@ impl Task {
 
     pub(super) fn query(queue: QueueKey, query: QueryTask, now: i64) -> Self {
         let task = Self::ready(queue, op::TaskRef::default(), query.sticky);
-        Self { priority: 0, ready_time: now, query: Some(Box::new(query)), ..task }
+        let first_sent = query.nexus.as_ref().and_then(|request| request.scheduled_time.as_ref());
+        let ready_time = first_sent.map_or(now, nanos_of_timestamp);
+        Self { priority: 0, ready_time, query: Some(Box::new(query)), ..task }
+    }
+
+    /// Returns whether this is a Nexus request that has waited too long for a worker to start it.
+    pub fn is_too_late(&self, now: i64) -> bool {
+        self.query.as_ref().is_some_and(|query| (1..=now).contains(&query.start_by))
+    }
+
+    /// Returns whether a query or Nexus request that arrives now has been in a queue before.
+    pub(super) fn is_sent_anew(&self, now: i64) -> bool {
+        self.query.is_some() && self.ready_time + span::SECOND <= now
     }
 
     /// Returns whether the task has been ready for a second or more. An offer of such a task must come from a scan of

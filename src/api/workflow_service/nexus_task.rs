@@ -78,10 +78,8 @@ impl Answer for service::PollNexusTaskQueueResponse {
         _: &Poller,
         _: Instant,
     ) -> Result<Option<Self>, ApiError> {
-        let is_late = |start_by| start_by != 0 && frontend.matching.time_until(start_by).is_zero();
-        if let Some((node, id)) =
-            task.query.as_ref().filter(|it| is_late(it.start_by)).map(|it| (it.asking_node, it.id))
-        {
+        let is_late = task.is_too_late(everstep_base::clock::now());
+        if let Some((node, id)) = task.query.as_ref().filter(|_| is_late).map(|it| (it.asking_node, it.id)) {
             task.refused();
             frontend.matching.complete_nexus_task(node, id, Reply { is_too_late: true, ..Default::default() }).await;
             return Ok(None);

@@ -59,7 +59,7 @@ pub async fn dispatch(
         routing.target(id, false).version
     };
     let queue = QueueKey { namespace_id: namespace_id.into(), task_type: TaskType::Nexus, name: queue.into() };
-    request.scheduled_time = Some(timestamp(cluster::now()));
+    request.scheduled_time.get_or_insert(timestamp(cluster::now()));
     request.capabilities.get_or_insert(request::Capabilities { temporal_failure_responses: true });
     match matching.nexus_task(&queue.for_version(version.as_ref()), request, wait_max, deadline).await {
         Ok(reply) => Ok(reply),

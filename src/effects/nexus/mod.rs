@@ -34,14 +34,17 @@ use proto::Message;
 use statemachine::nexus::endpoint;
 use statemachine::nexus::operation::{self, is_retryable, TOKEN_BYTES_MAX};
 use statemachine::tables::{self, NexusKey, Table};
+use statemachine::time::timestamp;
 use statemachine::{failure, op, Fault, Kv};
-use tokio::time::Instant;
+use tokio::time::{sleep_until, Instant};
 
 use self::request::Due;
 use super::outbound::{self, Permit, Permits, Sender};
 
 /// The endpoint through which workflows call the server itself.
 pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
+/// A request waits for a worker at least this long before it is sent anew.
+const WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Serves [`SYSTEM_ENDPOINT`], whose operations are all synchronous.
 pub trait SystemHandler: Send + Sync {
@@ -121,8 +124,8 @@ impl NexusSender {
                 request.endpoint = endpoint::name(&found).into();
                 let queue = (found.target_namespace_id.as_str(), worker.task_queue.as_str());
                 // Waiting must not use up the handler's time, so a request that has waited is sent anew.
-                let wait_max = (time_limit == self.config.nexus.request_timeout)
-                    .then(|| (time_limit / 5).max(Duration::from_secs(1)));
+                let wait_max =
+                    (time_limit == self.config.nexus.request_timeout).then(|| (time_limit / 5).max(WAIT_MIN));
                 handlers::dispatch(&self.router, &self.matching, queue, request, wait_max, deadline).await
             }
             Target::External(external) => {
@@ -188,26 +191,31 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
     }
 
     async fn send(&self, shard: u32, key: &NexusKey, permit: Permit) -> Result<bool, Fault> {
-        let now = cluster::now();
-        let (due, is_stored) = match self.router.directory.local(shard) {
-            Some(rows) => (Due::read(&rows, key, now)?, rows.get(&key.encode())?.is_some()),
-            None => return Ok(false),
-        };
         let commit = |kind| outbound::commit(shard, &self.router, op::op::Kind::Nexus(Op { kind: Some(kind) }));
-        let Some(mut due) = due else {
-            drop(permit);
-            let op = Kind::DropRequest(DropRequest { key: key.encode().into() });
-            return Ok(!is_stored || commit(op).await.unwrap_or(false));
+        let (first_sent, timeout) = (cluster::now(), self.config.nexus.request_timeout);
+        // A request that is sent anew keeps its permit and its time, and so its place in the task queue.
+        let (due, time_limit, called) = loop {
+            let (now, begun) = (cluster::now(), Instant::now());
+            let (due, is_stored) = match self.router.directory.local(shard) {
+                Some(rows) => (Due::read(&rows, key, now)?, rows.get(&key.encode())?.is_some()),
+                None => return Ok(false),
+            };
+            let Some(mut due) = due else {
+                drop(permit);
+                let op = Kind::DropRequest(DropRequest { key: key.encode().into() });
+                return Ok(!is_stored || commit(op).await.unwrap_or(false));
+            };
+            let time_limit = due.time_left(now).map_or(timeout, |left| left.min(timeout));
+            if time_limit.is_zero() {
+                return Ok(false);
+            }
+            due.request.scheduled_time = Some(timestamp(first_sent));
+            match self.call(&mut due, time_limit).await {
+                Ok(reply) if reply.is_too_late => sleep_until(begun + WAIT_MIN).await,
+                called => break (due, time_limit, called),
+            }
         };
-        let (cancel, timeout) = (operation::is_started(&due.row), self.config.nexus.request_timeout);
-        let time_limit = due.time_left(now).map_or(timeout, |left| left.min(timeout));
-        if time_limit.is_zero() {
-            return Ok(false);
-        }
-        let called = self.call(&mut due, time_limit).await;
-        if called.as_ref().is_ok_and(|reply| reply.is_too_late) {
-            return Ok(false);
-        }
+        let cancel = operation::is_started(&due.row);
         // A caller's own short timeout says nothing about the destination.
         let is_judged = called.is_ok() || time_limit == timeout;
         let is_up = called.as_ref().map_or_else(|error| !is_retryable(error), |reply| !is_overloaded(reply));

@@ -338,6 +338,26 @@ fn the_queue_of_a_deleted_version_makes_room_unless_a_poll_waits() {
 }
 
 #[test]
+fn a_nexus_request_that_is_sent_anew_keeps_its_place_and_counts_once() {
+    let mut bench = Bench::new(Limits::default());
+    let time = bench.now + bench.core.skew;
+    let request = |id, age, start_by| {
+        let mut query = QueryTask { id, start_by, deadline: i64::MAX, ..Default::default() };
+        query.nexus.get_or_insert_default().scheduled_time =
+            Some(statemachine::time::timestamp(time - age * span::SECOND));
+        Task::query(queue("q"), query, time)
+    };
+    let (new, again) = (request(1, 0, 0), request(2, 5, time));
+    assert!(again.place() < new.place());
+    for task in [new, again] {
+        bench.offer_task(task);
+        bench.poll("w");
+    }
+    let level = bench.describe("q").levels[0];
+    assert_eq!([level.add_rate, level.dispatch_rate].map(|rate| (rate * 30.0).round()), [1.0, 1.0]);
+}
+
+#[test]
 fn a_queue_description_has_its_pollers_and_rates() {
     let mut bench = Bench::new(Limits::default());
     for number in 0..60 {

@@ -65,7 +65,10 @@ pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
             Reason::Quarantined => "Quarantined",
             Reason::TaskFails { workflow_type, .. } => { "The workflow task of " b { (workflow_type) } " keeps failing" }
             Reason::ActivityRetries { activity_type, .. } => { "The activity " b { (activity_type) } " keeps retrying" }
-            Reason::OperationRetries { endpoint, .. } => { "A Nexus operation at " b { (endpoint) } " does not start" }
+            Reason::OperationRetries { endpoint, pattern } => {
+                "A Nexus operation at " b { (endpoint) } " does not start"
+                @if pattern.is_empty() { ". No attempt has failed: it may only be waiting in a backlog or for a rate limit" }
+            }
             Reason::NoWorker { queue, task_type, version } => {
                 "No worker" @if !version.is_empty() { " of " b { (version) } } " polls " a href=(task_queue_link(namespace, queue)) { (queue) }
                 @if *task_type == TaskType::Activity { " for activities" } @else { " for workflow tasks" }
