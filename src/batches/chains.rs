@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use everstep_reads::query::{Query, Record, DIVISION};
-use proto::everstep::batch::v1::{Confirmation, Start, Target};
+use proto::everstep::batch::v1::{Start, Target};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
@@ -27,15 +27,6 @@ pub(super) fn are_followed(start: &Start) -> bool {
     }
 }
 
-/// Returns whether a run's chain had begun when the job was confirmed. A first run that is deleted counts as that old.
-pub(super) fn is_confirmed(rows: &dyn Kv, run: &state::Run, confirmation: Option<Confirmation>) -> Result<bool, Fault> {
-    let Some(Confirmation { time, .. }) = confirmation.filter(|confirmed| run.start_time > confirmed.time) else {
-        return Ok(true);
-    };
-    Ok(find(rows, &run.namespace_id, &run.workflow_id, &run.first_run_id)?
-        .is_none_or(|first| first.row.start_time <= time))
-}
-
 /// Returns the query for the runs that were open at `until`, and have closed in a way that allows a next run. It names
 /// the namespace division so that it hides no run; the job's own query decides about that.
 pub(super) fn closed_since(until: i64) -> String {
@@ -52,7 +43,7 @@ pub(super) struct Continued<'j> {
     /// The job's UUID, which is the request id of its cancel requests and signals.
     pub(super) job: &'j str,
     pub(super) query: &'j Query,
-    pub(super) confirmation: Option<Confirmation>,
+
     /// First run ids of the job's targets that have no result yet.
     pub(super) in_progress: BTreeSet<String>,
 }
@@ -64,7 +55,7 @@ impl Continued<'_> {
         let open = WorkflowExecutionInfo { status: Status::Running as i32, close_time: None, ..closed };
         let Some(run) = open.execution.as_ref().filter(|_| self.query.matches(&Record(&open))) else { return Ok(None) };
         let Some(run) = find(rows, self.namespace_id, &run.workflow_id, &run.run_id)? else { return Ok(None) };
-        if self.in_progress.contains(&run.row.first_run_id) || !is_confirmed(rows, &run.row, self.confirmation)? {
+        if self.in_progress.contains(&run.row.first_run_id) {
             return Ok(None);
         }
         let state::Run { workflow_id, run_id, first_run_id, .. } = *run.row;

@@ -19,7 +19,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use proto::everstep::batch::v1::{self as batch, Advance, Beginning, Job as Row, Start, Target as BatchTarget};
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 use statemachine::batch::is_running;
-use statemachine::op::{answer, op::Kind, Op};
+use statemachine::op::op::Kind;
+use statemachine::op::{answer, Op};
 use statemachine::tables::{self, RunKey};
 use tokio::time::{sleep, sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
@@ -264,7 +265,7 @@ impl Job {
             async move {
                 let beginning = match beginning {
                     Some(beginning) => beginning,
-                    None => shared.batches.begin(&shared.start).await?,
+                    None => shared.begin().await?,
                 };
                 let page = shared.page(key, beginning.until, position, size).await?;
                 Ok((beginning, page))

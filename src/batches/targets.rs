@@ -11,7 +11,7 @@
 //!   run.
 //! * A run that starts after the job began, such as the result of a reset, is not a target. The query excludes runs
 //!   that started after `until`, the latest time on any shard when the job began. `until` is also the value of
-//!   `NOW()` in the query. A confirmed job also leaves out the workflows whose first run started after the confirmation.
+//!   `NOW()` in the query. For a confirmed job, it is the time at which the person was asked.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -128,12 +128,35 @@ impl Shared {
         if request.visibility_query.is_empty() {
             return batches.named_page(&shards, &self.start, &request, &position, size);
         }
-        let (search, job) = (Search::new(batches, &self.start, shards, until, size), self.run_id.clone());
-        let search = move |is_wanted: &dyn Fn() -> bool| match position.strip_prefix(chains::CLOSED_RUNS) {
-            Some(after) => search.continued((in_progress, &job), after, is_wanted),
-            None => search.matching(&position, is_wanted),
-        };
-        batches.search(search).await
+        let search = self.search(shards, until, size);
+        batches.search(move |is_wanted| search.page(in_progress, &position, is_wanted)).await
+    }
+
+    /// Counts a new job's targets and fixes its cutoff time: executions that start later are not targets.
+    pub(super) async fn begin(&self) -> Result<Beginning, ReadError> {
+        let request = self.start.request.clone().unwrap_or_default();
+        if request.visibility_query.is_empty() {
+            return Ok(Beginning { total: named(&request).len() as i64, until: 0 });
+        }
+        let (shards, confirmation) = (self.batches.read_all().await?, self.start.confirmation);
+        let mut latest = 0;
+        for rows in shards.values() {
+            latest = latest.max(tables::shard_row(rows)?.time);
+        }
+        let until = confirmation.map_or(latest, |confirmed| confirmed.time.min(latest));
+        let search = self.search(shards, until, COUNTED_TOGETHER);
+        Ok(Beginning {
+            total: self.batches.search(move |is_wanted| search.count(confirmation, is_wanted)).await?,
+            until,
+        })
+    }
+
+    fn search(&self, shards: BTreeMap<u32, ReadView>, until: i64, size: usize) -> Search {
+        let (directory, request) =
+            (self.batches.router.directory.clone(), self.start.request.clone().unwrap_or_default());
+        let follows_chains = chains::are_followed(&self.start) && directory.format().has(Rule::BatchFollowsChains);
+        let (namespace, job) = (namespace(&self.start), self.run_id.clone());
+        Search { directory, shards, namespace, request, job, follows_chains, until, size }
     }
 }
 
@@ -143,38 +166,31 @@ struct Search {
     shards: BTreeMap<u32, ReadView>,
     namespace: state::Namespace,
     request: StartBatchOperationRequest,
+    /// The job's UUID.
+    job: String,
     follows_chains: bool,
-    confirmation: Option<Confirmation>,
     until: i64,
     size: usize,
 }
 
 impl Search {
-    fn new(batches: &Batches, start: &Start, shards: BTreeMap<u32, ReadView>, until: i64, size: usize) -> Self {
-        let (directory, request) = (batches.router.directory.clone(), start.request.clone().unwrap_or_default());
-        let follows_chains = chains::are_followed(start) && directory.format().has(Rule::BatchFollowsChains);
-        Self {
-            directory,
-            shards,
-            namespace: namespace(start),
-            request,
-            follows_chains,
-            confirmation: start.confirmation,
-            until,
-            size,
+    fn page(&self, in_progress: Vec<BatchTarget>, position: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
+        match position.strip_prefix(chains::CLOSED_RUNS) {
+            Some(after) => self.continued(in_progress, after, in_time),
+            None => self.matching(position, in_time),
         }
     }
 
     /// Counts the targets. Fails if they are more than were confirmed.
-    fn count(&self, in_time: &dyn Fn() -> bool) -> Decided<i64> {
+    fn count(&self, confirmation: Option<Confirmation>, in_time: &dyn Fn() -> bool) -> Decided<i64> {
         let list = (&self.namespace, list(&self.request));
-        let Some(Confirmation { count: agreed, .. }) = self.confirmation else {
+        let Some(Confirmation { count: agreed, .. }) = confirmation else {
             let query = checked(&query(&self.request), list, self.until)?;
             return Ok(visibility::count_of(&rows_of(&self.shards), list, &query, in_time)?.count);
         };
         let (mut count, mut page) = (0, Page::default());
-        while !page.is_last && page.position != chains::CLOSED_RUNS {
-            page = self.matching(&page.position, in_time)?;
+        while !page.is_last {
+            page = self.page(Vec::new(), &page.position, in_time)?;
             count += page.targets.len() as i64;
         }
         match count <= agreed {
@@ -198,11 +214,8 @@ impl Search {
             let WorkflowExecution { workflow_id, run_id } = execution;
             let (rows, namespace_id) = (self.rows(&workflow_id)?, &self.namespace.id);
             let latest = if only_latest { tables::current(rows, namespace_id, &workflow_id)? } else { None };
-            let needs_run = self.follows_chains || self.confirmation.is_some();
-            let run = if needs_run { run::find(rows, namespace_id, &workflow_id, &run_id)? } else { None };
-            let is_confirmed =
-                run.as_ref().map_or(Ok(true), |run| chains::is_confirmed(rows, &run.row, self.confirmation))?;
-            if is_confirmed && latest.is_none_or(|latest| latest.run_id == run_id) {
+            let run = if self.follows_chains { run::find(rows, namespace_id, &workflow_id, &run_id)? } else { None };
+            if latest.is_none_or(|latest| latest.run_id == run_id) {
                 let first_run_id = run.map(|run| run.row.first_run_id).unwrap_or_default();
                 targets.push(BatchTarget { workflow_id, run_id, first_run_id, ..Default::default() });
             }
@@ -214,24 +227,14 @@ impl Search {
     }
 
     /// Returns the next workflows that have gone on to another run since the job began.
-    fn continued(
-        &self,
-        (in_progress, job): (Vec<BatchTarget>, &str),
-        after: &[u8],
-        in_time: &dyn Fn() -> bool,
-    ) -> Decided<Page> {
+    fn continued(&self, in_progress: Vec<BatchTarget>, after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
         let list = (&self.namespace, List::Workflows);
         let query = checked(&self.request.visibility_query, list, self.until)?;
         let closed = checked(&chains::closed_since(self.until), list, self.until)?;
 
         let in_progress = in_progress.into_iter().map(|target| target.first_run_id).collect();
-        let continued = chains::Continued {
-            namespace_id: &self.namespace.id,
-            job,
-            query: &query,
-            in_progress,
-            confirmation: self.confirmation,
-        };
+        let continued =
+            chains::Continued { namespace_id: &self.namespace.id, job: &self.job, query: &query, in_progress };
         let (mut targets, mut after) = (Vec::new(), after.to_vec());
         for _ in 0..CLOSED_PAGES_MAX {
             let page = PageRequest { size: (self.size - targets.len()) as i32, after: &after, in_time };
@@ -262,21 +265,6 @@ fn checked(text: &str, (namespace, list): (&state::Namespace, List), now: i64) -
 }
 
 impl Batches {
-    /// Counts a new job's targets and fixes its cutoff time: executions that start later are not targets.
-    pub(super) async fn begin(&self, start: &Arc<Start>) -> Result<Beginning, ReadError> {
-        let request = start.request.clone().unwrap_or_default();
-        if request.visibility_query.is_empty() {
-            return Ok(Beginning { total: named(&request).len() as i64, until: 0 });
-        }
-        let shards = self.read_all().await?;
-        let mut until = 0;
-        for rows in shards.values() {
-            until = until.max(tables::shard_row(rows)?.time);
-        }
-        let search = Search::new(self, start, shards, until, COUNTED_TOGETHER);
-        Ok(Beginning { total: self.search(move |is_wanted| search.count(is_wanted)).await?, until })
-    }
-
     /// Returns the next page of the executions that the request names. `position` is the number of executions already
     /// read. A name without a run id resolves to the latest run. For a workflow, the target also records the chain's
     /// first run id, so that the operation can follow the chain to a later run.

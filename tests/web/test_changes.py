@@ -177,6 +177,18 @@ def test_all_matches_include_a_workflow_that_has_continued_but_no_new_one(page, 
     assert [cluster.run(one.describe()).status for one in (handle, new)] == [Status.TERMINATED, Status.RUNNING]
 
 
+def test_all_matches_are_those_that_matched_when_they_were_counted(page, cluster):
+    name = new_id("counted")
+    handles = [cluster.start(Renewed.run, None, f"{name}-{number}") for number in range(2)]
+    page.goto(f"{WORKFLOWS}?query=WorkflowId STARTS_WITH '{name}' AND RunId != '{handles[1].result_run_id}'")
+    send = open_dialog(page, "Terminate", reason="a test")
+    for handle in handles:
+        renew(cluster, handle)
+    send.click()
+    expect_completed_batch(page, cluster)
+    assert [cluster.run(one.describe()).status for one in handles] == [Status.TERMINATED, Status.RUNNING]
+
+
 def test_all_matches_get_a_signal_once_although_they_keep_continuing(page, cluster):
     name = new_id("restless")
     handles = [cluster.start(Restless.run, 0, f"{name}-{number}") for number in range(8)]

@@ -3,7 +3,7 @@
 use maud::{html, Markup};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionRequest;
+use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse};
 use tonic::{Code, Status};
 
 use super::parts::{status_name, workflow_link};
@@ -31,6 +31,20 @@ pub(super) async fn latest(api: &Api, namespace: &str, run: &WorkflowExecution) 
     Ok(Some(Latest { run_id, info, is_later, goes_on }))
 }
 
+/// Returns the first run of a workflow id's latest chain, if a request with this id has started it. The server recognises
+/// a repeated start only until the workflow gets its next run.
+pub(super) async fn started_by(
+    api: &Api,
+    namespace: &str,
+    workflow_id: &str,
+    request_id: &str,
+) -> Result<Option<String>, Status> {
+    let run = |run_id: &str| WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() };
+    let Some(latest) = describe(api, namespace, run("")).await? else { return Ok(None) };
+    let first = describe_fully(api, namespace, run(&latest.first_run_id)).await?.workflow_extended_info;
+    Ok(first.is_some_and(|first| first.request_id_infos.contains_key(request_id)).then_some(latest.first_run_id))
+}
+
 impl Latest {
     /// Warns before work is repeated from an earlier run.
     pub(super) fn warning(&self, namespace: &str, workflow_id: &str) -> Markup {
@@ -43,9 +57,17 @@ impl Latest {
 
 /// Describes a run. Returns `None` if it does not exist.
 async fn describe(api: &Api, namespace: &str, run: WorkflowExecution) -> Result<Option<WorkflowExecutionInfo>, Status> {
+    Ok(describe_fully(api, namespace, run).await?.workflow_execution_info)
+}
+
+async fn describe_fully(
+    api: &Api,
+    namespace: &str,
+    run: WorkflowExecution,
+) -> Result<DescribeWorkflowExecutionResponse, Status> {
     let request = DescribeWorkflowExecutionRequest { namespace: namespace.into(), execution: Some(run) };
     match api.describe_workflow_execution(request).await {
-        Err(status) if status.code() == Code::NotFound => Ok(None),
-        described => Ok(described?.workflow_execution_info),
+        Err(status) if status.code() == Code::NotFound => Ok(Default::default()),
+        described => described,
     }
 }

@@ -1,5 +1,7 @@
 //! The confirmation before a batch operation: counts the affected workflows and explains the effect.
 
+use std::collections::BTreeSet;
+
 use chrono::{DateTime, SecondsFormat};
 use everstep_base::clock::now;
 use everstep_reads::attention::Reason;
@@ -171,6 +173,10 @@ async fn selected(
     }
     let why = if change == Change::Reset { "they have a later run" } else { "closed" };
     let left = html! { @if all > runs.len() { p { "Left out, because " (why) ": " (all - runs.len()) " of the " (all) " selected." } } };
+    if change.needs_open() {
+        let mut seen = BTreeSet::new();
+        runs.retain(|run| seen.insert(run.workflow_id.clone()));
+    }
     Ok(named(&runs, left))
 }
 

@@ -11,7 +11,7 @@ use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReuseP
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use serde::Deserialize;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::Api;
 use crate::input::{self, Fields};
@@ -126,14 +126,21 @@ pub(crate) async fn start(
     fields.update("cron", &mut request.cron_schedule, |cron| Ok(cron.into()))?;
     let request_id = fields.request_id();
     let workflow_id = if request.workflow_id.is_empty() { request_id.clone() } else { request.workflow_id.clone() };
+    let show = |run_id: &str| done("The workflow has started.", &workflow_link(&namespace, &workflow_id, run_id));
+    if let Some(run_id) = chain::started_by(&api, &namespace, &workflow_id, &request_id).await? {
+        return Ok(show(&run_id));
+    }
     let seen = WorkflowExecution { workflow_id: again.workflow, run_id: fields.value("latest") };
     let is_outdated = seen.workflow_id == workflow_id
         && !seen.run_id.is_empty()
         && chain::latest(&api, &namespace, &seen).await?.is_some_and(|latest| latest.is_later && !latest.goes_on);
-    // An outdated form is still sent, because the later run may be its own.
-    let reuse =
-        if is_outdated { WorkflowIdReusePolicy::RejectDuplicate } else { WorkflowIdReusePolicy::AllowDuplicate };
-    let conflict = match fields.is_set("replace") && !is_outdated {
+    if is_outdated {
+        return Err(Status::aborted(
+            "Nothing was started: the workflow has got another run meanwhile. Reload this page.",
+        )
+        .into());
+    }
+    let conflict = match fields.is_set("replace") {
         true => WorkflowIdConflictPolicy::TerminateExisting,
         false => WorkflowIdConflictPolicy::Fail,
     };
@@ -141,17 +148,11 @@ pub(crate) async fn start(
         namespace: namespace.clone(),
         workflow_id: workflow_id.clone(),
         workflow_start_delay: input::duration("Start delay", fields.get("delay"))?,
-        workflow_id_reuse_policy: reuse.into(),
+        workflow_id_reuse_policy: WorkflowIdReusePolicy::AllowDuplicate.into(),
         workflow_id_conflict_policy: conflict.into(),
         identity: api.identity(),
         request_id,
         ..request
     };
-    let started = api.start_workflow_execution(request).await.map_err(|status| match status.code() {
-        Code::AlreadyExists if is_outdated => {
-            Status::aborted("Nothing was started: the workflow has got another run meanwhile. Reload this page.")
-        }
-        _ => status,
-    })?;
-    Ok(done("The workflow has started.", &workflow_link(&namespace, &workflow_id, &started.run_id)))
+    Ok(show(&api.start_workflow_execution(request).await?.run_id))
 }
