@@ -29,7 +29,8 @@ pub(super) struct Args {
     /// Make the restored cluster a standby, which goes on to follow the backup.
     #[arg(long, requires = "restore", conflicts_with_all = ["to", "frozen"])]
     standby: bool,
-    /// An id for this restore. If the command is interrupted, and run again with the same id, it recognises the restored cluster.
+    /// An id for this restore. If the command is interrupted, and run again with the same id and flags, it recognises the
+    /// restored cluster.
     #[arg(long, value_name = "ID", env = "EVERSTEP_INIT_REQUEST_ID")]
     request_id: Option<String>,
     /// How long to wait for the nodes, in seconds or with a unit.

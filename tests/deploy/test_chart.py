@@ -203,8 +203,11 @@ def test_backup_and_restore(release):
     # Another pod of the same Job recognises the restore, and no other request does.
     config = release.folder / release.pods()["orders-0"]["metadata"]["uid"] / "config/orders-0.toml"
     job = max(release.get("batch:jobs")["items"], key=lambda job: job["metadata"]["creationTimestamp"])
-    release.run(EVERSTEP, "init", "-c", config, "--restore=/backups/orders", "--request-id", job["metadata"]["uid"])
-    release.run(EVERSTEP, "init", "-c", config, "--restore=/backups/orders", succeeds=False)
+    init = (EVERSTEP, "init", "-c", config, "--restore=/backups/orders")
+    same_id, same_time = f"--request-id={job['metadata']['uid']}", f"--to={restore['to']}"
+    release.run(*init, same_id, same_time)
+    release.run(*init, same_id, succeeds=False)
+    release.run(*init, same_time, succeeds=False)
 
     # The values still name the backup, but it is not restored again.
     until("the Job is complete", lambda: job_has(release, "Complete"))

@@ -129,7 +129,9 @@ impl EmptyNode<'_> {
         let lines: Vec<&str> = errors.lines().collect();
         let last = lines[lines.len().saturating_sub(ERROR_LINES)..].join("\n");
         ensure!(output.status.success(), "the restore has failed ({}): {last}", output.status);
-        Ok(format!("{last}\n{}", String::from_utf8_lossy(&output.stdout)).trim().to_owned())
+        // The further lines tell an operator to start the nodes, which managed nodes do by themselves.
+        let printed = String::from_utf8_lossy(&output.stdout);
+        Ok(format!("{last}\n{}", printed.lines().next().unwrap_or_default()).trim().to_owned())
     }
 }
 

@@ -8,7 +8,7 @@ use everstep_base::boxed;
 use everstep_base::config::duration;
 use futures::future::join_all;
 use proto::everstep::lifecycle::v1::lifecycle_client::LifecycleClient;
-use proto::everstep::lifecycle::v1::{InitRequest, Phase};
+use proto::everstep::lifecycle::v1::{InitRequest, Phase, Restore};
 use tokio::time::{sleep, Instant};
 use tonic::{Code, Status};
 
@@ -32,41 +32,45 @@ pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
 /// that names the cluster. The time that a restore takes does not count towards `time_limit`.
 pub async fn init(
     neighbours: &Neighbours,
-    request: InitRequest,
+    mut request: InitRequest,
     time_limit: Duration,
     report: impl Fn(&str),
 ) -> anyhow::Result<String> {
     let Some(first) = neighbours.addresses.first() else { bail!("join: must list the peer ports of all nodes") };
+    if let Some(Restore { storage, to, cluster, frozen, standby }) = &request.restore {
+        // The same id with other flags is another request.
+        request.request_id += &format!(" {storage:?} {to:?} {cluster:?} {frozen} {standby}");
+    }
     let (mut deadline, mut created, mut reported) = (Instant::now() + time_limit, false, String::new());
     loop {
-        if let Some((address, answer)) = neighbours.greet_all(0).await.first() {
+        let why = if let Some((address, answer)) = neighbours.greet_all(0).await.first() {
             let found = format!("{address} has the cluster `{}`", answer.cluster_id);
-            return match (created, &request.restore) {
-                (true, _) => Ok(found),
-                (false, None) => Ok(format!("{found} already")),
-                (false, Some(_))
-                    if neighbours
-                        .describe(first)
-                        .await
-                        .is_ok_and(|node| node.init_request_id == request.request_id) =>
-                {
-                    Ok(format!("{found}, which this request has restored"))
+            if created || request.restore.is_none() {
+                return Ok(if created { found } else { format!("{found} already") });
+            }
+            match neighbours.describe(first).await {
+                Ok(node) if node.init_request_id == request.request_id => {
+                    return Ok(format!("{found}, which this request has restored"));
                 }
-                (false, Some(_)) => bail!(
+                Err(_) if Instant::now() + RETRY_DELAY < deadline => {
+                    format!("{found}, and only {first} knows who restored it")
+                }
+                _ => bail!(
                     "nothing was restored, because {found} already. It may come from an earlier attempt: look at its \
                      workflows before you empty the nodes"
                 ),
-            };
-        }
-        let why = match ask(neighbours, first, request.clone()).await {
-            Ok(done) => {
-                report(&done);
-                (created, deadline) = (true, Instant::now() + time_limit);
-                format!("{first} is starting")
             }
-            Err(status) if status.code() == Code::FailedPrecondition => bail!("{}", status.message()),
-            Err(_) if created => format!("{first} is starting"),
-            Err(status) => status.message().to_owned(),
+        } else {
+            match ask(neighbours, first, request.clone()).await {
+                Ok(done) => {
+                    report(&done);
+                    (created, deadline) = (true, Instant::now() + time_limit);
+                    format!("{first} is starting")
+                }
+                Err(status) if status.code() == Code::FailedPrecondition => bail!("{}", status.message()),
+                Err(_) if created => format!("{first} is starting"),
+                Err(status) => status.message().to_owned(),
+            }
         };
         if Instant::now() >= deadline {
             bail!("there is no cluster after {}: {why}", duration::format(time_limit));
