@@ -129,11 +129,20 @@ impl Promote {
         let (mut client, status) = self.nodes.first_within(PROMOTION_TIMEOUT).await?;
         if self.force && failover::following(&status).is_some() {
             let state = to_text(&status).unwrap_or_default();
+            let fencing = match failover::known_claims(&status).any(|known| known.primary_has_lease) {
+                true if !self.ignore_storage => {
+                    "The primary has `backup.lease`. If the storage answers, the promotion waits 66 seconds for the lease's end.\n\
+                     If only the primary reaches the storage, BOTH clusters write."
+                }
+                _ => {
+                    "No lease stops the primary, so continue only if it is STOPPED.\n\
+                     If it runs, and it or this standby is cut off from the storage, BOTH clusters write."
+                }
+            };
             self.confirm.ask(&format!(
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
                  A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n\
-                 Continue only if the primary is stopped, or has `backup.lease`. If it runs cut off from the storage, BOTH clusters write.\n\
-                 The promotion waits for the primary's seal, for 14 seconds (66 with a lease), and 66 more if the primary is not silent.\n"
+                 {fencing}\n"
             ))?;
         }
         if self.forget_primary {

@@ -10,12 +10,13 @@ use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::{boxed, periodic};
 use everstep_cluster::{Server, Target, SYSTEM_SHARD};
 use futures::future::{join_all, try_join_all};
+use proto::everstep::admin::v1::FencingStatus;
 use statemachine::op::{answer, op, Op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
 use statemachine::tables;
 use tokio::time::{sleep, Instant};
 
-use super::claims::Claims;
+use super::claims::{Claim, Claims};
 use super::log_reader::LogReader;
 use super::promotion;
 use crate::objects::{Progress, PROGRESS};
@@ -29,9 +30,6 @@ const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Short, because a promotion waits for the follower.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
-const UNFINISHED: &str =
-    "its promotion is unfinished, and keeps the primary sealed: run `everstep standby promote` again, \
-                          unless that command is still waiting";
 
 /// The error for entries that the primary has applied and the standby's replicas could not.
 #[derive(Debug, thiserror::Error)]
@@ -54,20 +52,26 @@ async fn watch_for_rivals(server: &Server) {
             let primary = row.primary.unwrap_or_default();
             opened = opened.or_else(|| Storage::open_existing(&primary.storage).ok());
             if let Some(storage) = &opened {
-                look_for_rival(server, storage, &primary).await.ok();
+                read_claims(server, storage, &primary).await.ok();
             }
         }
         periodic::wait(RIVAL_CHECK_INTERVAL).await;
     }
 }
 
-async fn look_for_rival(server: &Server, storage: &Storage, primary: &Primary) -> anyhow::Result<()> {
-    let rival = Claims { storage, primary: &primary.uuid }.rival(Some(&promotion::own_claim(server)?)).await?;
+async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> anyhow::Result<()> {
+    let (claims, own) = (Claims { storage, primary: &primary.uuid }, promotion::own_claim(server)?);
+    let (rival, standbys) = tokio::try_join!(claims.rival(Some(&own)), claims.standbys())?;
     if rival.is_none() && !server.fencing().rival.is_empty() {
         // A directory that is not mounted is empty, and shows no rival either.
         read_progress(storage, primary).await?;
     }
-    server.update_fencing(|own| own.rival = rival.map(|rival| rival.to_string()).unwrap_or_default()).await;
+    let learned = |known: &mut FencingStatus| {
+        known.rival = rival.map(|rival| rival.to_string()).unwrap_or_default();
+        known.has_claimed = standbys.successor.map(Claim::Successor) == Some(own);
+        known.primary_has_lease = standbys.has_lease;
+    };
+    server.update_fencing(learned).await;
     Ok(())
 }
 
@@ -120,14 +124,12 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
         readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
     let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
-    let (mut next_check, mut has_claimed) = (Instant::now(), false);
+    let mut next_check = Instant::now();
     while server.directory.leads(SYSTEM_SHARD) && is_following() {
         let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
         ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
         if next_check <= Instant::now() {
-            let claims = Claims { storage: &storage, primary: &primary.uuid };
-            let ((), successor) = tokio::try_join!(look_for_rival(server, &storage, &primary), claims.successor())?;
-            has_claimed = successor.is_some() && successor == server.directory.uuid();
+            read_claims(server, &storage, &primary).await?;
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
         let (storage, copied) = (&storage, Progress::of_all(&progress));
@@ -138,7 +140,7 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
         if moment > reached {
             replay_up_to(server, &mut readers, moment).await?;
         }
-        server.note_standby_error(if has_claimed { UNFINISHED.into() } else { String::new() });
+        server.note_standby_error(String::new());
         if moment >= copied {
             server.note_caught_up();
         }

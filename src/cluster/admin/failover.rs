@@ -23,6 +23,8 @@ use crate::{Server, SYSTEM_SHARD};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and keeps the primary sealed: \
+                                               run `everstep standby promote` again, unless that command is still waiting";
 
 /// What this node has learned from the backup storage.
 #[derive(Default)]
@@ -120,6 +122,7 @@ impl Server {
         match state.caught_up.map(|at| at.elapsed()) {
             _ if !follows || !state.standby_error.is_empty() => state.standby_error.clone(),
             _ if !state.fencing.rival.is_empty() => state.fencing.rival.clone(),
+            _ if state.fencing.has_claimed => UNFINISHED_PROMOTION.into(),
             None => "it has not caught up with the primary's backup yet".into(),
             Some(age) if age > CATCH_UP_MAX => {
                 format!("it has not caught up with the primary's backup for {} s", age.as_secs())
@@ -179,6 +182,11 @@ pub fn following(status: &ClusterStatusResponse) -> Option<&StandbyStatus> {
     status.standby.as_ref().filter(|standby| standby.row.as_ref().is_some_and(|row| row.stage() != Stage::Promoted))
 }
 
+/// Returns what the nodes of a standby have last read about the claims on their primary.
+pub fn known_claims(status: &ClusterStatusResponse) -> impl Iterator<Item = &FencingStatus> {
+    status.nodes.iter().filter_map(|node| following(status).and(node.fencing.as_ref()))
+}
+
 /// Returns why the system shard's leader cannot work with the primary's backup.
 pub fn standby_error(status: &ClusterStatusResponse) -> Option<&str> {
     let is_leaderless = following(status).is_some() && status.shards.iter().any(|shard| shard.leader == 0);
@@ -190,7 +198,7 @@ pub fn standby_error(status: &ClusterStatusResponse) -> Option<&str> {
 pub fn role(status: &ClusterStatusResponse) -> Option<String> {
     if let Some(standby) = following(status) {
         let primary = standby.row.as_ref()?.primary.as_ref()?;
-        let error = standby_error(status).map(|error| format!(" It FAILS to follow: {error}")).unwrap_or_default();
+        let error = standby_error(status).map(|error| format!(" It FAILS: {error}")).unwrap_or_default();
         let (name, lag) = (&primary.cluster_id, standby.lag as f64 / 1e9);
         return Some(format!(
             "The cluster is a standby of `{name}`, {lag:.1} s behind, and answers only reads.{error}"
@@ -198,6 +206,6 @@ pub fn role(status: &ClusterStatusResponse) -> Option<String> {
     }
     status.sealed.then(|| match status.successor.as_str() {
         "" => "The cluster is sealed, and answers only reads until `everstep cluster unseal`.".into(),
-        uuid => format!("The cluster is sealed and answers only reads, because its standby {uuid} was promoted."),
+        uuid => format!("The cluster is sealed and answers only reads, because its standby {uuid} was promoted, or is being promoted."),
     })
 }

@@ -96,7 +96,9 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems.extend(missing_link(status));
     }
     problems.extend(
-        [fencing_error(status), rival(status), unfenced_primary(status), lost_writes(status)].into_iter().flatten(),
+        [fencing_error(status), claim_on_primary(status), unfenced_primary(status), lost_writes(status)]
+            .into_iter()
+            .flatten(),
     );
     let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
     problems.extend(
@@ -132,10 +134,11 @@ fn fencing_error(status: &ClusterStatusResponse) -> Option<String> {
     Some(format!("node {node} cannot check whether a standby was promoted{effect}: {}", fencing.error))
 }
 
-fn rival(status: &ClusterStatusResponse) -> Option<String> {
-    failover::following(status)?;
-    let mut rivals = status.nodes.iter().filter_map(|node| Some(&node.fencing.as_ref()?.rival));
-    rivals.find(|rival| !rival.is_empty()).map(|rival| format!("this standby cannot be promoted: {rival}"))
+fn claim_on_primary(status: &ClusterStatusResponse) -> Option<String> {
+    failover::known_claims(status).find_map(|known| match known.rival.as_str() {
+        "" => known.has_claimed.then(|| failover::UNFINISHED_PROMOTION.into()),
+        rival => Some(format!("this standby cannot be promoted: {rival}")),
+    })
 }
 
 fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
@@ -226,6 +229,7 @@ pub(crate) fn shard_name(shard: u32) -> String {
 #[cfg(test)]
 mod tests {
     use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica};
+    use statemachine::standby::Stage;
 
     use super::*;
 
@@ -279,6 +283,16 @@ mod tests {
         );
         assert!(after(2, |_| {}).starts_with("the cluster has two nodes"));
         assert!(after(1, |status| status.nodes[0].configured_nodes = 3).starts_with("node 1 has the only copy"));
+    }
+
+    #[test]
+    fn a_promotion_is_a_problem_until_it_is_finished() {
+        let mut status = healthy(3);
+        status.nodes[1].fencing.get_or_insert_default().has_claimed = true;
+        for (stage, expected) in [(Stage::Following, &[failover::UNFINISHED_PROMOTION][..]), (Stage::Promoted, &[])] {
+            status.standby.get_or_insert_default().row.get_or_insert_default().set_stage(stage);
+            assert_eq!(problems(&status), expected);
+        }
     }
 
     #[test]
