@@ -1,7 +1,8 @@
 //! Checks this node's links to the others, and finds relays around the broken ones (`routing::relay`).
 //!
 //! Each node's status lists its broken links, so a node can work out a path from the statuses that it gets. A path is
-//! tried before it is used. Links have a direction: a firewall may let only one of two nodes open connections.
+//! tried before it is used. Links have a direction: a firewall may let only one of two nodes open connections. A link that is
+//! too slow for heartbeats counts as broken if a quicker path exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::liveness::responds;
+use super::liveness::{long_round_trips, responds};
+use super::round_trips::is_too_long;
 use crate::routing::relay::RELAYS_MAX;
 use crate::Server;
 
@@ -118,8 +120,24 @@ pub(super) async fn check_all(server: &Server) -> Vec<NodeStatus> {
 async fn check(server: &Server, node: state::Node) -> NodeStatus {
     let (id, peers) = (node.node_id, &server.directory.peers);
     let is_relayed = !peers.routes.via(id).is_empty();
-    let anew = async { (is_relayed || server.links.is_broken(id)) && try_path(server, id, &[]).await };
-    let (status, works_anew) = tokio::join!(server.status_of(node.clone()), anew);
+    let anew = async {
+        if is_relayed || server.links.is_broken(id) {
+            try_path(server, id, &[]).await
+        } else {
+            None
+        }
+    };
+    let (status, anew) = tokio::join!(server.status_of(node.clone()), anew);
+    let is_slow = |round_trip| is_too_long(round_trip, server.groups.config().heartbeat);
+    let works_anew = anew.is_some_and(|round_trip| !(is_relayed && responds(&status) && is_slow(round_trip)));
+    if !works_anew && responds(&status) && server.round_trips.to(id).is_some_and(is_slow) {
+        let found = find_relays(server, id, slow_or_broken).await;
+        if let Some((via, _)) = found.filter(|(via, round_trip)| !via.is_empty() && !is_slow(*round_trip)) {
+            server.links.with(id, |link| (link.is_broken, link.contradictions) = (true, 0));
+            peers.set_route(id, &via);
+            return status;
+        }
+    }
     if !server.links.note_check(id, works_anew || (responds(&status) && !is_relayed)) {
         if works_anew {
             peers.set_route(id, &[]);
@@ -129,7 +147,7 @@ async fn check(server: &Server, node: state::Node) -> NodeStatus {
     if responds(&status) {
         return status;
     }
-    let via = if works_anew { Some(Vec::new()) } else { find_relays(server, id).await };
+    let via = if works_anew { Some(Vec::new()) } else { find_relays(server, id, broken).await.map(|(via, _)| via) };
     peers.set_route(id, via.as_deref().unwrap_or_default());
     if via.is_none() {
         return status;
@@ -138,39 +156,54 @@ async fn check(server: &Server, node: state::Node) -> NodeStatus {
     server.status_of(node).await
 }
 
-async fn find_relays(server: &Server, node: u64) -> Option<Vec<u64>> {
+/// Says whether a path must avoid the link from one node to another.
+type Avoids = fn(&NodeStatus, u64) -> bool;
+
+fn broken(from: &NodeStatus, to: u64) -> bool {
+    from.broken_links.iter().any(|link| link.node_id == to)
+}
+
+fn slow_or_broken(from: &NodeStatus, to: u64) -> bool {
+    broken(from, to) || long_round_trips(from).any(|trip| trip.node_id == to)
+}
+
+/// Returns the relays of a path that works, and its round-trip time.
+async fn find_relays(server: &Server, node: u64, avoids: Avoids) -> Option<(Vec<u64>, Duration)> {
     let mut relays = server.latest_statuses();
     relays.retain(|relay| responds(relay) && !relay.draining && !simulation::omits(Safeguard::Relays));
     // A path that fails for a reason that no status shows is not the only one that is ever tried.
     relays.shuffle(&mut rand::rng());
-    let via = shortest_path(&server.broken_links(), &relays, node)?;
-    try_path(server, node, &via).await.then_some(via)
+    let via = shortest_path(&server.node_status(), &relays, node, avoids)?;
+    try_path(server, node, &via).await.map(|round_trip| (via, round_trip))
 }
 
-/// Returns the fewest relays that lead to `target` from a node with these broken links.
-fn shortest_path(broken: &[BrokenLink], relays: &[Arc<NodeStatus>], target: u64) -> Option<Vec<u64>> {
-    let (mut unvisited, mut reached) = (Vec::from_iter(relays), VecDeque::from([(Vec::new(), broken)]));
-    while let Some((via, broken)) = reached.pop_front() {
-        let works = |to: u64| broken.iter().all(|link| link.node_id != to);
+/// Returns the fewest relays that lead from a node to `target`.
+fn shortest_path(start: &NodeStatus, relays: &[Arc<NodeStatus>], target: u64, avoids: Avoids) -> Option<Vec<u64>> {
+    let (mut unvisited, mut reached) = (Vec::from_iter(relays), VecDeque::from([(Vec::new(), start)]));
+    while let Some((via, from)) = reached.pop_front() {
+        let works = |to: u64| !avoids(from, to);
         if works(target) {
             return Some(via);
         }
         for relay in unvisited.extract_if(.., |relay| via.len() < RELAYS_MAX && works(relay.node_id)) {
-            reached.push_back(([&via[..], &[relay.node_id]].concat(), &relay.broken_links));
+            reached.push_back(([&via[..], &[relay.node_id]].concat(), relay));
         }
     }
     None
 }
 
-/// Returns whether a node answers in time on a new connection through these relays.
-async fn try_path(server: &Server, node: u64, via: &[u64]) -> bool {
+/// Returns the round-trip time to a node, if it answers in time on a new connection through these relays.
+async fn try_path(server: &Server, node: u64, via: &[u64]) -> Option<Duration> {
     let peers = &server.directory.peers;
     let open = peers.opener_via(node, via, CancellationToken::new());
-    let Ok(mut client) = peers.client_on_new_connection(node, open) else { return false };
+    let mut client = peers.client_on_new_connection(node, open).ok()?;
     // With TLS, a connection takes three round trips.
     let per_hop = server.answer_timeout(node) + server.groups.config().round_trip * 3;
-    let answer = timeout(per_hop * (via.len() as u32 + 1), client.node_status(status_request())).await;
-    matches!(answer, Ok(Ok(_)))
+    let limit = per_hop * (via.len() as u32 + 1);
+    timeout(limit, client.node_status(status_request())).await.ok()?.ok()?;
+    let connected = Instant::now();
+    timeout(limit, client.node_status(status_request())).await.ok()?.ok()?;
+    Some(connected.elapsed())
 }
 
 /// Gets the status and the round trip of a node soon after it, or this one, has started or joined. Until then it counts
@@ -202,15 +235,15 @@ pub(super) fn status_request() -> NodeStatusRequest {
 mod tests {
     use super::*;
 
-    fn broken(nodes: &[u64]) -> Vec<BrokenLink> {
+    fn links_to(nodes: &[u64]) -> Vec<BrokenLink> {
         nodes.iter().map(|&node_id| BrokenLink { node_id, via: Vec::new() }).collect()
     }
 
     #[test]
     fn the_path_has_the_fewest_relays_and_a_dead_node_has_none() {
-        let node = |node_id, to| Arc::new(NodeStatus { node_id, broken_links: broken(to), ..Default::default() });
+        let node = |node_id, to| Arc::new(NodeStatus { node_id, broken_links: links_to(to), ..Default::default() });
         let chain = [node(3, &[1, 5][..]), node(2, &[4, 5])];
-        let path_to = |target| shortest_path(&broken(&[3, 4, 5]), &chain, target);
+        let path_to = |target| shortest_path(&node(1, &[3, 4, 5]), &chain, target, broken);
         assert_eq!([3, 4, 5].map(path_to), [Some(vec![2]), Some(vec![2, 3]), None]);
     }
 

@@ -138,12 +138,12 @@ impl Link {
     fn answer(&self, reply: ControlReply) {
         let waiting = {
             let mut state = self.lock();
-            let waiting = state.waiting.remove(&reply.id);
+            // A late response does not end the silence, because a new connection may take a quicker path.
+            let Some(waiting) = state.waiting.remove(&reply.id) else { return };
             let others_wait = !state.waiting.is_empty();
             state.silence.answer_received(others_wait);
             waiting
         };
-        let Some(waiting) = waiting else { return };
         let answer = match reply.kind {
             Some(control_reply::Kind::Failure(failure)) => Err(failure),
             Some(kind) => Ok(kind),

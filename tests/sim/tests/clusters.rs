@@ -23,6 +23,11 @@ fn slow_disks_on_all_nodes_end_none() {
 }
 
 #[test]
+fn a_slow_link_is_relayed() {
+    passes(&["15"], "orders");
+}
+
+#[test]
 fn an_emptied_disk_loses_nothing() {
     passes(&["6"], "signals");
 }

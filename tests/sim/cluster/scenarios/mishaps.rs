@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::bucket;
 use crate::checks::{self, GRACE};
-use crate::faults::{self, DiskFault, Fault};
+use crate::faults::{self, DiskFault, Fault, LinkFault};
 use crate::load::Load;
 use crate::operator::{self, admin, bring_up, eventually, seconds, within};
 use crate::site::Site;
@@ -59,6 +59,22 @@ pub async fn election_on_a_hung_disk() {
     ])
     .await;
     seconds(3600).await;
+    faults::heal();
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+/// The two voters that are left answer each other too late for heartbeats, unless a fourth node relays.
+pub async fn slow_link_in_the_only_majority() {
+    let site = Site::new(1..=4, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 1000);
+    seconds(5).await;
+    let voters = checks::shards(&site).await.swap_remove(0).voters;
+    let slow = LinkFault::Slow(pick(&[200, 300, 600]));
+    faults::inject([faults::crash(voters[0]), Fault::Link(voters[1], voters[2], slow)]).await;
+    seconds(GRACE).await;
+    checks::workflows_finish(&site, &load, "progress").await;
     faults::heal();
     bring_up(&site).await;
     checks::safety(&site, &load).await;

@@ -11,6 +11,7 @@ pub async fn of_seed(seed: u64) {
         1 => mishaps::run(&[1, 4]).await,
         2 | 3 => mishaps::run(&[25]).await,
         4 => mishaps::run(&[4, 60, 400]).await,
+        5 if seed % 100 == 15 => mishaps::slow_link_in_the_only_majority().await,
         5 => mishaps::slow_disks_everywhere().await,
         6 => lost_disks::emptied().await,
         7 => lost_disks::set_back().await,
