@@ -13,7 +13,7 @@
 //!   that started after `until`, the latest time on any shard when the job began. `until` is also the value of
 //!   `NOW()` in the query. For a confirmed job, it is the time at which the person was asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -138,12 +138,12 @@ impl Shared {
         if request.visibility_query.is_empty() {
             return Ok(Beginning { total: named(&request).len() as i64, until: 0 });
         }
-        let (shards, confirmation) = (self.batches.read_all().await?, self.start.confirmation);
+        let (shards, confirmation) = (self.batches.read_all().await?, self.start.confirmation.clone());
         let mut latest = 0;
         for rows in shards.values() {
             latest = latest.max(tables::shard_row(rows)?.time);
         }
-        let until = confirmation.map_or(latest, |confirmed| confirmed.time.min(latest));
+        let until = confirmation.as_ref().map_or(latest, |confirmed| confirmed.time.min(latest));
         let search = self.search(shards, until, COUNTED_TOGETHER);
         Ok(Beginning {
             total: self.batches.search(move |is_wanted| search.count(confirmation, is_wanted)).await?,
@@ -156,7 +156,8 @@ impl Shared {
             (self.batches.router.directory.clone(), self.start.request.clone().unwrap_or_default());
         let follows_chains = chains::are_followed(&self.start) && directory.format().has(Rule::BatchFollowsChains);
         let (namespace, job) = (namespace(&self.start), self.run_id.clone());
-        Search { directory, shards, namespace, request, job, follows_chains, until, size }
+        let only = self.start.confirmation.iter().flat_map(|confirmed| confirmed.ids.clone()).collect();
+        Search { directory, shards, namespace, request, job, only, follows_chains, until, size }
     }
 }
 
@@ -168,6 +169,8 @@ struct Search {
     request: StartBatchOperationRequest,
     /// The job's UUID.
     job: String,
+    /// The workflow ids or run ids that a person has confirmed. Empty if all matches are targets.
+    only: BTreeSet<String>,
     follows_chains: bool,
     until: i64,
     size: usize,
@@ -175,10 +178,14 @@ struct Search {
 
 impl Search {
     fn page(&self, in_progress: Vec<BatchTarget>, position: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
-        match position.strip_prefix(chains::CLOSED_RUNS) {
+        let mut page = match position.strip_prefix(chains::CLOSED_RUNS) {
             Some(after) => self.continued(in_progress, after, in_time),
             None => self.matching(position, in_time),
+        }?;
+        if !self.only.is_empty() {
+            page.targets.retain(|target| self.only.contains(&target.workflow_id) || self.only.contains(&target.run_id));
         }
+        Ok(page)
     }
 
     /// Counts the targets. Fails if they are more than were confirmed.
@@ -231,7 +238,6 @@ impl Search {
         let list = (&self.namespace, List::Workflows);
         let query = checked(&self.request.visibility_query, list, self.until)?;
         let closed = checked(&chains::closed_since(self.until), list, self.until)?;
-
         let in_progress = in_progress.into_iter().map(|target| target.first_run_id).collect();
         let continued =
             chains::Continued { namespace_id: &self.namespace.id, job: &self.job, query: &query, in_progress };

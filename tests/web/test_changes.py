@@ -17,6 +17,7 @@ from steps import (
     open_dialog,
 )
 from temporalio.api.workflowservice.v1 import (
+    DeleteWorkflowExecutionRequest,
     DescribeNamespaceRequest,
     PauseWorkflowExecutionRequest,
     RegisterNamespaceRequest,
@@ -262,6 +263,22 @@ def test_more_matches_than_were_agreed_change_nothing(page, cluster):
     cluster.run(handles[1].terminate())
     send.click()
     expect(dialog(page).get_by_role("alert")).to_contain_text("2 workflows match now, not 1")
+
+
+def test_a_workflow_that_takes_the_place_of_a_match_is_left_alone(page, cluster):
+    name = new_id("swapped")
+    kept, gone, unnamed = [cluster.start(Order.run, False, f"{name}-{number}") for number in range(3)]
+    cluster.run(kept.terminate())
+    cluster.run(gone.terminate())
+    page.goto(f"{WORKFLOWS}?query={name}&status=Terminated")
+    send = open_dialog(page, "Delete", reason="a test")
+    delete = DeleteWorkflowExecutionRequest(namespace="default", workflow_execution={"workflow_id": gone.id})
+    cluster.run(cluster.client.workflow_service.delete_workflow_execution(delete))
+    cluster.run(unnamed.terminate())
+    send.click()
+    expect_completed_batch(page, cluster)
+    assert cluster.run(cluster.client.count_workflows(f"WorkflowId STARTS_WITH '{name}'")).count == 1
+    assert cluster.run(unnamed.describe()).id == unnamed.id
 
 
 def test_resume_all_leaves_alone_what_was_paused_before(page, cluster):

@@ -39,7 +39,7 @@ pub async fn start(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     frontend.require(FEATURE, Rule::BatchOperations)?;
     // Only the web UI, which calls within the process, can attach this.
-    let confirmation = call.extensions.get::<Confirmation>().copied();
+    let confirmation = call.extensions.get::<Confirmation>().cloned();
     if confirmation.is_some() {
         frontend.require("batch operations that follow confirmed workflows", Rule::ConfirmedBatch)?;
     }

@@ -152,8 +152,9 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         visibility_query = confirm::started_until(&query, &until);
         let time = until.parse().map_err(|_| Status::invalid_argument("The form has no valid time."))?;
         let agreed = fields.get("count").parse().unwrap_or_default();
-        let confirmation = Confirmation { time: nanos_of_timestamp(&time), count: agreed };
-        confirmed = change.needs_open().then(|| (confirm::or_every_open(&query).into(), confirmation));
+        let ids = fields.values("match").collect();
+        let query = if change.needs_open() { confirm::or_every_open(&query) } else { &visibility_query };
+        confirmed = Some((query.to_owned(), Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids }));
         let count = confirm::count(api, namespace, change, &visibility_query).await?;
         if count > agreed {
             let why =
@@ -171,16 +172,21 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         operation: Some(operation),
         ..Default::default()
     };
-    let takes_all = confirmed.is_none();
+    let takes_all = confirmed.is_none() || !change.needs_open();
     if let Some((visibility_query, confirmation)) = confirmed {
         let mut request = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
         request.extensions_mut().insert(confirmation);
         match api.services.workflows.start_batch_operation(request).await {
             // Older data formats know only a cutoff for runs.
             Err(status) if status.code() == Code::FailedPrecondition => {}
-            started => return fields.unless_done_before(Code::AlreadyExists, started).map(|_| true),
+            started => return once(started).map(|()| true),
         }
     }
-    fields.unless_done_before(Code::AlreadyExists, api.start_batch_operation(request).await)?;
+    once(api.start_batch_operation(request).await)?;
     Ok(takes_all)
+}
+
+/// Accepts a job that exists already. It has the form's request id, so the form was sent twice.
+fn once<T>(started: Result<T, Status>) -> Result<(), Status> {
+    started.err().filter(|status| status.code() != Code::AlreadyExists).map_or(Ok(()), Err)
 }

@@ -25,6 +25,8 @@ use crate::pages::{attention, chain};
 /// Number of concurrent requests that check whether the selected workflows are still open.
 const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
+/// Up to this many matches, the form carries their ids, and the operation changes no other workflow.
+const FIXED_MAX: i32 = 1000;
 const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
 
 /// The workflows that a change would affect.
@@ -141,22 +143,27 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
     let request = ListWorkflowExecutionsRequest {
         namespace: namespace.into(),
         query: targeted(change, counted),
-        page_size: NAMED_MAX as i32,
+        page_size: FIXED_MAX,
         ..Default::default()
     };
-    let (count, newest) =
-        tokio::try_join!(count(api, namespace, change, counted), api.list_workflow_executions(request))?;
+    let newest = api.list_workflow_executions(request).await?;
+    let runs = Vec::from_iter(newest.executions.into_iter().filter_map(|info| info.execution));
+    let is_fixed = newest.next_page_token.is_empty();
+    let count = if is_fixed { runs.len() as i64 } else { count(api, namespace, change, counted).await? };
+    let ids =
+        runs.iter().filter(|_| is_fixed).map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id });
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
         count,
         description: html! {
             p { b { (which) } @if query.is_empty() { b { " of the namespace " (namespace) } "." } @else { " that match " code { (query) } } }
             ul {
-                @for run in newest.executions.iter().flat_map(|info| &info.execution) { li { (run.workflow_id) } }
+                @for run in runs.iter().take(NAMED_MAX) { li { (run.workflow_id) } }
                 @if count > NAMED_MAX as i64 { li { "and " (count - NAMED_MAX as i64) " more" } }
             }
+            @if !is_fixed && !query.is_empty() { p { "A workflow that changes, and so comes to match before the operation ends, may be included too." } }
         },
-        fields: html! { (hidden("query", query)) (hidden("until", &until)) },
+        fields: html! { (hidden("query", query)) (hidden("until", &until)) @for id in ids { (hidden("match", id)) } },
     })
 }
 
