@@ -129,8 +129,8 @@ impl Promote {
         let (mut client, status) = self.nodes.first_within(PROMOTION_TIMEOUT).await?;
         if self.force && failover::following(&status).is_some() {
             let state = to_text(&status).unwrap_or_default();
-            let fencing = match failover::known_claims(&status).any(|known| known.primary_has_lease) {
-                true if !self.ignore_storage => {
+            let fencing = match failover::known_claims(&status).map(|known| known.primary_has_lease).min() {
+                Some(true) if !self.ignore_storage => {
                     "The primary has `backup.lease`. If the storage answers, the promotion waits 66 seconds for the lease's end.\n\
                      If only the primary reaches the storage, BOTH clusters write."
                 }
