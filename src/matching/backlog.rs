@@ -197,7 +197,7 @@ impl Backlog {
     }
 
     /// Drops the tasks of a lane that `keep` does not accept.
-    pub(super) fn retain(&mut self, key: &LaneKey, keep: impl Fn(&Task) -> bool) {
+    pub(super) fn retain(&mut self, key: &LaneKey, mut keep: impl FnMut(&Task) -> bool) {
         if let Some(weight) = self.lanes.get(key).map(|lane| lane.weight) {
             self.edit(key, weight, |lane| lane.tasks.retain(|_, task| keep(task)));
         }

@@ -426,6 +426,8 @@ impl Core {
         let mut waiting = Vec::new();
         for (key, queue) in &mut self.queues {
             queue.expire_queries(now + self.skew);
+            let throttled = queue.take_throttled_requests(now, now + self.skew + span::SECOND);
+            self.outputs.extend(throttled.into_iter().filter_map(|task| task.query).map(Output::TooLate));
             queue.recent_tasks.prune(now);
             queue.poller_history.prune(now);
             queue.set_home(if is_home(key) { QueueHome::Here } else { QueueHome::Elsewhere });

@@ -1,5 +1,6 @@
 //! Inputs and outputs of the matching core.
 
+use proto::everstep::peer::v1::QueryTask;
 use statemachine::{op, QueueKey};
 
 use super::backlog::Page;
@@ -101,4 +102,6 @@ pub(super) enum Output {
     List(QueueKey),
     /// Return this task to its queue: it was started for an expected poll that did not arrive.
     ReturnTask(Box<Started>),
+    /// Tell the sender of this Nexus request that no worker will get it in time.
+    TooLate(Box<QueryTask>),
 }

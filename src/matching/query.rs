@@ -140,6 +140,12 @@ impl Matching {
             .await
     }
 
+    /// Tells the sender of a Nexus request that no worker has got it, and that none will.
+    pub fn answer_too_late(&self, &peer::QueryTask { asking_node, id, .. }: &peer::QueryTask) {
+        let (matching, reply) = (self.clone(), NexusReply { is_too_late: true, ..Default::default() });
+        self.shared.runtime.spawn(async move { matching.complete_nexus_task(asking_node, id, reply).await });
+    }
+
     async fn complete_at(&self, asking_node: u64, answer: Box<peer::CompleteQueryRequest>) -> bool {
         if asking_node == self.shared.topology.this_node() {
             return self.complete_query_here(answer);

@@ -104,6 +104,18 @@ impl Queue {
         self.backlog.retain(&LaneKey::QUERIES, |task| task.query.as_ref().is_some_and(|query| time < query.deadline));
     }
 
+    /// Removes the Nexus requests that a rate limit would hold back for too long, so that they are sent anew.
+    pub(super) fn take_throttled_requests(&mut self, now: i64, next_tick: i64) -> Vec<Task> {
+        let mut late = Vec::new();
+        if self.rate_limits.is_limited() && self.is_polled(now) {
+            self.backlog.retain(&LaneKey::QUERIES, |task| {
+                late.extend(task.is_too_late(next_tick).then(|| task.clone()));
+                !task.is_too_late(next_tick)
+            });
+        }
+        late
+    }
+
     /// Returns whether a new task may go straight to a local poller. It may not if older tasks might be waiting, or if
     /// the queue has a limit, which only the queue's home node can enforce for the whole cluster.
     pub(super) fn may_skip_backlog(&self) -> bool {

@@ -51,7 +51,7 @@ pub(super) struct Shared {
     clock: Clock,
     /// Runtime on which to spawn futures. Matching is also called from Raft apply threads, which are outside any
     /// runtime.
-    runtime: Handle,
+    pub(super) runtime: Handle,
     changed: Notify,
     /// Signals that a queue with a concurrency limit needs its running tasks counted.
     pub(super) count_due: Notify,
@@ -380,6 +380,7 @@ impl Matching {
                 Output::Pull { queue, pages } => drop(self.shared.runtime.spawn(self.clone().pull(queue, pages))),
                 Output::List(queue) => drop(self.shared.runtime.spawn(self.clone().list(queue))),
                 Output::ReturnTask(started) => self.give_back_started(*started),
+                Output::TooLate(request) => self.answer_too_late(&request),
                 Output::Serve { .. } => unreachable!("polls were answered under the lock"),
             }
         }

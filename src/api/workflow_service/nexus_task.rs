@@ -79,9 +79,9 @@ impl Answer for service::PollNexusTaskQueueResponse {
         _: Instant,
     ) -> Result<Option<Self>, ApiError> {
         let is_late = task.is_too_late(everstep_base::clock::now());
-        if let Some((node, id)) = task.query.as_ref().filter(|_| is_late).map(|it| (it.asking_node, it.id)) {
+        if let Some(request) = task.query.as_ref().filter(|_| is_late) {
+            frontend.matching.answer_too_late(request);
             task.refused();
-            frontend.matching.complete_nexus_task(node, id, Reply { is_too_late: true, ..Default::default() }).await;
             return Ok(None);
         }
         let task = task.done();

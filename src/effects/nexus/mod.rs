@@ -43,8 +43,9 @@ use super::outbound::{self, Permit, Permits, Sender};
 
 /// The endpoint through which workflows call the server itself.
 pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
-/// A request waits for a worker at least this long before it is sent anew.
+/// A worker that comes within this time gets a request as it is.
 const WAIT_MIN: Duration = Duration::from_secs(1);
+const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Serves [`SYSTEM_ENDPOINT`], whose operations are all synchronous.
 pub trait SystemHandler: Send + Sync {
@@ -211,7 +212,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
             }
             due.request.scheduled_time = Some(timestamp(first_sent));
             match self.call(&mut due, time_limit).await {
-                Ok(reply) if reply.is_too_late => sleep_until(begun + WAIT_MIN).await,
+                Ok(reply) if reply.is_too_late => sleep_until(begun + RESEND_INTERVAL_MIN).await,
                 called => break (due, time_limit, called),
             }
         };

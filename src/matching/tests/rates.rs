@@ -1,8 +1,11 @@
 //! Rate limits that workers ask for.
 
+use proto::everstep::peer::v1::QueryTask;
+
 use super::support::{queue, Bench};
-use crate::messages::{Offered, PollSource, Polled};
-use crate::types::Limits;
+use crate::messages::{Offered, Output, PollSource, Polled};
+use crate::types::span::SECOND;
+use crate::types::{Limits, Task};
 
 #[test]
 fn a_dispatch_rate_spreads_tasks_over_time() {
@@ -90,4 +93,19 @@ fn a_tiny_rate_does_not_overflow_the_next_dispatch_time() {
     ["a", "b"].into_iter().for_each(|run| drop(bench.offer(run)));
     let polled = [(); 2].map(|()| bench.try_poll("w", PollSource::Local, Some(1e-10)));
     assert!(matches!(polled, [Polled::Task(_), Polled::Parked(_)]));
+}
+
+#[test]
+fn a_nexus_request_behind_a_rate_limit_goes_back_before_it_is_late() {
+    let mut bench = Bench::new(Limits::default());
+    bench.try_poll("w", PollSource::Local, Some(0.01));
+    for (id, seconds) in [(1, 2), (2, 2), (3, 9)] {
+        let request =
+            QueryTask { id, start_by: bench.now + seconds * SECOND, deadline: i64::MAX, ..Default::default() };
+        bench.offer_task(Task::query(queue("q"), request, bench.now));
+    }
+    assert_eq!(bench.served().len(), 1);
+    bench.core.tick(bench.now + SECOND, &|_| true);
+    assert!(matches!(&bench.core.take_outputs()[..], [Output::TooLate(request)] if request.id == 2));
+    assert_eq!(bench.loaded(), 1);
 }
