@@ -262,7 +262,7 @@ impl Topology for Alone {
         everstep::cluster::now()
     }
 
-    fn home(&self, _queue: &QueueKey) -> Option<u64> {
+    fn shard_of(&self, _: &QueueKey) -> Option<u32> {
         Some(1)
     }
 

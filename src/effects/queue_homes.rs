@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::{Directory, Traffic};
+use everstep_cluster::{Directory, Traffic, SYSTEM_SHARD};
 use everstep_matching::{send, Call, Matching, Reply, Topology};
 use futures::future::{BoxFuture, FutureExt};
 use statemachine::deployment::version::task_queue_of;
@@ -21,11 +21,14 @@ impl QueueHomes {
 
     /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
     pub fn follow(&self, tasks: &Tasks, matching: &Matching) {
-        for mut leadership in self.directory.leaderships() {
+        for (shard, mut leadership) in
+            self.directory.leaderships().into_iter().filter(|(shard, _)| *shard != SYSTEM_SHARD)
+        {
+            matching.homes_moved(shard);
             let matching = matching.clone();
             tasks.spawn("homes of queues", async move {
                 while leadership.changed().await.is_ok() {
-                    matching.homes_moved();
+                    matching.homes_moved(shard);
                 }
             });
         }
@@ -33,10 +36,9 @@ impl QueueHomes {
         if !directory.format().has(Rule::SlotRanges) {
             tasks.spawn("homes after the format switch", async move {
                 directory.until_format_has(Rule::SlotRanges).await;
-                after_switch.homes_moved();
+                directory.data_shards().into_iter().for_each(|shard| after_switch.homes_moved(shard));
             });
         }
-        matching.homes_moved();
     }
 }
 
@@ -70,11 +72,11 @@ impl Topology for QueueHomes {
         everstep_base::clock::now()
     }
 
-    fn home(&self, queue: &QueueKey) -> Option<u64> {
-        self.directory.leader_of(match self.directory.format().has(Rule::SlotRanges) {
-            true => self.directory.owner_of(slot_of(queue)),
-            false => shard_of(queue, self.directory.cluster()?.data_shards)?,
-        })
+    fn shard_of(&self, queue: &QueueKey) -> Option<u32> {
+        match self.directory.format().has(Rule::SlotRanges) {
+            true => Some(self.directory.owner_of(slot_of(queue))),
+            false => shard_of(queue, self.directory.cluster()?.data_shards),
+        }
     }
 
     fn leader_of(&self, shard: u32) -> Option<u64> {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use everstep_base::blocking;
-use everstep_matching::Task;
+use everstep_matching::{HomeMoves, Task};
 use proto::temporal::api::common::v1::Priority;
 use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;
@@ -33,6 +33,9 @@ const STICKY_TASKS_MAX: usize = 64;
 pub(super) async fn offer_ready_tasks(shard: u32, context: &LeaderContext, arriving: &mut mpsc::Receiver<Task>) {
     let mut table = ReadyTable::anew();
     let mut home_moves = context.matching.home_moves();
+    // The moves after which all lanes have been offered anew; `None` until this leader has done so for the first time.
+    let mut handled: Option<HomeMoves> = None;
+    let mut moves = home_moves.borrow_and_update().clone();
     let mut next_scan = std::pin::pin!(sleep(Duration::ZERO));
     let mut batch = Vec::new();
     loop {
@@ -47,22 +50,29 @@ pub(super) async fn offer_ready_tasks(shard: u32, context: &LeaderContext, arriv
                 context.matching.offer(std::mem::take(&mut batch));
             }
             () = &mut next_scan, if table.waiting => {
-                scan(shard, context, &mut table);
+                let has_moved = |shard| handled.as_ref().is_none_or(|handled| handled.get(&shard) != moves.get(&shard));
+                scan(shard, context, &mut table, has_moved);
+                if !table.is_anew {
+                    handled = Some(moves.clone());
+                }
                 next_scan.as_mut().reset(Instant::now() + if table.is_anew { SHORT_SCAN_INTERVAL } else { SCAN_INTERVAL });
             }
             Ok(()) = home_moves.changed() => {
-                table = ReadyTable::anew();
+                (table, moves) = (ReadyTable::anew(), home_moves.borrow_and_update().clone());
                 next_scan.as_mut().reset(Instant::now());
             }
         }
     }
 }
 
-fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable) {
+fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable, has_moved: impl Fn(u32) -> bool) {
     let Some(rows) = context.router.directory.local(shard) else { return };
     let (is_anew, until) = (table.is_anew, context.router.directory.time(shard) - AGE_MIN);
     match blocking::in_place(|| table.scan(&rows)) {
-        Ok(tasks) if is_anew => context.matching.offer_anew(tasks),
+        Ok(mut tasks) if is_anew => {
+            tasks.retain(|task| context.matching.shard_of(&task.queue).is_none_or(&has_moved));
+            context.matching.offer_anew(tasks);
+        }
         Ok(tasks) => context.matching.offer(tasks.into_iter().filter(|task| task.ready_time <= until).collect()),
         Err(fault) => {
             table.is_anew = false;

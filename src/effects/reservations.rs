@@ -9,15 +9,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use everstep_cluster::{Directory, Reservations, Target, SYSTEM_SHARD};
-use everstep_matching::{Matching, Reservation, Task};
-use proto::everstep::peer::v1::{MatchingQueue, RunRef, TaskHints};
+use everstep_matching::{Matching, Reservation, Started, Task};
+use proto::everstep::peer::v1::{RunRef, TaskHints};
 use statemachine::deployment::route::{self, Routes};
+use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
 
 /// Maximum number of due deadlines that are examined to reserve pollers for one Tick.
 const DUE_MAX: usize = 16;
-/// Maximum number of backlog tasks that one workflow task completion starts. The second task makes up for completions
+/// Maximum number of backlog tasks that one proposal starts for a node. The second task makes up for proposals
 /// that found no task to start.
 const WAITING_TASKS_MAX: usize = 2;
 
@@ -31,11 +32,28 @@ impl PollerReservations {
         Arc::new(Self { directory, matching })
     }
 
-    fn reserve_one(&self, namespace_id: &str, task_type: TaskType, queue: String) -> Option<op::Reservation> {
-        let key = QueueKey { namespace_id: namespace_id.into(), task_type, name: queue };
+    /// Returns a queue for each task that an op may create.
+    fn queues_of_new_tasks(&self, shard: u32, hints: &TaskHints) -> Vec<QueueKey> {
+        let activities = hints.activity_queues.iter().map(|name| key(&hints.namespace_id, TaskType::Activity, name));
+        let mut queues = Vec::from_iter(activities);
+        if !hints.workflow_queue.is_empty() {
+            queues.push(key(&hints.namespace_id, TaskType::Workflow, &hints.workflow_queue));
+        }
+        if let Some(run) = &hints.run {
+            let name = self.queue_of(shard, run).filter(|name| *name != hints.workflow_queue);
+            queues.extend(name.map(|name| key(&run.namespace_id, TaskType::Workflow, &name)));
+        }
+        if hints.due {
+            queues
+                .extend(self.due(shard).iter().map(|(namespace_id, name)| key(namespace_id, TaskType::Workflow, name)));
+        }
+        queues
+    }
+
+    fn reserve_one(&self, key: &QueueKey) -> Option<op::Reservation> {
         self.matching
-            .reserve(&key)
-            .or_else(|| self.matching.reserve(&self.current_versions_queue(&key)?))
+            .reserve(key)
+            .or_else(|| self.matching.reserve(&self.current_versions_queue(key)?))
             .map(to_proposal)
     }
 
@@ -47,7 +65,7 @@ impl PollerReservations {
     }
 
     /// Reserves a busy worker's next poll, together with the queue's oldest backlog task that belongs to this shard.
-    fn reserve_for_waiting(&self, shard: u32, queue: &MatchingQueue) -> Option<op::Reservation> {
+    fn reserve_for_waiting(&self, shard: u32, queue: &QueueKey) -> Option<op::Reservation> {
         let is_here = |task: &Task| self.directory.shard_of(Target::of_task(&task.task)) == shard;
         self.matching.reserve_for_waiting(queue, &is_here).map(to_proposal)
     }
@@ -68,6 +86,10 @@ impl PollerReservations {
             None
         })
     }
+}
+
+fn key(namespace_id: &str, task_type: TaskType, name: &str) -> QueueKey {
+    QueueKey { namespace_id: namespace_id.into(), task_type, name: name.into() }
 }
 
 fn to_proposal(reserved: Reservation) -> op::Reservation {
@@ -115,27 +137,32 @@ fn queue_of_row(row: Box<state::Run>) -> Option<String> {
 }
 
 impl Reservations for PollerReservations {
-    fn reserve(&self, shard: u32, hints: &TaskHints, format: Format) -> Vec<op::Reservation> {
-        let mut reserved = Vec::new();
-        if !hints.workflow_queue.is_empty() {
-            reserved.extend(self.reserve_one(&hints.namespace_id, TaskType::Workflow, hints.workflow_queue.clone()));
+    fn reserve(
+        &self,
+        shard: u32,
+        hints: &TaskHints,
+        format: Format,
+        taken: &[op::Reservation],
+    ) -> Vec<op::Reservation> {
+        let mut queues = self.queues_of_new_tasks(shard, hints);
+        for poll in taken.iter().filter(|poll| poll.task.is_none()) {
+            let is_covered =
+                |queue: &QueueKey| queue.task_type as i32 == poll.task_type && queue.name == task_queue_of(&poll.queue);
+            queues.iter().position(is_covered).map(|at| queues.swap_remove(at));
         }
-        for queue in &hints.activity_queues {
-            reserved.extend(self.reserve_one(&hints.namespace_id, TaskType::Activity, queue.clone()));
-        }
-        if let Some(run) = &hints.run {
-            let queue = self.queue_of(shard, run).filter(|queue| *queue != hints.workflow_queue);
-            reserved.extend(queue.and_then(|queue| self.reserve_one(&run.namespace_id, TaskType::Workflow, queue)));
-        }
-        if hints.due {
-            for (namespace_id, queue) in self.due(shard) {
-                reserved.extend(self.reserve_one(&namespace_id, TaskType::Workflow, queue));
-            }
-        }
-        if let Some(queue) = hints.answered.as_ref().filter(|_| format.has(Rule::WaitingTasksStartWithOps)) {
-            reserved.extend(std::iter::from_fn(|| self.reserve_for_waiting(shard, queue)).take(WAITING_TASKS_MAX));
+        let mut reserved = Vec::from_iter(queues.iter().filter_map(|queue| self.reserve_one(queue)));
+        if format.has(Rule::WaitingTasksStartWithOps) {
+            queues
+                .extend(hints.answered.as_ref().map(|queue| key(&queue.namespace_id, TaskType::Workflow, &queue.name)));
+            let queues = queues.iter().filter(|queue| queue.task_type == TaskType::Workflow);
+            let waiting = queues.flat_map(|queue| std::iter::from_fn(|| self.reserve_for_waiting(shard, queue)));
+            reserved.extend(waiting.take(WAITING_TASKS_MAX));
         }
         reserved
+    }
+
+    fn fulfil(&self, shard: u32, answer: op::ReservationAnswer) {
+        self.matching.fulfil(Started::new(shard, answer, Default::default()));
     }
 
     fn release(&self, ids: &[u64], is_committed: bool) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use everstep_base::blocking;
 use everstep_cluster::Directory;
-use everstep_matching::{merge_pages, Lanes, Levels, Page, QueueLevel, Task, TaskSource};
+use everstep_matching::{Lanes, Levels, Page, QueueLevel, Task, TaskSource};
 use everstep_raft::ReadView;
 use futures::future::{BoxFuture, FutureExt};
 use proto::everstep::peer::v1::QueryTask;
@@ -63,12 +63,11 @@ impl TaskSource for ReadyTaskSource {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
             let mut tasks = Vec::new();
-            for (_, rows) in &led_shards {
-                for page in &pages {
-                    let Some(from) = first_key(&queue, page) else { continue };
-                    tasks.extend(from.rest_of_lane(rows, page.max)?.iter().map(|(key, row)| task_of_row(key, row)));
-                }
-                tasks = merge_pages(&pages, tasks).into_iter().flatten().collect();
+            for page in &pages {
+                tasks.extend(page.read(&led_shards, |(_, rows), share| {
+                    let found = first_key(&queue, share).map(|from| from.rest_of_lane(rows, share.max)).transpose()?;
+                    Ok::<_, Fault>(found.iter().flatten().map(|(key, row)| task_of_row(key, row)).collect())
+                })?);
             }
             Ok(tasks)
         })

@@ -5,7 +5,7 @@ use statemachine::QueueKey;
 
 use super::backlog::Page;
 use super::core::{Core, SHARE_MIN};
-use super::messages::{Delivery, Offered, PollerId, QueueHome, Reason};
+use super::messages::{Delivery, Offered, QueueHome, Reason};
 use super::queue::{Listing, Queue};
 use super::types::{span, LaneKey, Task};
 
@@ -103,19 +103,6 @@ impl Core {
             queue.backlog.unload();
         }
         self.revisit(now, &task.queue);
-    }
-
-    /// Delivers a task that the queue's home sent for a poller parked here. If that poller is gone or reserved, another
-    /// local poller gets the task. Returns the task if no poller is free.
-    pub(super) fn deliver(&mut self, now: i64, poller: PollerId, task: Task) -> Result<(), Box<Task>> {
-        let waits = self.pollers.get(&poller).is_some_and(|parked| parked.reservation.is_none());
-        let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
-        let poller = waits.then_some(poller).or_else(|| queue.first_local());
-        queue.home_has_backlog = task.backlog > 0 || poller.is_none();
-        queue.home_is_behind = task.backlog > 0 && task.is_aged(now + self.skew);
-        let Some(poller) = poller else { return Err(Box::new(task)) };
-        self.serve(now, poller, Delivery::Task(Box::new(task)));
-        Ok(())
     }
 
     /// Adds the result of a pull to the backlog. If a shard leader did not respond, its periodic scan offers the

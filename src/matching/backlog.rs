@@ -16,6 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::hash::BuildHasher;
 
+use super::lane_pages::merge_pages;
 use super::types::{LaneKey, Place, Task};
 
 /// Virtual time between two turns of a lane with weight 1. Other lanes divide it by their weight (0.001 to 1000).
@@ -322,17 +323,4 @@ impl Backlog {
         }
         result
     }
-}
-
-/// Merges the tasks that several shards returned for the same pages. Returns each page's first `max` tasks, in order.
-pub fn merge_pages(pages: &[Page], tasks: Vec<Task>) -> Vec<Vec<Task>> {
-    let mut lanes: HashMap<LaneKey, BTreeMap<Place, Task>> = HashMap::new();
-    for task in tasks {
-        lanes.entry(task.lane()).or_default().insert(task.place(), task);
-    }
-    let of_page = |page: &Page| {
-        let tasks = lanes.remove(&page.lane).unwrap_or_default().split_off(&page.from);
-        tasks.into_values().take(page.max).collect()
-    };
-    pages.iter().map(of_page).collect()
 }

@@ -50,6 +50,7 @@ pub enum Reply {
 
 /// Sends one request to the peer port of a node.
 pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
+    metrics::counter!("everstep_peer_requests_total", "kind" => "matching").increment(1);
     let mut client = MatchingClient::new(peer).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok(match call {
         Call::PollTask(request) => Reply::PollTask(Box::new(client.poll_task(*request).await?.into_inner())),

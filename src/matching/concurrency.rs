@@ -42,8 +42,6 @@ pub(super) struct Concurrency {
     queues: HashMap<QueueKey, Limited>,
     /// The task queues whose count is due.
     due: BTreeSet<QueueKey>,
-    /// A count that began before this time may have missed tasks that an earlier home has dispatched.
-    valid_from: i64,
 }
 
 #[derive(Debug, Default)]
@@ -57,20 +55,23 @@ struct Limited {
     waiting: Vec<QueueKey>,
     last_dispatch: i64,
     next_count: i64,
+    /// A count that began before this time may have missed tasks that an earlier home has dispatched.
+    valid_from: i64,
 }
 
 impl Concurrency {
     pub(super) fn configure(&mut self, key: &QueueKey, limit: Option<u64>, homes_settled_at: i64) {
-        self.valid_from = homes_settled_at;
+        let new = || Limited { valid_from: homes_settled_at, ..Limited::default() };
         match limit {
-            Some(limit) => self.queues.entry(key.clone()).or_default().limit = limit,
+            Some(limit) => self.queues.entry(key.clone()).or_insert_with(new).limit = limit,
             None => drop(self.queues.remove(key)),
         }
     }
 
-    pub(super) fn homes_moved(&mut self, settled_at: i64) {
-        self.valid_from = settled_at;
-        self.queues.values_mut().for_each(|limited| limited.running = None);
+    pub(super) fn homes_moved(&mut self, settled_at: i64, has_moved: &dyn Fn(&QueueKey) -> bool) {
+        for (_, limited) in self.queues.iter_mut().filter(|(key, _)| has_moved(key)) {
+            (limited.running, limited.valid_from) = (None, settled_at);
+        }
     }
 
     fn limited(&mut self, key: &QueueKey) -> Option<&mut Limited> {
@@ -82,7 +83,6 @@ impl Concurrency {
 
     /// Returns whether the task at `place` may be dispatched. If not, its queue waits for the next count.
     pub(super) fn allows(&mut self, now: i64, key: &QueueKey, place: &Place) -> bool {
-        let valid_from = self.valid_from;
         let Some(limited) = self.limited(key) else { return true };
         // A task that has come back unstarted still has its place, because it can start only once.
         let others = limited.uncounted.len() - usize::from(limited.uncounted.contains_key(place));
@@ -92,7 +92,7 @@ impl Concurrency {
         if !limited.waiting.contains(key) {
             limited.waiting.push(key.clone());
         }
-        if limited.next_count.max(valid_from) <= now && limited.limit > 0 {
+        if limited.next_count.max(limited.valid_from) <= now && limited.limit > 0 {
             self.due.insert(key.without_version().unwrap_or_else(|| key.clone()));
         }
         false
@@ -109,17 +109,15 @@ impl Concurrency {
 
     /// Returns when a queue that waits for a count may ask for it, if that is in the future.
     pub(super) fn next_count(&mut self, now: i64, key: &QueueKey) -> Option<i64> {
-        let valid_from = self.valid_from;
         let limited = self.limited(key).filter(|limited| limited.waiting.contains(key))?;
-        Some(limited.next_count.max(valid_from)).filter(|time| now < *time)
+        Some(limited.next_count.max(limited.valid_from)).filter(|time| now < *time)
     }
 
     /// Has the queues counted that remember dispatched tasks, so that an idle queue forgets them.
     pub(super) fn tick(&mut self, now: i64) {
-        if self.valid_from <= now {
-            let remembering = self.queues.iter().filter(|(_, limited)| !limited.uncounted.is_empty());
-            self.due.extend(remembering.map(|(key, _)| key.clone()));
-        }
+        let remembering =
+            self.queues.iter().filter(|(_, limited)| limited.valid_from <= now && !limited.uncounted.is_empty());
+        self.due.extend(remembering.map(|(key, _)| key.clone()));
     }
 
     pub(super) fn is_count_due(&self) -> bool {
@@ -139,7 +137,7 @@ impl Concurrency {
     /// Takes in the result of a count. Returns the queues that have waited for it.
     fn end_count(&mut self, now: i64, count: Count) -> Vec<QueueKey> {
         let Some(limited) = self.queues.get_mut(&count.queue) else { return Vec::new() };
-        if count.running.is_some() && self.valid_from <= count.begun {
+        if count.running.is_some() && limited.valid_from <= count.begun {
             let id = |task: &TaskRef| (task.run_id.clone(), task.scheduled_event_id, task.stamp);
             let covered: BTreeSet<_> = count.dispatched.iter().map(id).collect();
             limited.uncounted.retain(|_, (time, task)| {

@@ -46,6 +46,8 @@ pub(super) struct Core {
     pub(super) queues: HashMap<QueueKey, Queue>,
     pub(super) pollers: HashMap<PollerId, ParkedPoller>,
     pub(super) reservations: HashMap<u64, Reserved>,
+    /// The latest reservations that have ended without an outcome.
+    pub(super) abandoned: BTreeSet<u64>,
     /// Random number that identifies this server process and forms the upper half of its reservation ids. Every replica
     /// sees a task start, and uses the epoch to tell whether the reservation is its own.
     pub(super) epoch: u32,
@@ -84,6 +86,7 @@ impl Core {
             queues: HashMap::new(),
             pollers: HashMap::new(),
             reservations: HashMap::new(),
+            abandoned: BTreeSet::new(),
             epoch: 1,
             settings: HashMap::new(),
             buckets: HashMap::new(),
@@ -113,9 +116,9 @@ impl Core {
     }
 
     /// Starts the grace period in which pollers register at their queues' new homes after a leader change.
-    pub(super) fn homes_moved(&mut self, now: i64) {
+    pub(super) fn homes_moved(&mut self, now: i64, has_moved: &dyn Fn(&QueueKey) -> bool) {
         self.homes_settled_at = now + span::HOME_SETTLE_TIME;
-        self.concurrency.homes_moved(self.homes_settled_at);
+        self.concurrency.homes_moved(self.homes_settled_at, has_moved);
     }
 
     /// Applies a task queue's configuration to its queues of all versions. If the fairness weights have changed, the backlog is rebuilt with the new
@@ -186,7 +189,12 @@ impl Core {
         let held = is_local.then(|| queue.expected_polls.take_held(&poll.poller)).flatten();
         let served = match held {
             Some(started) => Some(Polled::Started(Box::new(started))),
-            None => self.take_next(now, &poll.queue, i32::MAX).map(Polled::Task),
+            None => queue
+                .prefetch
+                .take(0)
+                .map(Box::new)
+                .or_else(|| self.take_next(now, &poll.queue, i32::MAX))
+                .map(Polled::Task),
         };
         let queue = self.queues.get_mut(&poll.queue).expect("made above");
         if let Some(served) = served {
@@ -225,7 +233,7 @@ impl Core {
     }
 
     /// Takes the queue's next task, if that task is more urgent (has a lower priority number) than `priority`.
-    fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
+    pub(super) fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
         let next = self.next(now, key).filter(|(lane, _)| lane.priority < priority);
         let task = next.and_then(|next| self.take(now, key, &next));
         self.revisit(now, key);
@@ -512,14 +520,22 @@ impl Core {
     /// * sets the queue's timer for the next rate limit token, count of running tasks or overdue task.
     pub(super) fn revisit(&mut self, now: i64, key: &QueueKey) {
         while let Some(poller) = self.queues.get(key).and_then(Queue::first) {
-            let Some(next) = self.next(now, key) else { break };
-            let task = self.take(now, key, &next).expect("it was just found");
+            let prefetched = self.queues.get_mut(key).and_then(|queue| queue.prefetch.take(0));
+            let Some(task) = prefetched.or_else(|| self.next(now, key).and_then(|next| self.take(now, key, &next)))
+            else {
+                break;
+            };
             self.serve(now, poller, Delivery::Task(Box::new(task)));
         }
         let turns = self.tasks_max();
         let Some(queue) = self.queues.get_mut(key) else { return };
         let overdue = queue.expected_polls.take_overdue(now);
         self.outputs.extend(overdue.into_iter().map(|started| Output::ReturnTask(Box::new(started))));
+        if let Some(unclaimed) = queue.prefetch.take_overdue(now) {
+            queue.home_has_backlog = true;
+            queue.expected_polls.forget_forecasts();
+            self.outputs.push(Output::Unclaimed(unclaimed));
+        }
         if queue.is_home() && queue.is_polled(now) && !queue.rate_limits.is_paused() {
             if queue.listing == Listing::Due {
                 queue.listing = Listing::UnderWay;
@@ -532,7 +548,10 @@ impl Core {
         recount(&mut self.buffered, queue);
         let throttled = queue.first().and_then(|_| queue.throttled_until(now));
         let recount = self.concurrency.next_count(now, key);
-        let later = queue.expected_polls.next_overdue().into_iter().chain(throttled).chain(recount).min();
+        let later = [queue.expected_polls.next_overdue(), queue.prefetch.next_overdue(), throttled, recount]
+            .into_iter()
+            .flatten()
+            .min();
         if let Some(time) = later.filter(|&time| queue.due.is_none_or(|due| time < due)) {
             if let Some(due) = queue.due.replace(time) {
                 self.due.remove(&(due, key.clone()));
@@ -554,7 +573,7 @@ impl Core {
         self.outputs.push(Output::Serve { poller, delivery });
     }
 
-    fn number(&mut self) -> u64 {
+    pub(super) fn number(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }

@@ -3,17 +3,24 @@
 //! A poller waits in two places at once: locally, for tasks from shards that this node leads, and through a `PollTask`
 //! RPC at the home, for all other tasks. Both places may find a task at the same moment. The task from the home then
 //! goes to another local poller, or is offered again.
+//!
+//! Most polls of a busy queue are served locally, and each would cost an RPC and its cancellation. So they share one
+//! *standing poll*, which stays at the home while they come and go (see `prefetch`).
 
+use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::everstep::peer::v1 as peer;
 use statemachine::QueueKey;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, Notify};
 use tokio::time::{sleep, timeout, Instant};
+use tokio_util::sync::CancellationToken;
 
 use super::calls::{Call, Reply, CALL_TIMEOUT};
 use super::messages::{Delivery, Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
+use super::prefetch::Demand;
 use super::service::{Matching, Registered};
 use super::types::Task;
 use super::wire;
@@ -24,10 +31,83 @@ const HOME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval for checking whether a proposal still needs a reserved poller.
 const RESERVED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval for checking whether a standing poll is still needed.
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const STANDING_POLL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct StandingPoll {
+    polled: Notify,
+    ended: CancellationToken,
+}
 
 impl Matching {
+    /// Returns the standing poll that covers a poll that has just arrived. Starts one if the queue has become busy.
+    pub(super) fn standing_poll(&self, poll: &Poll) -> Option<Arc<StandingPoll>> {
+        let home = self.home_elsewhere(&poll.queue)?;
+        self.with_inner(|inner, now| {
+            if let Some(id) = inner.core.begin_standing_poll(now, &poll.queue) {
+                let standing = Arc::new(StandingPoll::default());
+                inner.standing_polls.insert(poll.queue.clone(), standing.clone());
+                tokio::spawn(self.clone().stand_at(home, id, poll.clone(), standing));
+            }
+            inner.standing_polls.get(&poll.queue).inspect(|standing| standing.polled.notify_one()).cloned()
+        })
+    }
+
+    async fn stand_at(self, home: u64, id: PollerId, poll: Poll, standing: Arc<StandingPoll>) {
+        let demand = || {
+            let is_home = self.shared.topology.home(&poll.queue) == Some(home);
+            self.with_inner(|inner, now| inner.core.demand(now, &poll.queue)).filter(|_| is_home)
+        };
+        let end = || {
+            if !standing.ended.is_cancelled() {
+                self.with_inner(|inner, _| {
+                    inner.standing_polls.remove(&poll.queue);
+                    inner.core.end_standing_poll(&poll.queue);
+                });
+                standing.ended.cancel();
+            }
+        };
+        let mut moves = self.home_moves();
+        while let Some(Demand { tasks, expects_backlog }) = demand().filter(|_| !standing.ended.is_cancelled()) {
+            let Some(further_max) = tasks.checked_sub(1) else {
+                timeout(RESERVED_CHECK_INTERVAL, standing.polled.notified()).await.ok();
+                continue;
+            };
+            let needless = async {
+                while demand().is_some() {
+                    timeout(BUSY_CHECK_INTERVAL, moves.changed()).await.ok();
+                }
+                end();
+            };
+            let request = self.poll_request(id, &poll, STANDING_POLL_TIMEOUT);
+            if !self
+                .call_home(
+                    home,
+                    &poll.queue,
+                    peer::PollTaskRequest { further_max, expects_backlog, ..request },
+                    needless,
+                )
+                .await
+            {
+                break;
+            }
+        }
+        end();
+    }
+
     /// Keeps the poller registered at the home, even when the home moves. Never returns.
-    pub(super) async fn register_at_home(&self, id: PollerId, poll: &Poll, deadline: Instant) {
+    pub(super) async fn register_at_home(
+        &self,
+        id: PollerId,
+        poll: &Poll,
+        standing: Option<Arc<StandingPoll>>,
+        deadline: Instant,
+    ) {
+        if let Some(standing) = standing {
+            standing.ended.cancelled().await;
+        }
         let topology = &self.shared.topology;
         loop {
             let home = topology.home(&poll.queue);
@@ -55,8 +135,13 @@ impl Matching {
     async fn wait_at(&self, home: u64, id: PollerId, poll: &Poll, deadline: Instant) {
         let request = self.poll_request(id, poll, deadline.saturating_duration_since(Instant::now()));
         // The spawned task outlives a cancellation, so that it can return a task that the home is already sending.
-        let (_cancel, cancelled) = oneshot::channel();
-        if !tokio::spawn(self.clone().call_home(home, id, request, cancelled)).await.unwrap_or_default() {
+        let (_cancel, mut cancelled) = oneshot::channel::<()>();
+        let (matching, queue) = (self.clone(), poll.queue.clone());
+        let call = tokio::spawn(async move {
+            let is_wanted = cancelled.try_recv() == Err(oneshot::error::TryRecvError::Empty);
+            is_wanted && matching.call_home(home, &queue, request, cancelled).await
+        });
+        if !call.await.unwrap_or_default() {
             sleep(RETRY_DELAY).await;
         }
         while self.with_inner(|inner, _| inner.core.is_reserved(id)) {
@@ -64,26 +149,39 @@ impl Matching {
         }
     }
 
-    /// Runs a `PollTask` RPC and delivers its task. On cancellation, asks the home to end the poll and still waits for
-    /// the response, which may carry a task. Returns whether the home sent a task.
-    async fn call_home(self, home: u64, id: PollerId, request: Call, mut cancelled: oneshot::Receiver<()>) -> bool {
-        if !matches!(cancelled.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
-            return false;
-        }
-        let mut call = self.shared.topology.call(home, request);
+    /// Runs a `PollTask` RPC and delivers its tasks. On cancellation, asks the home to end the poll and still waits for
+    /// the response, which may carry tasks. Returns whether the home had tasks, or said that its backlog is gone.
+    async fn call_home(
+        &self,
+        home: u64,
+        queue: &QueueKey,
+        request: peer::PollTaskRequest,
+        cancelled: impl Future<Output: Send>,
+    ) -> bool {
+        let id = PollerId(request.poll_id);
+        let mut call = self.shared.topology.call(home, Call::PollTask(Box::new(request)));
         let reply = tokio::select! {
             reply = &mut call => Some(reply),
-            _ = &mut cancelled => {
+            _ = cancelled => {
                 self.send_to(home, Outgoing::Cancel(id.0));
                 timeout(CALL_TIMEOUT, call).await.ok()
             }
         };
         let failed = |status: &_| tracing::debug!(home, %status, "cannot register a poll at the home of its queue");
-        let Some(task) = reply.and_then(|reply| task_of(reply.inspect_err(failed).ok()?)) else { return false };
-        if let Err(task) = self.with_inner(|inner, now| inner.core.deliver(now, id, task)) {
-            self.offer_each(vec![*task], Reason::Returned);
-        }
-        true
+        let Some(Reply::PollTask(response)) = reply.and_then(|reply| reply.inspect_err(failed).ok()) else {
+            return false;
+        };
+        let peer::PollTaskResponse { task, further, backlog_is_gone, .. } = *response;
+        let has_news = task.is_some() || backlog_is_gone;
+        let tasks = task.into_iter().chain(further).filter_map(|task| wire::task_from(task).ok());
+        let left = self.with_inner(|inner, now| {
+            if backlog_is_gone {
+                inner.core.backlog_is_gone(queue);
+            }
+            tasks.filter_map(|(task, _)| Some(*inner.core.deliver(now, id, task).err()?)).collect()
+        });
+        self.offer_each(left, Reason::Returned);
+        has_news
     }
 
     /// Lets a sticky poll take the normal queue's next task, if that task is more urgent than the sticky queue's latest
@@ -98,14 +196,15 @@ impl Matching {
             let Ok(Registered::Served(Delivery::Task(task))) = self.register(poll, None) else { return None };
             task
         } else {
-            Box::new(task_of(self.call(home, self.poll_request(PollerId(0), &poll, Duration::ZERO)).await?)?)
+            let request = Box::new(self.poll_request(PollerId(0), &poll, Duration::ZERO));
+            Box::new(task_of(self.call(home, Call::PollTask(request)).await?)?)
         };
         self.with_inner(|inner, now| inner.core.look_again(now, &sticky.queue));
         Some(task)
     }
 
-    fn poll_request(&self, id: PollerId, poll: &Poll, timeout: Duration) -> Call {
-        Call::PollTask(Box::new(peer::PollTaskRequest {
+    fn poll_request(&self, id: PollerId, poll: &Poll, timeout: Duration) -> peer::PollTaskRequest {
+        peer::PollTaskRequest {
             node: self.shared.topology.this_node(),
             poll_id: id.0,
             queue: Some(wire::queue(&poll.queue)),
@@ -113,7 +212,8 @@ impl Matching {
             max_tasks_per_second: poll.rate,
             timeout: timeout.as_nanos() as i64,
             more_urgent_than: poll.more_urgent_than,
-        }))
+            ..Default::default()
+        }
     }
 }
 

@@ -18,11 +18,12 @@
 //! ready tables (docs/internals/adr/0013-backlogs.md).
 //!
 //! A proposal can *reserve* a poll and start a task for it in the proposal's own log entry, which saves the entry for
-//! `StartTask` (docs/internals/adr/0006-expected-polls.md). Four modules implement this, each answering one question:
+//! `StartTask` (docs/internals/adr/0006-expected-polls.md). Five modules implement this, each answering one question:
 //!
 //! * `reservations`: which poll gets the task that a proposal starts?
 //! * `expected_polls`: how many of a busy worker's future polls may be reserved?
 //! * `overtaking`: which waiting tasks may a proposal start?
+//! * `prefetch`: how does a node know, and take, what waits at a home elsewhere?
 //! * `stranded`: which tasks did a node hold for future polls when it died?
 //!
 //! The matching core ([`core`] and the modules it uses, such as `queue` and `backlog`) is synchronous and takes the
@@ -37,6 +38,7 @@ mod core;
 mod describe;
 mod expected_polls;
 mod forward;
+mod lane_pages;
 mod messages;
 mod namespace_usage;
 mod offers;
@@ -44,6 +46,7 @@ mod overtaking;
 mod pages;
 mod peer;
 mod poller_history;
+mod prefetch;
 mod pulls;
 mod query;
 mod queue;
@@ -61,14 +64,14 @@ mod types;
 mod wire;
 mod workers;
 
-pub use backlog::{merge_pages, Page};
+pub use backlog::Page;
 pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
 pub use concurrency::Count;
 pub use describe::{Levels, PollerInfo, QueueInfo, QueueLevel};
 pub use peer::PeerService;
 pub use query::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
 pub use rate_limits::RATE_UNLIMITED;
-pub use service::{Matching, PollResult};
+pub use service::{HomeMoves, Matching, PollResult};
 pub use task_guards::{UndeliveredTask, UnstartedTask};
 pub use topology::{Lanes, TaskSource, Topology};
 pub use types::{Exhausted, LaneKey, Limits, Place, PollRequest, Reservation, Started, Task, TaskKey};

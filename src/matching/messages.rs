@@ -102,6 +102,8 @@ pub(super) enum Output {
     List(QueueKey),
     /// Return this task to its queue: it was started for an expected poll that did not arrive.
     ReturnTask(Box<Started>),
+    /// Offer these tasks to their home again: no poll has come for them.
+    Unclaimed(Vec<Task>),
     /// Tell the sender of this Nexus request that no worker will get it in time.
     TooLate(Box<QueryTask>),
 }

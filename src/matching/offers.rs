@@ -55,7 +55,7 @@ impl Matching {
         }
         let (sender, receiver) = self.shared.send_queues.get(node);
         if let Some(receiver) = receiver {
-            tokio::spawn(self.clone().run_send_queue(node, receiver));
+            self.shared.runtime.spawn(self.clone().run_send_queue(node, receiver));
         }
         if sender.try_send(outgoing).is_err() {
             tracing::debug!(node, "a peer's send queue is full; dropping a message");

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::messages::{Delivery, Offered, Poll, PollSource, QueueHome, Reason};
+use super::queue::Queue;
 use super::service::{Matching, Registered};
 use super::topology::Lanes;
 use super::wire;
@@ -133,6 +134,11 @@ impl Matching {
         if self.home_of(&queue) == QueueHome::Elsewhere {
             return Ok(peer::PollTaskResponse { moved: true, ..Default::default() });
         }
+        if request.expects_backlog
+            && self.with_inner(|inner, _| inner.core.queues.get(&queue).is_some_and(Queue::may_skip_backlog))
+        {
+            return Ok(peer::PollTaskResponse { backlog_is_gone: true, ..Default::default() });
+        }
         let deadline = Instant::now() + Duration::from_nanos(request.timeout.max(0) as u64).min(POLL_WAIT_MAX);
         let poll = Poll {
             queue,
@@ -150,7 +156,10 @@ impl Matching {
         };
         Ok(match delivery {
             Delivery::Task(task) => {
-                peer::PollTaskResponse { task: Some(wire::task(&task, Reason::Ready)), moved: false }
+                let further =
+                    self.with_inner(|inner, now| inner.core.take_further(now, &task.queue, request.further_max));
+                let further = further.iter().map(|task| wire::task(task, Reason::Ready)).collect();
+                peer::PollTaskResponse { task: Some(wire::task(&task, Reason::Ready)), further, ..Default::default() }
             }
             Delivery::Moved => peer::PollTaskResponse { moved: true, ..Default::default() },
             Delivery::Empty | Delivery::Started(_) => peer::PollTaskResponse::default(),

@@ -12,17 +12,21 @@ use super::messages::{QueueHome, Reason};
 use super::service::Matching;
 use super::topology::Lanes;
 use super::types::Task;
-use super::wire;
+use super::{lane_pages, wire};
 
 /// Maximum number of tasks in one `PullTasks` response.
 const TASKS_MAX: usize = 1024;
 
 impl Matching {
     /// Fetches these pages from all shard leaders, and adds their tasks to the backlog.
-    pub(super) async fn pull(self, queue: QueueKey, pages: Vec<Page>) {
-        let request = peer::PullTasksRequest { pages: pages.iter().map(wire::page).collect(), ..request(&queue) };
-        let answers = self.shared.topology.leaders().into_iter().map(|node| self.ask(node, request.clone()));
-        let tasks = join_all(answers).await.into_iter().flat_map(|lanes| lanes.tasks).collect();
+    pub(super) async fn pull(self, queue: QueueKey, mut pages: Vec<Page>) {
+        let leaders = self.shared.topology.leaders();
+        let shares = pages.iter().map(|page| wire::page(&page.share(leaders.len()))).collect();
+        let request = peer::PullTasksRequest { pages: shares, ..request(&queue) };
+        let answers = join_all(leaders.into_iter().map(|node| self.ask(node, request.clone()))).await;
+        let answers = Vec::from_iter(answers.into_iter().map(|lanes| lanes.tasks));
+        lane_pages::shorten(&mut pages, &answers);
+        let tasks = answers.into_iter().flatten().collect();
         self.with_inner(|inner, now| inner.core.pulled(now, &queue, &pages, tasks));
     }
 

@@ -8,6 +8,7 @@ use super::backlog::{Backlog, Page};
 use super::expected_polls::ExpectedPolls;
 use super::messages::{PollSource, PollerId, QueueHome};
 use super::poller_history::PollerHistory;
+use super::prefetch::Prefetch;
 use super::rate_limits::RateLimits;
 use super::rate_meter::PriorityRates;
 use super::recent_tasks::RecentTasks;
@@ -43,6 +44,7 @@ pub(super) struct Queue {
     pub(super) home_has_backlog: bool,
     /// The queue's home on another node has a backlog, and the last task it sent here had waited for a second or more.
     pub(super) home_is_behind: bool,
+    pub(super) prefetch: Prefetch,
     pub(super) recent_tasks: RecentTasks,
     pub(super) poller_history: PollerHistory,
     pub(super) added: PriorityRates,
@@ -123,7 +125,7 @@ impl Queue {
             QueueHome::Here => self.listing == Listing::Done && self.backlog.is_empty(),
             QueueHome::Elsewhere => !self.home_has_backlog,
         };
-        nothing_waits && !self.rate_limits.is_limited()
+        nothing_waits && self.prefetch.is_empty() && !self.rate_limits.is_limited()
     }
 
     pub(super) fn polled(&mut self, now: i64) {

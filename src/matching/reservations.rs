@@ -2,7 +2,7 @@
 //!
 //! Without a reservation, a task needs a second entry: the first makes the task ready, matching pairs it with a poll,
 //! and `StartTask` assigns it. Every replica appends and applies each entry, so the second entry is a large part of a
-//! task's cost. Instead, the shard's leader reserves a poll on its own node before it proposes an op that may create a
+//! task's cost. Instead, a node reserves one of its polls before it proposes or forwards an op that may create a
 //! task, and names the poller in the proposal. If the op does create a task in that queue, the state machine starts the
 //! task for that poller. The poll is either parked here or expected to arrive shortly (see `expected_polls`).
 //!
@@ -101,6 +101,11 @@ impl Core {
         may_start: &dyn Fn(&Task) -> bool,
     ) -> Option<Reservation> {
         let queue = self.queues.get_mut(key).filter(|queue| !self.draining && expects_polls(key, queue))?;
+        if let Some(position) = queue.prefetch.position(may_start) {
+            let worker = queue.expected_polls.reserve(now)?;
+            let task = queue.prefetch.take(position).map(Box::new);
+            return Some(self.reserve_expected(key, worker, task));
+        }
         let next = overtaking::candidates(&queue.backlog, now + self.skew).find(|task| may_start(task))?;
         let next = (next.lane(), next.place());
         let worker = queue.expected_polls.reserve(now)?;
@@ -188,6 +193,10 @@ impl Core {
             }
             return Ok(());
         }
+        if !self.reservations.contains_key(&started.answer.id) && !self.abandoned.remove(&started.answer.id) {
+            // The answer to a forwarded proposal brings the same task as this replica.
+            return Ok(());
+        }
         let Some(reserved) = self.remove_reservation(started.answer.id) else { return Err(Box::new(started)) };
         let Some(recipient) = self.recipient(now, &reserved) else { return Err(Box::new(started)) };
         let queue = self.queues.get_mut(&reserved.queue).expect("the reservation was just removed from it");
@@ -227,10 +236,22 @@ impl Core {
         }
     }
 
-    /// Ends a reservation whose proposal has an unknown outcome. The poll returns empty, and the worker polls again.
-    pub(super) fn abandon(&mut self, now: i64, reservation: u64) {
-        if let Some((_, id)) = self.unreserve(now, reservation) {
+    /// Makes a reservation's poll return empty, so that its worker polls again.
+    pub(super) fn end_reserved_poll(&mut self, now: i64, reservation: u64) {
+        if let Some(&Reserved { holder: Holder::Parked(id), .. }) = self.reservations.get(&reservation) {
             self.serve(now, id, Delivery::Empty);
+        }
+    }
+
+    /// Ends a reservation whose proposal has an unknown outcome. If its task starts after all, it is returned.
+    pub(super) fn abandon(&mut self, now: i64, reservation: u64) {
+        if self.reservations.contains_key(&reservation) {
+            self.end_reserved_poll(now, reservation);
+            self.unreserve(now, reservation);
+            if self.abandoned.len() >= self.limits.pollers {
+                self.abandoned.pop_first();
+            }
+            self.abandoned.insert(reservation);
         }
     }
 
@@ -253,9 +274,11 @@ impl Core {
 
 /// Returns whether this queue's tasks may be started for polls that have not arrived yet.
 ///
-/// Only a home that has listed its backlog knows whether other tasks need those polls. Only workflow tasks qualify: if
+/// Only a home that has listed its backlog, or a node with a standing poll there, knows whether other tasks need those
+/// polls. Only workflow tasks qualify: if
 /// this node dies while holding a task, the next leader cannot tell whether a worker received it. Retrying a workflow
 /// task is harmless, but an activity might run twice, and would have to wait for its timeout instead.
 fn expects_polls(key: &QueueKey, queue: &Queue) -> bool {
-    key.task_type == TaskType::Workflow && queue.listing == Listing::Done && !queue.rate_limits.is_limited()
+    let knows_backlog = if queue.is_home() { queue.listing == Listing::Done } else { queue.prefetch.has_standing_poll };
+    key.task_type == TaskType::Workflow && knows_backlog && !queue.rate_limits.is_limited()
 }

@@ -1,7 +1,7 @@
 //! The async shell around the matching core. It keeps polls waiting, runs the matching core's timers and executes its
 //! outputs, but makes no matching decisions itself.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::Call;
 use super::core::Core;
+use super::forward::StandingPoll;
 use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
 use super::offers::SendQueues;
 use super::query::Queries;
@@ -28,12 +29,15 @@ use super::types::{span, Exhausted, Limits, PollRequest, Reservation, Started, T
 use super::wire;
 use super::workers::Workers;
 
-/// Extra time that a reserved poll waits for its proposal's entry to be applied: beyond the poll's deadline, or after
+/// Extra time that a reservation waits for its proposal's entry to be applied: beyond the poll's deadline, or after
 /// the proposal's outcome has become unknown.
 const RESERVED_GRACE: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum number of queues in a `ForgetPolls` request.
 const QUEUES_PER_CALL: usize = 1024;
+
+/// How often the leader of each data shard has changed, and with it the home of the shard's queues.
+pub type HomeMoves = BTreeMap<u32, u64>;
 
 /// Handle to this node's matching. Clones share the same state.
 #[derive(Clone)]
@@ -55,8 +59,7 @@ pub(super) struct Shared {
     changed: Notify,
     /// Signals that a queue with a concurrency limit needs its running tasks counted.
     pub(super) count_due: Notify,
-    /// Signals that queue homes may have moved.
-    home_moves: watch::Sender<()>,
+    home_moves: watch::Sender<HomeMoves>,
     draining: CancellationToken,
     pub(super) stopped: CancellationToken,
 }
@@ -67,6 +70,7 @@ pub(super) struct Inner {
     pub(super) waiting: HashMap<PollerId, oneshot::Sender<Delivery>>,
     /// Polls registered by other nodes, by (node, poll id of that node).
     pub(super) registered: HashMap<(u64, u64), PollerId>,
+    pub(super) standing_polls: HashMap<QueueKey, Arc<StandingPoll>>,
     /// Set when homes have moved since the last tick.
     moved: bool,
     /// The matching core's wake-up time that `run_ticks` is currently sleeping towards.
@@ -90,6 +94,7 @@ impl Matching {
             core: Core::new(clock.now(), limits.clone()).with_epoch(rand::random()),
             waiting: HashMap::new(),
             registered: HashMap::new(),
+            standing_polls: HashMap::new(),
             moved: false,
             sleeps_until: None,
         };
@@ -105,7 +110,7 @@ impl Matching {
             runtime: Handle::current(),
             changed: Notify::new(),
             count_due: Notify::new(),
-            home_moves: watch::Sender::new(()),
+            home_moves: watch::Sender::default(),
             draining: stopped.child_token(),
             stopped,
         });
@@ -147,20 +152,25 @@ impl Matching {
         self.with_inner(|inner, _| queues.iter().for_each(|queue| inner.core.retire(queue)));
     }
 
-    /// Reports that a shard's leader has changed or is unknown, so queue homes may have moved. Polls follow at once.
-    pub fn homes_moved(&self) {
+    /// Reports that a shard's leader has changed or is unknown, so the home of its queues may have moved. Polls follow at once.
+    pub fn homes_moved(&self, shard: u32) {
         self.with_inner(|inner, now| {
-            inner.core.homes_moved(now);
+            inner.core.homes_moved(now, &|queue| self.shard_of(queue) == Some(shard));
             inner.moved = true;
         });
-        self.shared.home_moves.send_replace(());
+        self.shared.home_moves.send_modify(|moves| *moves.entry(shard).or_default() += 1);
         self.shared.changed.notify_one();
     }
 
     /// Subscribes to moves of queue homes. A move may lose offers, so a shard leader must call [`Matching::offer_anew`]
     /// after each move.
-    pub fn home_moves(&self) -> watch::Receiver<()> {
+    pub fn home_moves(&self) -> watch::Receiver<HomeMoves> {
         self.shared.home_moves.subscribe()
+    }
+
+    /// Returns the shard whose leader is the queue's home.
+    pub fn shard_of(&self, queue: &QueueKey) -> Option<u32> {
+        self.shared.topology.shard_of(queue)
     }
 
     // ---- pollers ----
@@ -196,14 +206,16 @@ impl Matching {
     }
 
     async fn wait_for_task(&self, poll: &Poll, deadline: Instant) -> Result<PollResult, Exhausted> {
-        let delivery = match self.register(poll.clone(), None)? {
+        let registered = self.register(poll.clone(), None)?;
+        let standing = self.standing_poll(poll);
+        let delivery = match registered {
             Registered::Served(delivery) => delivery,
             Registered::Parked(mut ticket) => {
                 let id = ticket.id;
                 tokio::select! {
                     biased;
                     delivery = ticket.wait(deadline) => delivery,
-                    () = self.register_at_home(id, poll, deadline) => Delivery::Empty,
+                    () = self.register_at_home(id, poll, standing, deadline) => Delivery::Empty,
                 }
             }
         };
@@ -267,13 +279,8 @@ impl Matching {
     }
 
     /// Reserves an expected poll of this node for a proposal that starts a waiting task along with its op.
-    pub fn reserve_for_waiting(
-        &self,
-        queue: &peer::MatchingQueue,
-        may_start: &dyn Fn(&Task) -> bool,
-    ) -> Option<Reservation> {
-        let queue = wire::queue_from(Some(queue.clone())).ok()?;
-        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, &queue, may_start)).inspect(count)
+    pub fn reserve_for_waiting(&self, queue: &QueueKey, may_start: &dyn Fn(&Task) -> bool) -> Option<Reservation> {
+        self.with_inner(|inner, now| inner.core.reserve_for_waiting(now, queue, may_start)).inspect(count)
     }
 
     /// Releases a reservation whose proposal was applied and started no task; the poller waits again.
@@ -297,9 +304,10 @@ impl Matching {
         }
     }
 
-    /// Handles reservations whose proposal has an unknown outcome. The pollers wait a little longer, as this node may
-    /// still apply the proposal, and then return empty.
+    /// Handles reservations whose proposal has an unknown outcome. The polls return empty, so that their workers
+    /// are free for other tasks. If this node soon applies the proposal, another poll gets the task.
     pub fn outcome_unknown(&self, reservations: Vec<u64>) {
+        self.with_inner(|inner, now| reservations.iter().for_each(|id| inner.core.end_reserved_poll(now, *id)));
         let matching = self.clone();
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RESERVED_GRACE).await;
@@ -380,6 +388,7 @@ impl Matching {
                 Output::Pull { queue, pages } => drop(self.shared.runtime.spawn(self.clone().pull(queue, pages))),
                 Output::List(queue) => drop(self.shared.runtime.spawn(self.clone().list(queue))),
                 Output::ReturnTask(started) => self.give_back_started(*started),
+                Output::Unclaimed(tasks) => self.offer_each(tasks, Reason::Returned),
                 Output::TooLate(request) => self.answer_too_late(&request),
                 Output::Serve { .. } => unreachable!("polls were answered under the lock"),
             }

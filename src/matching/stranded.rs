@@ -1,8 +1,8 @@
 //! Recovers the workflow tasks that a node was holding for expected polls when it died. Such tasks are started in the
 //! log but never reach a worker, so they would otherwise wait for their timeouts.
 //!
-//! Every replica applies the entries that start these tasks, and remembers the tasks for a few seconds. When a replica
-//! becomes the shard's leader, it asks all nodes for their process epochs. It then returns to their queues the
+//! Every replica applies the entries that start these tasks, and remembers the tasks for a few seconds. Every second,
+//! the shard's leader asks all nodes for their process epochs. It then returns to their queues the
 //! uncompleted tasks of processes that did not respond. It cannot tell which of these tasks did reach a worker, so
 //! those are retried too.
 
@@ -54,7 +54,8 @@ impl HeldElsewhere {
 }
 
 impl Matching {
-    pub(super) async fn return_stranded(self, inherited: Vec<Held>) {
+    pub(super) async fn return_stranded(self, mut inherited: Vec<Held>) {
+        inherited.retain(|held| self.shared.source.is_started(held.shard, &held.task));
         let Some(queue) = inherited.first().map(|held| wire::queue_of(&held.task)) else { return };
         let request = peer::DescribeQueueRequest { queue: Some(queue), polls_only: true };
         let epoch = |reply| if let Reply::DescribeQueue(response) = reply { Some(response.epoch) } else { None };

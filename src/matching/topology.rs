@@ -19,8 +19,13 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns shard time in nanoseconds since the epoch. It may go back when this node's clock is corrected.
     fn time(&self) -> i64;
 
+    /// Returns the data shard that the queue hashes to.
+    fn shard_of(&self, queue: &QueueKey) -> Option<u32>;
+
     /// Returns the node that leads the shard the queue hashes to, or `None` while its leader is unknown.
-    fn home(&self, queue: &QueueKey) -> Option<u64>;
+    fn home(&self, queue: &QueueKey) -> Option<u64> {
+        self.leader_of(self.shard_of(queue)?)
+    }
 
     /// Returns the node that leads a shard, or `None` while it is unknown.
     fn leader_of(&self, shard: u32) -> Option<u64>;

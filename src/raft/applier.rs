@@ -216,6 +216,7 @@ impl Context {
         }
         recent.keep(writes);
         self.time.applied(time);
+
         // Publish effects first, so that a caller that waits for an entry finds caches and watchers up to date.
         if !results.effects.is_empty() {
             self.sink.applied(self.shard, self.is_leader.load(Ordering::Relaxed), results.effects);
@@ -238,8 +239,14 @@ impl Context {
         entries: &[EntryResponder<TypeConfig>],
         results: &mut Results,
     ) -> Result<(), Halt> {
-        for (entry, _) in entries {
-            let response = self.apply_entry(txn, entry, results)?;
+        for (entry, responder) in entries {
+            let mut response = self.apply_entry(txn, entry, results)?;
+            if let Some(answer) = &mut response.0 {
+                // The node that has a reserved poll gets its task even if the proposal's answer is lost.
+                let started =
+                    if responder.is_some() { answer.reserved.clone() } else { std::mem::take(&mut answer.reserved) };
+                results.effects.extend(started.into_iter().map(|answer| Effect::TaskStarted(Box::new(answer))));
+            }
             results.answers.push(response);
             results.hashes.push((codec::log_id_to_store(&entry.log_id), txn.take_hash()));
             if results.spent.exceeds(BATCH_COST_MAX) {
@@ -263,13 +270,10 @@ impl Context {
                 Ok(Response::default())
             }
             EntryPayload::Normal(command) => {
-                let mut outcome = self.apply_proposal(txn, entry.log_id.index, command)?;
+                let outcome = self.apply_proposal(txn, entry.log_id.index, command)?;
                 results.spent = results.spent.plus(outcome.spent);
                 results.effects.extend(outcome.effects);
-                // A task that this entry started for a reserved poll goes to the node holding that poll, not to the
-                // proposer.
-                let reserved = std::mem::take(&mut outcome.answer.reserved).into_iter();
-                results.effects.extend(reserved.map(|answer| Effect::TaskStarted(Box::new(answer))));
+
                 Ok(Response(Some(outcome.answer)))
             }
         }

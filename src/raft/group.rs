@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::captures::Captures;
-use super::deferred_commit::{DeferredCommit, Reader};
+use super::deferred_commit::{DeferredCommit, Forwarding, Reader, Request};
 use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::recent_commits::RecentCommits;
@@ -32,6 +32,9 @@ use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work}
 
 /// How long a new proposal waits for this replica to get past a failed entry before the proposal is refused.
 const FAILED_ENTRY_WAIT: Duration = Duration::from_secs(1);
+/// Limits on the time and on the missing entries for which [`Group::catch_up`] waits.
+const CATCH_UP_WAIT: Duration = Duration::from_millis(20);
+const CATCH_UP_ENTRIES_MAX: u64 = 64;
 
 /// Result of a proposal that was committed and applied.
 #[derive(Debug, Clone)]
@@ -224,27 +227,44 @@ impl Group {
         if has_reached(&self.applied.borrow()) {
             return Ok(());
         }
-        let (_reader, mut applied) = (self.add_reader(), self.applied.clone());
+        self.pass_commit(self.deferred_commit.wait_for(index));
+        let mut applied = self.applied.clone();
         let reached = applied.wait_for(has_reached).await;
         reached.map(|_| ()).map_err(|_| ReadError::Stopped { why: "the apply thread has ended".to_owned() })
     }
 
-    /// Makes this replica apply entries as soon as they commit, while the returned guard lives. Without readers, a
-    /// follower applies entries in batches.
-    pub fn add_reader(&self) -> Reader {
-        let (reader, heartbeat) = self.deferred_commit.add_reader();
+    /// Makes this replica apply the entries of a slot, or all entries, as soon as they commit, while the returned guard
+    /// lives. Without readers, a follower applies entries in batches.
+    pub fn add_reader(&self, slot: Option<u16>) -> Reader {
+        let (reader, heartbeat) = self.deferred_commit.add_reader(slot);
+        self.pass_commit(heartbeat);
+        reader
+    }
+
+    fn pass_commit(&self, heartbeat: Option<Request>) {
         if let Some(heartbeat) = heartbeat {
             let raft = self.raft.clone();
             // Fails only if the group has stopped, which readers notice themselves.
             tokio::spawn(async move { raft.append_entries(heartbeat).await.ok() });
         }
-        reader
+    }
+
+    /// Says that this node forwards an op, and will call [`Self::note_committed`] for it.
+    pub fn forward(&self, op_id: Bytes) -> Forwarding {
+        self.deferred_commit.forward(op_id)
     }
 
     /// Records that `leader` has appended and committed entry `index` in `term`, so that `wait_applied` need not wait
     /// for the leader's next message.
-    pub fn note_committed(&self, term: u64, leader: u64, index: u64) {
-        self.deferred_commit.note(codec::log_id_from_store(LogId { term, leader, index }));
+    pub fn note_committed(&self, term: u64, leader: u64, index: u64, slot: Option<u16>) {
+        self.pass_commit(self.deferred_commit.note(codec::log_id_from_store(LogId { term, leader, index }), slot));
+    }
+
+    /// Waits briefly until this replica shows the proposals that this node has forwarded. Returns false if it does not.
+    pub async fn catch_up(&self) -> bool {
+        let index = self.deferred_commit.last_own();
+        let is_near = self.log.bounds().1.is_some_and(|last| index <= last.index + CATCH_UP_ENTRIES_MAX);
+        is_near && matches!(tokio::time::timeout(CATCH_UP_WAIT, self.wait_applied(index)).await, Ok(Ok(())))
     }
 
     /// Returns a consistent view of this replica's rows as of its last applied batch.

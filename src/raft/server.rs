@@ -228,7 +228,7 @@ fn append(
         releaser.release_oldest();
         match result {
             Ok(result) => Ok(peer::AppendReply {
-                commit_can_wait: !deferred_commit.has_readers(),
+                commit_can_wait: !deferred_commit.is_awaited(),
                 ..result_to_peer(result, disk.state())
             }),
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),

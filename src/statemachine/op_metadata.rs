@@ -7,9 +7,8 @@ use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
-use crate::quarantine;
 use crate::standalone::has_task;
-use crate::{op, schedule, Format};
+use crate::{op, quarantine, schedule, Format};
 
 /// Maximum number of activity task queues in one op's `TaskHints`.
 const ACTIVITY_QUEUES_MAX: usize = 16;
@@ -210,7 +209,7 @@ fn new_activity(start: &standalone::Start) -> TaskHints {
     }
 }
 
-/// Returns the queues of the activities that a workflow task schedules.
+/// Returns the queues of the activities that a workflow task schedules for polls.
 fn scheduled_activities(op: &op::CompleteWorkflowTask) -> TaskHints {
     let commands = op.request.as_ref().map(|request| request.commands.as_slice()).unwrap_or_default();
     let scheduled = commands.iter().filter_map(|command| match command.attributes.as_ref()? {
@@ -220,6 +219,7 @@ fn scheduled_activities(op: &op::CompleteWorkflowTask) -> TaskHints {
     TaskHints {
         namespace_id: op.task.as_ref().map(|task| task.namespace_id.clone()).unwrap_or_default(),
         activity_queues: scheduled
+            .filter(|scheduled| !scheduled.request_eager_execution)
             .filter_map(|scheduled| scheduled.task_queue.as_ref().map(|queue| queue.name.clone()))
             .take(ACTIVITY_QUEUES_MAX)
             .collect(),

@@ -1,4 +1,4 @@
-//! Tests that a waiting task reaches a worker promptly after its task queue's home moves. The home is the node that
+//! Tests that tasks reach the polls of other nodes, also after their task queue's home moves. The home is the node that
 //! matches the queue's tasks with polls.
 
 use std::collections::BTreeSet;
@@ -58,18 +58,48 @@ async fn age_of_task_after_move() -> Duration {
         assert!(Instant::now() < deadline, "the home does not move");
         sleep(Duration::from_millis(5)).await;
     }
-    let poll = PollRequest {
-        queue,
-        sticky: false,
-        normal_queue: String::new(),
-        poller: Default::default(),
-        max_tasks_per_second: None,
-        deadline,
-    };
-    let polled = nodes[0].matching().poll(poll).await;
+
+    let polled = nodes[0].matching().poll(poll(queue)).await;
     let age = begun.elapsed();
     assert!(matches!(&polled, Ok(PollResult::Task(task)) if task.task.workflow_id == workflow_id), "{polled:?}");
     leaving.await.expect("no panic");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
     age
+}
+
+fn poll(queue: QueueKey) -> PollRequest {
+    PollRequest {
+        queue,
+        sticky: false,
+        normal_queue: String::new(),
+        poller: Default::default(),
+        max_tasks_per_second: None,
+        deadline: soon(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_op_starts_its_task_for_a_poll_of_the_forwarding_node() {
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let nodes = try_join_all(configs(data.path()).into_iter().map(Node::start)).await.expect("three nodes start");
+    let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");
+    let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Workflow, name: "orders".into() };
+    let mut number = 0;
+    // An election during a try makes its task take the usual way.
+    testkit::until("a poll of a follower gets a started task", soon() - Instant::now(), async || {
+        number += 1;
+        let (node, workflow_id) = (&nodes[number % 3], format!("order-{number}"));
+        let (router, target) =
+            (node.router(), Target::Workflow { namespace_id: &namespace.id, workflow_id: &workflow_id });
+        let proposed = router.propose(target, start(&namespace, &workflow_id), soon());
+        let (polled, committed) = tokio::join!(node.matching().poll(poll(queue.clone())), proposed);
+        match polled.expect("within the limits") {
+            PollResult::Started(_) => return !router.directory.leads(committed.expect("it is committed").shard),
+            PollResult::Task(task) => drop(task.done()),
+            PollResult::Empty => {}
+        }
+        false
+    })
+    .await;
+    join_all(nodes.into_iter().map(Node::shutdown)).await;
 }

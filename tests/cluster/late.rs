@@ -12,7 +12,8 @@ use proto::everstep::peer::v1::propose_response::Outcome;
 use proto::everstep::peer::v1::{NumberedProposal, OutcomeFrame, ProposalFrame, ProposeRequest};
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use proto::Message;
-use statemachine::op::{op::Kind, Op, RegisterNamespace};
+use statemachine::op::op::Kind;
+use statemachine::op::{Op, RegisterNamespace};
 use testkit::free_address;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -63,7 +64,7 @@ impl Bench {
     }
 
     fn term(&self) -> u64 {
-        self.node.router().directory.leaderships()[SYSTEM_SHARD as usize].borrow().term
+        self.node.router().directory.leaderships()[&SYSTEM_SHARD].borrow().term
     }
 
     fn by_node_2<T>(&self, message: T) -> Request<T> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_base::token::{bad_page_token, TokenKind};
 use everstep_cluster::Target;
+use everstep_raft::ReadView;
 use everstep_reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
 use proto::temporal::api::common::v1::DataBlob;
 use proto::temporal::api::enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus as Status};
@@ -14,6 +15,7 @@ use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
     GetWorkflowExecutionHistoryReverseResponse,
 };
+use statemachine::tables::{self, RunKey};
 use statemachine::Reject;
 use tokio::time::{timeout_at, Instant};
 
@@ -26,6 +28,8 @@ use crate::validate;
 
 /// A history long poll returns an empty page this long before the client's deadline.
 const TIME_BUFFER: Duration = Duration::from_secs(1);
+/// After this time, a wait for a result makes sure that this replica is not cut off.
+const EARLY_CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// Clients that display a history instead of replaying it. They get only stored events, not the events of a transient
 /// workflow task.
 const SHOWING_CLIENTS: [&str; 2] = ["temporal-cli", "temporal-ui"];
@@ -61,14 +65,18 @@ pub async fn get(
     let timeout = frontend.config.frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
     let deadline = call.until(CALL_TIMEOUT);
-    let mut rows = frontend.read(&namespace.id, &request.workflow_id, deadline).await?;
+    let mut _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
+    let mut rows = match await_early_close(frontend, &namespace.id, &request, end).await {
+        Some(rows) => rows,
+        None => frontend.read(&namespace.id, &request.workflow_id, deadline).await?,
+    };
     // As on Temporal, the first read of a running workflow's close event waits without being asked to.
     if request.close_event_only && !request.wait && request.token.is_none() {
         let found = everstep_reads::describe::resolve(&rows, &namespace.id, &request.workflow_id, &request.run_id);
         request.wait = found.is_ok_and(|(_, run)| run.status() == Status::Running);
+        _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
     }
     let mut watch = None;
-    let _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
     loop {
         let bytes = page_bytes(&rows, &namespace.id, &request)?;
         let reservation = frontend.memory.reserve_answer(&call, bytes).await?;
@@ -104,6 +112,30 @@ pub async fn get(
             None => return Err(ApiError::Unavailable(format!("shard {shard} is not on this node"))),
         };
     }
+}
+
+/// Waits a little for the close of a named run that this replica has as open, and returns the rows after it. They need no
+/// read barrier, because a run closes only once.
+async fn await_early_close(
+    frontend: &Frontend,
+    namespace_id: &str,
+    request: &Request,
+    end: Instant,
+) -> Option<ReadView> {
+    let Request { workflow_id, run_id, close_event_only: true, wait: true, token: None, .. } = request else {
+        return None;
+    };
+    let key = RunKey::new(namespace_id, workflow_id, run_id)?;
+    let shard = frontend.router.directory.shard_of(Target::Workflow { namespace_id, workflow_id });
+    let mut watch = frontend.watch(namespace_id, workflow_id, run_id);
+    let is_open = tables::run(&frontend.router.read_own_writes(shard).await?, key).ok()??.close_time == 0;
+    let closed = async {
+        while is_open && !watch.progress().closed {
+            watch.changed().await;
+        }
+    };
+    timeout_at(end.min(Instant::now() + EARLY_CLOSE_WAIT), closed).await.ok()?;
+    frontend.router.directory.local(shard).filter(|_| watch.progress().closed)
 }
 
 pub async fn get_reverse(

@@ -217,6 +217,10 @@ pub const ALL: &[Metric] = &[
     total("everstep_starts_refused", "Workflow starts rejected because the node was overloaded."),
     total("everstep_memory_waits_total", "Large requests and history pages that waited for memory."),
     total("everstep_memory_refusals_total", "Requests refused because too many waited for memory, or too long."),
+    total(
+        "everstep_peer_requests_total",
+        "Requests to other nodes, by `kind`: entries, commit, control, read or matching.",
+    ),
     total("everstep_router_forwards", "Proposals forwarded to another node."),
     totals(
         "everstep_callback_requests",

@@ -265,7 +265,7 @@ impl Server {
         let ExamineEntryRequest { shard, index, promise, by_operator } = request;
         let group = self.groups.group(shard).ok_or_else(|| Status::unavailable("the shard is not started here"))?;
         // Holding a `Reader` makes a follower apply the entries that it has held back for batching.
-        let _reader = group.add_reader();
+        let _reader = group.add_reader(None);
         let entries = group.failed_entries();
         let failed =
             || entries.current().filter(|failed| failed.failure.index == index && failed.stage != Stage::RefusalFailed);

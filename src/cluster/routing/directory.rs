@@ -73,7 +73,7 @@ impl Directory {
     /// Adds a group that was started on this node. Returns false if it was already there.
     pub(crate) fn add(&self, group: &Arc<Group>) -> bool {
         if group.shard() == SYSTEM_SHARD {
-            self.system_reader.get_or_init(|| group.add_reader());
+            self.system_reader.get_or_init(|| group.add_reader(None));
         }
         self.groups.write().insert(group.shard(), Arc::downgrade(group)).is_none()
     }
@@ -190,9 +190,9 @@ impl Directory {
     }
 
     /// Returns the leadership of each shard that has a replica on this node.
-    pub fn leaderships(&self) -> Vec<watch::Receiver<Leadership>> {
+    pub fn leaderships(&self) -> BTreeMap<u32, watch::Receiver<Leadership>> {
         let groups = self.groups.read();
-        groups.values().filter_map(Weak::upgrade).map(|group| group.leadership()).collect()
+        groups.values().filter_map(Weak::upgrade).map(|group| (group.shard(), group.leadership())).collect()
     }
 
     /// Returns the leader of the shard, as far as this node knows.
@@ -228,7 +228,7 @@ impl Directory {
 
     /// Makes the local replica apply committed entries promptly, instead of in batches, until the `Reader` is dropped.
     pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
-        self.group(self.shard_of(target)).map(|group| group.add_reader())
+        self.group(self.shard_of(target)).map(|group| group.add_reader(target.slot()))
     }
 
     fn map(&self) -> Arc<ClusterMap> {

@@ -3,12 +3,11 @@
 //! The state machine is deterministic, so the leader adds every input that could differ between nodes to the proposal:
 //! the time, a random seed, the limits, the data format, and the polls reserved for new tasks.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use everstep_base::telemetry::traces;
-use everstep_raft::{Applied, Command, Group, ProposeError, Work};
+use everstep_raft::{Command, Group, ProposeError, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
 use proto::everstep::peer::v1::{ProposeRequest, RunRef, TaskHints};
@@ -20,6 +19,7 @@ use statemachine::op_metadata::{self, Purpose};
 use statemachine::{op, Format, Rule};
 
 use super::callers::Calls;
+use super::reservations::{propose_reserved, Reservations};
 use super::target::{Buffered, Committed, Queries, QueryResults};
 
 /// Hooks for the workflow queries that a shard's leader buffers in memory. Implemented by `effects`.
@@ -37,19 +37,6 @@ pub trait LeaderHooks: Send + Sync + 'static {
 
     /// Holds a query until the run's next workflow task. Returns `None` if this node does not lead `shard`.
     fn buffer_query(&self, shard: u32, run: RunRef, query: WorkflowQuery) -> BoxFuture<'static, Option<Buffered>>;
-}
-
-/// Reserves pollers of this node, so that a proposal can start the task it creates for one of them in the same commit.
-/// Implemented by `effects`. A poller gets its task when the entry is applied on this node.
-pub trait Reservations: Send + Sync + 'static {
-    fn reserve(&self, shard: u32, hints: &TaskHints, format: Format) -> Vec<op::Reservation>;
-
-    /// Releases reservations once the proposal has finished. Pollers that got no task go back to waiting. If the
-    /// proposal was not committed, the tasks that it should have started wait again too.
-    fn release(&self, ids: &[u64], is_committed: bool);
-
-    /// Handles the reservations of a proposal whose outcome is unknown. Its entry may still be applied on this node.
-    fn outcome_unknown(&self, ids: Vec<u64>);
 }
 
 /// An `op::Proposal` whose op is already encoded. Both have the same wire format, as a message field is encoded like a
@@ -85,6 +72,8 @@ pub(crate) struct EncodedOp {
     pub(crate) run: Option<RunRef>,
     pub(crate) query_results: QueryResults,
     pub(crate) hints: Option<TaskHints>,
+    /// The polls that the forwarding node has reserved.
+    pub(crate) forwarded_polls: Vec<op::Reservation>,
     /// The data format whose rules the state machine uses to apply the op.
     pub(crate) format: Format,
     pub(crate) work: Work,
@@ -114,6 +103,7 @@ impl EncodedOp {
             run,
             query_results,
             hints,
+            forwarded_polls: Vec::new(),
             format,
             work,
             caller: 0,
@@ -121,7 +111,7 @@ impl EncodedOp {
     }
 
     /// Builds the request that forwards this op to the leader of `term`.
-    pub(crate) fn to_peer(&self, term: u64) -> ProposeRequest {
+    pub(crate) fn to_peer(&self, term: u64, reservations: Vec<op::Reservation>) -> ProposeRequest {
         ProposeRequest {
             shard: self.shard,
             slot: self.slot.map(u32::from),
@@ -131,6 +121,7 @@ impl EncodedOp {
             query_results: self.query_results.clone(),
             hints: self.hints.clone(),
             term,
+            reservations,
             format: self.format.number(),
             work: self.work.number(),
             caller: self.caller,
@@ -149,6 +140,7 @@ impl EncodedOp {
             run: request.run,
             query_results: request.query_results,
             hints: request.hints,
+            forwarded_polls: request.reservations,
             format: Format::from_number(request.format).unwrap_or_default().max(format),
             work: Work::from_number(request.work),
             caller: request.caller,
@@ -161,7 +153,7 @@ pub(crate) struct Proposer {
     /// The limits to put into each proposal. `None` stands for the defaults, which every replica knows.
     limits: Option<op::Limits>,
     pub(crate) hooks: Arc<dyn LeaderHooks>,
-    reservations: Arc<dyn Reservations>,
+    pub(super) reservations: Arc<dyn Reservations>,
     pub(crate) calls: Calls,
 }
 
@@ -194,14 +186,14 @@ impl Proposer {
             op_id: call.op_id.clone(),
             limits: self.limits,
             slot: call.slot.filter(|_| call.format.has(Rule::SlotRanges)).map(u32::from),
-            reservations,
+            reservations: call.forwarded_polls.iter().cloned().chain(reservations).collect(),
         };
         let (proposal, work) = (Command::new(proposal.encode_to_vec().into(), call.format), call.work);
         if let Some(run) = &call.run {
             self.hooks.task_completing(run, &call.query_results);
         }
         let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
-        let applied = if ids.is_empty() {
+        let mut applied = if ids.is_empty() {
             traces::step("replicate and apply", shard, group.propose_in(term, proposal, work)).await?
         } else {
             let group = group.clone();
@@ -209,6 +201,7 @@ impl Proposer {
             let proposed = propose_reserved(self.reservations.clone(), proposing, ids);
             traces::step("replicate and apply", shard, proposed).await?
         };
+        applied.answer.reserved.retain(|started| call.forwarded_polls.iter().any(|poll| poll.id == started.id));
         let queries = self.after(call, &applied.answer);
         Ok(Committed {
             shard: call.shard,
@@ -221,7 +214,9 @@ impl Proposer {
 
     fn reserve(&self, group: &Group, call: &EncodedOp) -> Vec<op::Reservation> {
         match &call.hints {
-            Some(hints) if group.is_leader() => self.reservations.reserve(call.shard, hints, call.format),
+            Some(hints) if group.is_leader() => {
+                self.reservations.reserve(call.shard, hints, call.format, &call.forwarded_polls)
+            }
             Some(_) | None => Vec::new(),
         }
     }
@@ -241,28 +236,6 @@ impl Proposer {
         };
         started.map(|task| self.hooks.task_started(&op_metadata::run_of_task(task))).unwrap_or_default()
     }
-}
-
-/// Returns whether an entry was committed without being looked at, so that it has started no task.
-fn was_skipped(answer: &op::Answer) -> bool {
-    answer.entry_refused || answer.read_only || answer.moved
-}
-
-/// Proposes in a spawned task, so that reserved pollers are released even if the caller is cancelled.
-async fn propose_reserved(
-    reserved: Arc<dyn Reservations>,
-    proposing: impl Future<Output = Result<Applied, ProposeError>> + Send + 'static,
-    ids: Vec<u64>,
-) -> Result<Applied, ProposeError> {
-    let proposing = tokio::spawn(async move {
-        let proposed = proposing.await;
-        match &proposed {
-            Err(ProposeError::Unknown { .. }) => reserved.outcome_unknown(ids),
-            _ => reserved.release(&ids, proposed.as_ref().is_ok_and(|applied| !was_skipped(&applied.answer))),
-        }
-        proposed
-    });
-    proposing.await.unwrap_or_else(|error| Err(ProposeError::Unknown { why: error.to_string() }))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod proposal_stream_test;
 mod read_barrier;
 pub(crate) mod read_only;
 pub(crate) mod relay;
+pub(crate) mod reservations;
 mod retries;
 pub(crate) mod router;
 pub(crate) mod row_versions;

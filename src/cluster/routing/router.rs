@@ -28,6 +28,7 @@ use tonic::Status;
 use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
+use super::reservations::ForwardedPolls;
 use super::retries::{another_leader, Retries};
 use crate::tasks::Tasks;
 use crate::{
@@ -59,7 +60,6 @@ pub struct Router {
     pub directory: Arc<Directory>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) proposer: Proposer,
-
     proposal_client: ProposalClient,
     barriers: Barriers,
     diagnosis: Box<dyn Diagnosis>,
@@ -210,7 +210,7 @@ impl Router {
                         } else {
                             // Boxed, so that the large forwarding future does not inflate the future of local
                             // proposals.
-                            Box::pin(self.forward(&group, leader, call, known.term)).await
+                            Box::pin(self.forward(group, leader, call, known.term)).await
                         }
                     }
                 },
@@ -252,12 +252,23 @@ impl Router {
         }
     }
 
-    async fn forward(&self, group: &Group, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+    async fn forward(&self, group: Arc<Group>, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+        let (reserved, polls) = ForwardedPolls::reserve(self.proposer.reservations.clone(), &group, call).await;
+        let _forwarding = group.forward(call.op_id.clone());
+        let mut attempt = self.send(leader, call.shard, || call.to_peer(term, polls.clone())).await;
+        if let Attempt::Done(committed) = &attempt {
+            group.note_committed(term, leader, committed.index, call.slot);
+        }
+        reserved.settle(group, &mut attempt);
+        attempt
+    }
+
+    async fn send(&self, leader: u64, shard: u32, request: impl Fn() -> peer::ProposeRequest) -> Attempt<Committed> {
         use peer::propose_response::Outcome;
         metrics::counter!("everstep_router_forwards").increment(1);
         let Ok(mut client) = self.directory.peers.client(leader) else { return Attempt::NotLeader(None) };
-        let answered = match self.proposal_client.call(leader, client.clone(), call.to_peer(term)).await {
-            Err(Failure::NeedsUnaryCall) => match Box::pin(client.propose(call.to_peer(term))).await {
+        let answered = match self.proposal_client.call(leader, client.clone(), request()).await {
+            Err(Failure::NeedsUnaryCall) => match Box::pin(client.propose(request())).await {
                 Ok(response) => Ok(response.into_inner()),
                 Err(status) if refused_at_connect(&status) => Err(Failure::Unsent),
                 Err(status) => Err(Failure::Unknown(status.to_string())),
@@ -270,16 +281,13 @@ impl Router {
             Err(Failure::Unsent | Failure::NeedsUnaryCall) => return Attempt::NotLeader(None),
         };
         match response.outcome {
-            Some(Outcome::Committed(committed)) => {
-                group.note_committed(term, leader, committed.index);
-                Attempt::Done(Committed {
-                    shard: call.shard,
-                    index: committed.index,
-                    time: committed.time,
-                    answer: committed.answer.unwrap_or_default(),
-                    queries: committed.queries,
-                })
-            }
+            Some(Outcome::Committed(committed)) => Attempt::Done(Committed {
+                shard,
+                index: committed.index,
+                time: committed.time,
+                answer: committed.answer.unwrap_or_default(),
+                queries: committed.queries,
+            }),
             Some(Outcome::NotLeader(other)) => Attempt::NotLeader((other.leader > 0).then_some(other.leader)),
             Some(Outcome::Unknown(why)) => Attempt::Unknown(why),
             Some(Outcome::DiskFull(_)) => Attempt::Full,
@@ -303,6 +311,14 @@ impl Router {
             drop(rows);
             shard = Box::pin(self.find_owner(slot, deadline)).await?;
         }
+    }
+
+    /// Returns a read view with the writes that this node has acknowledged, unless its replica is behind. It may lack
+    /// those of other nodes.
+    #[boxed]
+    pub async fn read_own_writes(&self, shard: u32) -> Option<ReadView> {
+        let group = self.groups.group(shard)?;
+        group.catch_up().await.then(|| group.read_view())
     }
 
     /// Passes one read barrier: gets the read index from the leader and waits until it is applied here.
@@ -332,6 +348,7 @@ impl Router {
     async fn read_index_of(&self, leader: u64, shard: u32) -> Attempt<u64> {
         use peer::read_index_response::Outcome;
         let Ok(mut client) = self.directory.peers.client(leader) else { return Attempt::NotLeader(None) };
+        metrics::counter!("everstep_peer_requests_total", "kind" => "read").increment(1);
         match client.read_index(peer::ReadIndexRequest { shard }).await.map(|response| response.into_inner().outcome) {
             Ok(Some(Outcome::Index(index))) => Attempt::Done(index),
             Ok(Some(Outcome::NotLeader(other))) => Attempt::NotLeader((other.leader > 0).then_some(other.leader)),

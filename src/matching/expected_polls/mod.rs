@@ -108,6 +108,15 @@ impl ExpectedPolls {
         }
     }
 
+    pub(super) fn forget_forecasts(&mut self) {
+        self.workers.iter_mut().for_each(|worker| worker.forecast = Forecast::default());
+    }
+
+    /// Returns how many more polls can be reserved.
+    pub(super) fn available(&self, now: i64) -> usize {
+        self.workers.iter().filter(|_| !self.backoff.is_paused(now)).map(|worker| worker.available(now)).sum()
+    }
+
     /// Reserves the next poll of the worker with the most expected polls.
     pub(super) fn reserve(&mut self, now: i64) -> Option<op::Poller> {
         let busiest = self.workers.iter_mut().max_by_key(|worker| worker.available(now))?;

@@ -72,12 +72,20 @@ fn a_task_that_never_starts_gives_up_its_place() {
 fn a_count_is_not_trusted_after_a_leader_change() {
     let mut bench = limited(3);
     count(&mut bench, Some(0), true);
-    bench.core.homes_moved(bench.now);
+    bench.core.homes_moved(bench.now, &|_| true);
     assert_eq!(bench.dispatched_at_once(), 0);
     assert!(!bench.core.concurrency.is_count_due(), "the earlier home's tasks may still start");
     bench.pass(3000);
     count(&mut bench, Some(2), true);
     assert_eq!(bench.dispatched_at_once(), 1);
+}
+
+#[test]
+fn the_election_of_another_shard_stops_no_limited_queue() {
+    let mut bench = limited(3);
+    count(&mut bench, Some(0), true);
+    bench.core.homes_moved(bench.now, &|_| false);
+    assert_eq!(bench.dispatched_at_once(), 3);
 }
 
 #[test]

@@ -171,7 +171,7 @@ fn after_homes_moved_a_sticky_task_waits_for_its_worker_to_be_known() {
     bench.queue = sticky_queue("sticky");
     let mut sticky = task(&bench.queue, "a", 3, 0);
     sticky.sticky = true;
-    bench.core.homes_moved(bench.now);
+    bench.core.homes_moved(bench.now, &|_| true);
     assert_eq!(bench.offer_task(sticky.clone()), Offered::Kept);
     bench.pass(3_000);
     assert_eq!(bench.offer_task(sticky.clone()), Offered::Unpolled(Box::new(sticky)));
@@ -247,7 +247,9 @@ fn a_reservation_gets_its_task_or_waits_again() {
     assert!(bench.core.deliver(bench.now, third, late).is_err(), "a reserved poller takes nothing else");
     assert_eq!(bench.core.fulfil(bench.now, started(reserved.id)), Ok(()));
     assert_eq!(bench.served(), [(third, format!("started {}", reserved.id))]);
-    assert!(bench.core.fulfil(bench.now, started(reserved.id)).is_err());
+    bench.park("fourth", PollSource::Local);
+    assert_eq!(bench.core.fulfil(bench.now, started(reserved.id)), Ok(()), "a delivered task is not returned");
+    assert_eq!(bench.served(), []);
     assert_eq!(bench.core.fulfil(bench.now, started(7)), Ok(()), "another node's reservation");
 }
 

@@ -40,7 +40,7 @@ fn returned_tasks(bench: &mut Bench) -> Vec<u64> {
     let outputs = bench.core.take_outputs().into_iter();
     let ids = outputs.filter_map(|output| match output {
         Output::ReturnTask(started) => Some(started.answer.id),
-        Output::Serve { .. } | Output::Pull { .. } | Output::List(_) | Output::TooLate(_) => None,
+        _ => None,
     });
     ids.collect()
 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::support::{first_of_lanes, queue, sticky_queue, task};
 use super::three_nodes::{cluster, request, Cluster};
 use crate::types::span::SECOND;
-use crate::{wire, LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
+use crate::{LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
 
 const SHARDS: usize = 3;
 const WORKERS: usize = 4;
@@ -71,6 +71,11 @@ impl World {
         &self.cluster.nodes[self.state.borrow().leaders[shard]]
     }
 
+    /// Returns the node that forwards an op, and the shard's leader.
+    fn on_the_way_to(&self, shard: usize) -> [&Matching; 2] {
+        [&self.cluster.nodes[self.below(3)], self.leader(shard)]
+    }
+
     /// Creates a task as a log entry would: either started for a reserved poll, or as a ready row that is then offered.
     async fn create(&self) {
         let (shard, priority, key) =
@@ -78,13 +83,13 @@ impl World {
         let run = self.state.borrow().created.to_string();
         self.state.borrow_mut().created += 1;
         self.state.borrow_mut().undelivered.insert(run.clone());
-        let (node, reserved) = (self.leader(shard), self.leader(shard).reserve(&self.queue));
+        let reserved = self.on_the_way_to(shard).into_iter().find_map(|node| Some((node, node.reserve(&self.queue)?)));
         self.pause(2).await;
         let task =
             task(&self.queue, &run, priority, self.cluster.time()).with_fairness("k".repeat(key), 1.0 + key as f32);
         self.state.borrow_mut().waiting.insert(run, Waiting { task: task.clone(), shard, first_overtaken: None });
         match reserved {
-            Some(reserved) => self.start_for(node, &reserved, task.task),
+            Some((node, reserved)) => self.start_for(node, &reserved, task.task),
             None => {
                 self.cluster.tables[self.state.borrow().leaders[shard]].tasks.lock().push(task.clone());
                 self.leader(shard).offer(vec![task]);
@@ -166,8 +171,8 @@ impl World {
         let shard = self.below(SHARDS);
         let is_here =
             |task: &Task| self.state.borrow().waiting.get(&task.task.run_id).is_some_and(|it| it.shard == shard);
-        let node = self.leader(shard);
-        if let Some(reserved) = node.reserve_for_waiting(&wire::queue(&self.queue), &is_here) {
+        let node = self.on_the_way_to(shard)[self.below(2)];
+        if let Some(reserved) = node.reserve_for_waiting(&self.queue, &is_here) {
             self.pause(2).await;
             self.start_for(node, &reserved, reserved.task.clone().expect("a waiting task"));
         }

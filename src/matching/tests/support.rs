@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::DescribeQueueResponse;
 use statemachine::{op, QueueKey, TaskType};
 
-use crate::backlog::{merge_pages, Page};
+use crate::backlog::Page;
 use crate::core::Core;
+use crate::lane_pages::merge_pages;
 use crate::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
 use crate::types::{span, Limits, Reservation, Task};
 

@@ -62,8 +62,8 @@ impl Topology for View {
             + self.net.began.elapsed().as_nanos() as i64
     }
 
-    fn home(&self, _: &QueueKey) -> Option<u64> {
-        Some(self.net.home.load(Ordering::SeqCst))
+    fn shard_of(&self, _: &QueueKey) -> Option<u32> {
+        Some(1)
     }
 
     /// In these tests, the queues' home leads every shard.
@@ -210,7 +210,7 @@ pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
 impl Cluster {
     pub(super) fn move_home(&self, node: u64) {
         self.net.home.store(node, Ordering::SeqCst);
-        self.nodes.iter().for_each(Matching::homes_moved);
+        self.nodes.iter().for_each(|node| node.homes_moved(1));
     }
 
     /// Returns shard time.

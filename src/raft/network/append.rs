@@ -2,7 +2,7 @@
 //! responses.
 //!
 //! A new commit index normally travels with the next entries. It gets a request of its own only when the follower has
-//! responded to everything, and either has readers or gets no entries for `COMMIT_DELAY`.
+//! responded to everything, and either awaits an entry or gets no entries for `COMMIT_DELAY`.
 //!
 //! Pipelining endangers linearizable reads. openraft matches a response to a request by the log id that it names, and a
 //! request without entries names the same id as the request before it. A late response to the earlier request could
@@ -30,7 +30,7 @@ use crate::periodic;
 
 /// Maximum requests queued between openraft and the connection. Small, so that waiting entries are combined into larger requests.
 const QUEUE_MAX: usize = 2;
-/// How long a new commit index waits for entries to travel with, if the follower has no readers.
+/// How long a new commit index waits for entries to travel with, if the follower awaits none.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 pub type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -77,6 +77,10 @@ impl Source {
             if !self.recipients.admit(target, first.log_id.index..=last.log_id.index, read) {
                 return Err(RPCError::Network(NetworkError::from_string("an entry has been rewritten")));
             }
+        }
+        match request.entries.is_empty() {
+            true => metrics::counter!("everstep_peer_requests_total", "kind" => "commit").increment(1),
+            false => metrics::counter!("everstep_peer_requests_total", "kind" => "entries").increment(1),
         }
         Ok(request_to_peer(self.shard, request))
     }

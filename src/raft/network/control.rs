@@ -62,6 +62,7 @@ impl Control {
             return Err(Failure::Unreachable("cut off".to_owned()));
         }
         let link = self.link().map_err(Failure::Unreachable)?;
+        metrics::counter!("everstep_peer_requests_total", "kind" => "control").increment(1);
         let (id, answer) = link.register();
         let request = ControlRequest { id, shard, kind: Some(kind) };
         if link.requests.try_send(request).is_err() {

@@ -33,7 +33,7 @@ impl Sent {
 pub(super) struct Unanswered {
     requests: VecDeque<Sent>,
     pub(super) silence: Silence,
-    /// True if the follower's last response said that it has no readers, so that a new commit index is not urgent.
+    /// True if the follower's last response said that it awaits no entry, so that a new commit index is not urgent.
     pub(super) commit_can_wait: bool,
 }
 

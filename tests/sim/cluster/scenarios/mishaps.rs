@@ -6,15 +6,16 @@ use everstep_base::clock;
 use everstep_base::simulation::DiskAccess;
 use proto::everstep::admin::v1::{DrainNodeRequest, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::bucket;
 use crate::checks::{self, GRACE};
 use crate::faults::{self, DiskFault, Fault, LinkFault};
-use crate::load::Load;
+use crate::load::{Load, SHARED_QUEUE};
 use crate::operator::{self, admin, bring_up, eventually, seconds, within};
 use crate::site::Site;
 use crate::world::{self, percent, pick, require};
+use crate::{bucket, workers};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -75,6 +76,25 @@ pub async fn slow_link_in_the_only_majority() {
     faults::inject([faults::crash(voters[0]), Fault::Link(voters[1], voters[2], slow)]).await;
     seconds(GRACE).await;
     checks::workflows_finish(&site, &load, "progress").await;
+    faults::heal();
+    bring_up(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+/// Faults meet workers that are so busy that nodes prefetch their tasks, and start them ahead.
+pub async fn busy_workers() {
+    let site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 4);
+    for node in site.nodes.repeat(2) {
+        spawn_local(workers::work(node, SHARED_QUEUE.into(), load.handed.clone()));
+    }
+    seconds(1).await;
+    faults::inject(faults::random(&site.nodes)).await;
+    sleep(world::up_to(1000)).await;
+    load.pause.set(1000);
+    seconds(GRACE).await;
+    checks::progress(&site, &load).await;
     faults::heal();
     bring_up(&site).await;
     checks::safety(&site, &load).await;

@@ -9,6 +9,7 @@ pub async fn of_seed(seed: u64) {
         0 if seed.is_multiple_of(1000) => mishaps::election_on_a_hung_disk().await,
         0 => mishaps::run(&[3600]).await,
         1 => mishaps::run(&[1, 4]).await,
+        3 if seed % 20 == 13 => mishaps::busy_workers().await,
         2 | 3 => mishaps::run(&[25]).await,
         4 => mishaps::run(&[4, 60, 400]).await,
         5 if seed % 100 == 15 => mishaps::slow_link_in_the_only_majority().await,
