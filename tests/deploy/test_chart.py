@@ -203,7 +203,7 @@ def test_backup_and_restore(release):
     # Another pod of the same Job recognises the restore, and no other request does.
     config = release.folder / release.pods()["orders-0"]["metadata"]["uid"] / "config/orders-0.toml"
     job = max(release.get("batch:jobs")["items"], key=lambda job: job["metadata"]["creationTimestamp"])
-    init = (EVERSTEP, "init", "-c", config, "--restore=/backups/orders")
+    init = (EVERSTEP, "init", "-c", config, f"--restore={release.folder}/host/shared/orders")
     same_id, same_time = f"--request-id={job['metadata']['uid']}", f"--to={restore['to']}"
     release.run(*init, same_id, same_time)
     release.run(*init, same_id, succeeds=False)

@@ -55,7 +55,8 @@ pub async fn init(
                 Err(_) if Instant::now() + RETRY_DELAY < deadline => {
                     format!("{found}, and only {first} knows who restored it")
                 }
-                _ => bail!(
+                Err(_) => bail!("{found}. Only {first} knows whether this request has restored it, and it is down"),
+                Ok(_) => bail!(
                     "nothing was restored, because {found} already. It may come from an earlier attempt: look at its \
                      workflows before you empty the nodes"
                 ),
