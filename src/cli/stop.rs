@@ -39,7 +39,7 @@ pub(super) fn on_signals(hangup: Hangup) -> anyhow::Result<CancellationToken> {
             if asked {
                 // Ignore a write error: the terminal may be gone.
                 let _unseen = writeln!(std::io::stderr(), "everstep: second signal, exiting immediately");
-                std::process::exit(130);
+                everstep_storage::fatal::exit(130);
             }
             asked = true;
             token.cancel();

@@ -19,5 +19,10 @@ pub fn stop(what: &str, why: impl std::fmt::Display) -> ! {
         }
     }
     tracing::error!(what, %why, "storage failed; this node stops without acknowledging");
-    std::process::exit(EXIT_CODE)
+    exit(EXIT_CODE)
+}
+
+/// Ends the process without its exit handlers, which would destroy RocksDB's globals under the threads that use them.
+pub fn exit(code: i32) -> ! {
+    signal_hook::low_level::exit(code)
 }
