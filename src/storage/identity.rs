@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::options::{create_dir, sync_dir};
-use super::restoring::check_finished;
+use super::restoring::{check_finished, RestoreLock};
 use super::{log_marker, StoreError};
 
 const FILE: &str = "identity";
@@ -102,6 +102,7 @@ pub fn has_replicas(directory: &Path) -> Result<bool, StoreError> {
 /// have the only copy of some writes.
 pub fn discard(directory: &Path) -> Result<(), StoreError> {
     log_marker::check(&directory.join("log"), log_marker::DIVERGED)?;
+    let _lock = directory.exists().then(|| RestoreLock::take(directory)).transpose()?;
     let discarded = directory.join(DISCARDED);
     ignore_missing(fs_err::remove_dir_all(&discarded))?;
     ignore_missing(fs_err::rename(directory.join(STATE), &discarded).and_then(|()| sync_dir(directory)))?;
