@@ -61,6 +61,7 @@ async fn watch_for_rivals(server: &Server) {
 
 async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> anyhow::Result<()> {
     let (claims, own) = (Claims { storage, primary: &primary.uuid }, promotion::own_claim(server)?);
+    let had_claimed = server.fencing().has_claimed;
     let (rival, standbys) = tokio::try_join!(claims.rival(Some(&own)), claims.standbys())?;
     if rival.is_none() && !server.fencing().rival.is_empty() {
         // A directory that is not mounted is empty, and shows no rival either.
@@ -68,7 +69,8 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     }
     let learned = |known: &mut FencingStatus| {
         known.rival = rival.map(|rival| rival.to_string()).unwrap_or_default();
-        known.has_claimed = standbys.successor.map(Claim::Successor) == Some(own);
+        let has_just_claimed = known.has_claimed && !had_claimed;
+        known.has_claimed = has_just_claimed || standbys.successor.map(Claim::Successor) == Some(own);
         known.primary_has_lease = standbys.has_lease;
     };
     server.update_fencing(learned).await;

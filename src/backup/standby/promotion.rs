@@ -105,6 +105,7 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<u3
     loop {
         if let Some(number) = server.primary_seal() {
             if backup.claims().take(number, &own).await? {
+                note_claim(server).await;
                 return Ok(number);
             }
         }
@@ -187,7 +188,14 @@ async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<u32> {
     if let Some(rival) = backup.claims().rival_before(Some(&own), before).await? {
         bail!(rival);
     }
-    backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await
+    let number = backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await?;
+    note_claim(server).await;
+    Ok(number)
+}
+
+/// Makes the status show the promotion as unfinished until it is done.
+async fn note_claim(server: &Server) {
+    server.update_fencing(|known| known.has_claimed = true).await;
 }
 
 async fn refuse_known_rival(server: &Arc<Server>) -> anyhow::Result<()> {
