@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::liveness::{long_round_trips, responds};
+use super::liveness::{has_good_link, has_link, responds};
 use super::round_trips::is_too_long;
 use crate::routing::relay::RELAYS_MAX;
 use crate::Server;
@@ -130,8 +130,13 @@ async fn check(server: &Server, node: state::Node) -> NodeStatus {
     let (status, anew) = tokio::join!(server.status_of(node.clone()), anew);
     let is_slow = |round_trip| is_too_long(round_trip, server.groups.config().heartbeat);
     let works_anew = anew.is_some_and(|round_trip| !(is_relayed && responds(&status) && is_slow(round_trip)));
-    if !works_anew && responds(&status) && server.round_trips.to(id).is_some_and(is_slow) {
-        let found = find_relays(server, id, slow_or_broken).await;
+    let is_slow_now = if responds(&status) {
+        !works_anew && server.round_trips.to(id).is_some_and(is_slow)
+    } else {
+        anew.is_some_and(is_slow)
+    };
+    if is_slow_now {
+        let found = find_relays(server, id, has_good_link).await;
         if let Some((via, _)) = found.filter(|(via, round_trip)| !via.is_empty() && !is_slow(*round_trip)) {
             server.links.with(id, |link| (link.is_broken, link.contradictions) = (true, 0));
             peers.set_route(id, &via);
@@ -147,7 +152,7 @@ async fn check(server: &Server, node: state::Node) -> NodeStatus {
     if responds(&status) {
         return status;
     }
-    let via = if works_anew { Some(Vec::new()) } else { find_relays(server, id, broken).await.map(|(via, _)| via) };
+    let via = if works_anew { Some(Vec::new()) } else { find_relays(server, id, has_link).await.map(|(via, _)| via) };
     peers.set_route(id, via.as_deref().unwrap_or_default());
     if via.is_none() {
         return status;
@@ -156,32 +161,24 @@ async fn check(server: &Server, node: state::Node) -> NodeStatus {
     server.status_of(node).await
 }
 
-/// Says whether a path must avoid the link from one node to another.
-type Avoids = fn(&NodeStatus, u64) -> bool;
-
-fn broken(from: &NodeStatus, to: u64) -> bool {
-    from.broken_links.iter().any(|link| link.node_id == to)
-}
-
-fn slow_or_broken(from: &NodeStatus, to: u64) -> bool {
-    broken(from, to) || long_round_trips(from).any(|trip| trip.node_id == to)
-}
+/// Says whether a path may use the link from one node to another.
+type IsUsable = fn(&NodeStatus, u64) -> bool;
 
 /// Returns the relays of a path that works, and its round-trip time.
-async fn find_relays(server: &Server, node: u64, avoids: Avoids) -> Option<(Vec<u64>, Duration)> {
+async fn find_relays(server: &Server, node: u64, is_usable: IsUsable) -> Option<(Vec<u64>, Duration)> {
     let mut relays = server.latest_statuses();
     relays.retain(|relay| responds(relay) && !relay.draining && !simulation::omits(Safeguard::Relays));
     // A path that fails for a reason that no status shows is not the only one that is ever tried.
     relays.shuffle(&mut rand::rng());
-    let via = shortest_path(&server.node_status(), &relays, node, avoids)?;
+    let via = shortest_path(&server.node_status(), &relays, node, is_usable)?;
     try_path(server, node, &via).await.map(|round_trip| (via, round_trip))
 }
 
 /// Returns the fewest relays that lead from a node to `target`.
-fn shortest_path(start: &NodeStatus, relays: &[Arc<NodeStatus>], target: u64, avoids: Avoids) -> Option<Vec<u64>> {
+fn shortest_path(start: &NodeStatus, relays: &[Arc<NodeStatus>], target: u64, is_usable: IsUsable) -> Option<Vec<u64>> {
     let (mut unvisited, mut reached) = (Vec::from_iter(relays), VecDeque::from([(Vec::new(), start)]));
     while let Some((via, from)) = reached.pop_front() {
-        let works = |to: u64| !avoids(from, to);
+        let works = |to: u64| is_usable(from, to);
         if works(target) {
             return Some(via);
         }
@@ -243,7 +240,7 @@ mod tests {
     fn the_path_has_the_fewest_relays_and_a_dead_node_has_none() {
         let node = |node_id, to| Arc::new(NodeStatus { node_id, broken_links: links_to(to), ..Default::default() });
         let chain = [node(3, &[1, 5][..]), node(2, &[4, 5])];
-        let path_to = |target| shortest_path(&node(1, &[3, 4, 5]), &chain, target, broken);
+        let path_to = |target| shortest_path(&node(1, &[3, 4, 5]), &chain, target, has_link);
         assert_eq!([3, 4, 5].map(path_to), [Some(vec![2]), Some(vec![2, 3]), None]);
     }
 

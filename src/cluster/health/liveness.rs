@@ -45,9 +45,14 @@ pub(crate) fn reaches(from: &NodeStatus, to: u64) -> bool {
     !from.broken_links.iter().any(|link| link.node_id == to && link.via.is_empty())
 }
 
+/// Returns whether a node can call another one directly.
+pub(crate) fn has_link(from: &NodeStatus, to: u64) -> bool {
+    !from.broken_links.iter().any(|link| link.node_id == to)
+}
+
 /// Returns whether a node can ask another one for its vote in time, and without a relay that may be lost.
 pub(crate) fn has_good_link(from: &NodeStatus, to: u64) -> bool {
-    !from.broken_links.iter().any(|link| link.node_id == to) && !long_round_trips(from).any(|trip| trip.node_id == to)
+    has_link(from, to) && !long_round_trips(from).any(|trip| trip.node_id == to)
 }
 
 /// Returns a node's round trips that are too long for its heartbeat interval.
