@@ -25,7 +25,7 @@ use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::recent_commits::RecentCommits;
 use super::shard_time::ShardTime;
-use super::transfer::SlowVoters;
+use super::transfer::{OutboundRequests, SlowVoters};
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
 use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, ReadView};
 use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
@@ -81,6 +81,7 @@ pub struct Group {
     pub(super) is_stepping_down: AtomicBool,
     pub(super) may_lead: AtomicBool,
     pub(super) slow_voters: SlowVoters,
+    pub outbound: OutboundRequests,
     pub(super) recent_commits: RecentCommits,
     pub(super) leadership_task: JoinHandle<()>,
     pub(super) opened_at: Instant,

@@ -212,6 +212,7 @@ impl Groups {
             is_stepping_down: AtomicBool::new(false),
             may_lead: AtomicBool::new(true),
             slow_voters: Default::default(),
+            outbound: Default::default(),
             recent_commits: Default::default(),
             leadership_task: tokio::spawn(watcher.run()),
             opened_at: Instant::now(),

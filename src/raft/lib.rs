@@ -90,6 +90,7 @@ pub use rebuild::Rebuild;
 pub use recover::{Replica, StoppedNode};
 use statemachine::Effect;
 pub use status::{FollowerStatus, GroupStatus};
+pub use transfer::OutboundRequests;
 pub use types::Command;
 
 pub use crate::storage::{DiskState, ReadView, Work};

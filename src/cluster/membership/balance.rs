@@ -17,6 +17,8 @@ use crate::routing::callers::MainCaller;
 use crate::{Server, SYSTEM_SHARD};
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a shard stays where it is after its callbacks or Nexus requests have not ended in time.
+const BUSY_TIME: Duration = Duration::from_secs(60);
 
 /// A data shard, as seen by the deciding node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +55,7 @@ fn choose(this_node: u64, shards: &[Shard]) -> Option<(u32, u64)> {
 /// Runs the leadership balancer until dropped. Skips a round if any leadership has changed since the previous round.
 #[boxed]
 pub async fn balance(server: Arc<Server>) {
-    let mut next_round = Instant::now();
+    let (mut next_round, mut busy_until) = (Instant::now(), BTreeMap::new());
     let mut before: Option<Vec<(u32, u64, Option<u64>)>> = None;
     let (this_node, mut callers) = (server.directory.this_node(), BTreeMap::<u32, MainCaller>::new());
     loop {
@@ -73,7 +75,12 @@ pub async fn balance(server: Arc<Server>) {
         if server.directory.rows().avoided().contains(&this_node) {
             continue;
         }
-        let shards = read_shards(&server, &callers);
+        let mut shards = read_shards(&server, &callers);
+        busy_until.retain(|_, until| Instant::now() < *until);
+        shards
+            .iter_mut()
+            .filter(|shard| busy_until.contains_key(&shard.shard))
+            .for_each(|shard| shard.followers.clear());
         let now: Vec<_> = shards.iter().map(|shard| (shard.shard, shard.term, shard.leader)).collect();
         let stable = before.as_ref() == Some(&now);
         before = Some(now);
@@ -82,6 +89,10 @@ pub async fn balance(server: Arc<Server>) {
         }
         let Some((shard, to)) = choose(this_node, &shards) else { continue };
         let Some(group) = server.groups.group(shard) else { continue };
+        let Some(_paused) = group.outbound.pause().await else {
+            busy_until.insert(shard, Instant::now() + BUSY_TIME);
+            continue;
+        };
         match tokio::time::timeout(BALANCE_INTERVAL, group.transfer_leader(to)).await {
             Ok(Ok(())) => tracing::info!(shard, to, "leadership transferred to balance the nodes"),
             Ok(Err(error)) => tracing::debug!(shard, to, %error, "leadership transfer failed"),

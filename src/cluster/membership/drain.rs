@@ -54,6 +54,8 @@ pub async fn drain(server: &Arc<Server>, time_limit: Duration) {
         return;
     }
     let possible_leaders = possible_leaders(server).await;
+    let groups = led();
+    let _paused = timeout(time_limit / 2, join_all(groups.iter().map(|group| group.outbound.pause()))).await;
     let mut refused: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     while Instant::now() < deadline {
         let plan = plan(server, &led(), &possible_leaders, &refused);

@@ -185,10 +185,13 @@ async fn perform(server: &Server, group: &Group, desired: &DesiredGroup, step: &
         Step::AddLearner(node) => group.add_learner(*node).await.map_err(text),
         Step::ChangeVoters(voters) => group.change_voters(voters.clone()).await.map_err(text),
         Step::RemoveLearners(nodes) => group.remove_learners(nodes.clone()).await.map_err(text),
-        Step::HandOver(to) => match timeout(TRANSFER_TIMEOUT, group.transfer_leader(*to)).await {
-            Ok(moved) => moved.map_err(text),
-            Err(_) => Err("the transfer timed out".into()),
-        },
+        Step::HandOver(to) => {
+            let _paused = group.outbound.pause().await;
+            timeout(TRANSFER_TIMEOUT, group.transfer_leader(*to))
+                .await
+                .map_err(|_| "the transfer timed out")?
+                .map_err(text)
+        }
         Step::Settle => {
             let settle = SettleShard { shard: group.shard(), version: desired.version };
             let op = Op { kind: Some(op::Kind::SettleShard(settle)) };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use everstep_raft::{Group, Leadership, ReadView, Reader};
+use everstep_raft::{Group, Leadership, OutboundRequests, ReadView, Reader};
 use parking_lot::RwLock;
 use statemachine::tables::Access;
 use statemachine::{slot_of, state, tables, Format, Kv, Rule};
@@ -229,6 +229,10 @@ impl Directory {
     /// Makes the local replica apply committed entries promptly, instead of in batches, until the `Reader` is dropped.
     pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
         self.group(self.shard_of(target)).map(|group| group.add_reader(target.slot()))
+    }
+
+    pub fn outbound(&self, shard: u32) -> OutboundRequests {
+        self.group(shard).map(|group| group.outbound.clone()).unwrap_or_default()
     }
 
     fn map(&self) -> Arc<ClusterMap> {

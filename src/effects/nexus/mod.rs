@@ -193,7 +193,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
 
     async fn send(&self, shard: u32, key: &NexusKey, permit: Permit) -> Result<bool, Fault> {
         let commit = |kind| outbound::commit(shard, &self.router, op::op::Kind::Nexus(Op { kind: Some(kind) }));
-        let (first_sent, timeout) = (cluster::now(), self.config.nexus.request_timeout);
+        let (first_sent, turn_began, timeout) = (cluster::now(), Instant::now(), self.config.nexus.request_timeout);
         // A request that is sent anew keeps its permit and its time, and so its place in the task queue.
         let (due, time_limit, called) = loop {
             let (now, begun) = (cluster::now(), Instant::now());
@@ -214,6 +214,10 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
             match self.call(&mut due, time_limit).await {
                 Ok(reply) if reply.is_too_late => sleep_until(begun + RESEND_INTERVAL_MIN).await,
                 called => break (due, time_limit, called),
+            }
+            let has_had_its_turn = turn_began.elapsed() >= timeout && permit.is_scarce();
+            if has_had_its_turn || self.router.directory.outbound(shard).is_pausing() {
+                return Ok(false);
             }
         };
         let cancel = operation::is_started(&due.row);

@@ -158,9 +158,11 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
 
     fn start(&mut self, key: OutboundKey<TABLE>, permit: Permit) {
         self.known.insert(key.clone());
-        let (shard, sender) = (self.shard, self.sender.clone());
+        let (shard, sender, directory) = (self.shard, self.sender.clone(), self.router.directory.clone());
         let request = async move {
-            let sent = sender.send(shard, &key, permit).await;
+            let under_way = directory.outbound(shard).begin().await;
+            let sent = if directory.leads(shard) { sender.send(shard, &key, permit).await } else { Ok(false) };
+            drop(under_way);
             let is_settled = sent.unwrap_or_else(|fault| {
                 tracing::error!(shard, %fault, "cannot read a callback or a Nexus request");
                 false

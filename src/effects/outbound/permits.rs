@@ -89,12 +89,16 @@ impl Permits {
         self.released.notified()
     }
 
+    fn is_namespace_full(&self, state: &State, destination: &str) -> bool {
+        self.per_namespace.is_some_and(|max| state.total >= max && state.used_by_namespace_of(destination) >= max)
+    }
+
     pub fn acquire(self: &Arc<Self>, destination: String) -> PermitResult {
         let mut state = self.state.lock();
         if state.total >= self.total_max {
             return PermitResult::NodeBusy;
         }
-        if self.per_namespace.is_some_and(|max| state.total >= max && state.used_by_namespace_of(&destination) >= max) {
+        if self.is_namespace_full(&state, &destination) {
             return PermitResult::DestinationBusy;
         }
         let known = state.destinations.entry(destination.clone()).or_default();
@@ -111,6 +115,12 @@ impl Permits {
 }
 
 impl Permit {
+    /// Returns whether other destinations may be waiting for this permit.
+    pub fn is_scarce(&self) -> bool {
+        let state = self.permits.state.lock();
+        state.total >= self.permits.total_max || self.permits.is_namespace_full(&state, &self.destination)
+    }
+
     /// Tells the breaker whether the destination has served the request. Returns `true` if that opens the breaker.
     pub fn report(self, is_up: bool) -> bool {
         let mut state = self.permits.state.lock();
@@ -155,7 +165,10 @@ mod tests {
     #[test]
     fn a_namespace_leaves_half_of_the_permits_to_others() {
         let permits = Permits::for_namespaces(4, 2);
-        let _both = (permit(&permits, "a/x"), permit(&permits, "a/y"));
+        let first = permit(&permits, "a/x");
+        assert!(!first.is_scarce());
+        let _second = permit(&permits, "a/y");
+        assert!(first.is_scarce());
         assert!(matches!(permits.acquire("a/z".into()), PermitResult::DestinationBusy));
         permit(&permits, "b/z");
     }
