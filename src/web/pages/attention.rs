@@ -95,6 +95,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
     let key = key(common);
     let operations: &[_] = match common {
         Reason::ActivityRetries { .. } => &[("retry", "Retry now"), ("reset", "Reset"), ("terminate", "Terminate")],
+        Reason::OperationRetries { pattern, .. } if pattern.is_empty() => &[],
         Reason::TaskFails { .. } | Reason::OperationRetries { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
         Reason::NoWorker { .. } | Reason::Quarantined => &[("terminate", "Terminate")],
     };

@@ -24,6 +24,8 @@ use crate::page::Tab;
 use crate::pages::error::ErrorPage;
 use crate::User;
 
+const SENT_BEFORE: &str = "The batch operation has started already, with what this form said when it was first sent.";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Signal,
@@ -91,12 +93,12 @@ pub(super) fn row(run: &WorkflowExecution) -> String {
     format!("{}/{}", run.run_id, run.workflow_id)
 }
 
-pub(super) fn executions(fields: &Fields) -> Vec<WorkflowExecution> {
+pub(super) fn executions(fields: &Fields, name: &str) -> Vec<WorkflowExecution> {
     let execution = |row: String| {
         let (run_id, workflow_id) = row.split_once('/')?;
         Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() })
     };
-    fields.values("run").filter_map(execution).collect()
+    fields.values(name).filter_map(execution).collect()
 }
 
 /// Asks for confirmation, and starts the batch operation once the user has confirmed. The job id contains the form's
@@ -114,79 +116,100 @@ pub(crate) async fn change(
     let job_id = format!("{}-{}", change.verb().to_lowercase(), fields.request_id());
     let link = Tab::Batches.link(&namespace).then(&job_id);
     let earlier = DescribeBatchOperationRequest { namespace: namespace.clone(), job_id: job_id.clone() };
-    let takes_all = match api.describe_batch_operation(earlier).await {
-        Ok(_) => true,
-        Err(status) if status.code() == Code::NotFound => start(&api, &namespace, job_id, change, &fields).await?,
+    let notice = match api.describe_batch_operation(earlier).await {
+        Ok(_) => SENT_BEFORE.into(),
+        Err(status) if status.code() == Code::NotFound => {
+            match start(&api, &namespace, job_id, change, &fields).await {
+                Err(status) if status.code() == Code::AlreadyExists => SENT_BEFORE.into(),
+                caveat => format!("The batch operation has started.{}", caveat?),
+            }
+        }
         Err(status) => return Err(status.into()),
     };
-    let caveat = if takes_all {
-        ""
-    } else {
-        " It may miss workflows that get a new run meanwhile, because the cluster does not use data format 4 yet."
-    };
-    Ok(done(&format!("The batch operation has started.{caveat}"), &link))
+    Ok(done(&notice, &link))
 }
 
-/// Returns whether the operation takes all workflows that the user agreed to.
-async fn start(api: &Api, namespace: &str, job_id: String, change: Change, fields: &Fields) -> Result<bool, Status> {
+/// Returns a sentence about the confirmed workflows that the operation leaves out, if there are any.
+async fn start(api: &Api, namespace: &str, job_id: String, change: Change, fields: &Fields) -> Result<String, Status> {
     let reason = match fields.get("reason") {
         "" if !change.needs_reason() => "changed in the web UI",
         _ => fields.require("reason", "Reason")?,
     };
-    let operation = change.operation(fields, api.identity())?;
-    let (mut visibility_query, mut executions, mut confirmed) = (String::new(), executions(fields), None);
-    if !executions.is_empty() {
-        executions = confirm::affected(api, namespace, change, executions).await?;
-        if executions.is_empty() {
-            let what = if change == Change::Reset { "got later runs" } else { "closed" };
-            return Err(Status::not_found(format!("Nothing was changed: these workflows have {what} meanwhile.")));
-        }
+    let request = StartBatchOperationRequest {
+        namespace: namespace.into(),
+        job_id,
+        reason: reason.into(),
+        operation: Some(change.operation(fields, api.identity())?),
+        ..Default::default()
+    };
+    match executions(fields, "run") {
+        selected if selected.is_empty() => start_for_matches(api, request, change, fields).await,
+        selected => start_for_runs(api, request, change, selected).await,
     }
-    if !executions.is_empty() && change.needs_open() {
+}
+
+async fn start_for_runs(
+    api: &Api,
+    request: StartBatchOperationRequest,
+    change: Change,
+    runs: Vec<WorkflowExecution>,
+) -> Result<String, Status> {
+    let agreed = runs.len() as i64;
+    let mut executions = confirm::affected(api, &request.namespace, change, runs).await?;
+    if executions.is_empty() {
+        let what = if change == Change::Reset { "got later runs" } else { "closed" };
+        return Err(Status::not_found(format!("Nothing was changed: these workflows have {what} meanwhile.")));
+    }
+    let caveat = left_out(executions.len() as i64, agreed);
+    if change.needs_open() {
         // Clear the run ids, so that the operation reaches the current run of a workflow that has continued as new.
         executions.iter_mut().for_each(|execution| execution.run_id.clear());
         executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));
         executions.dedup();
-    } else if executions.is_empty() {
-        let (query, until) = (fields.value("query"), fields.value("until"));
-        visibility_query = confirm::started_until(&query, &until);
-        let time = until.parse().map_err(|_| Status::invalid_argument("The form has no valid time."))?;
-        let agreed = fields.get("count").parse().unwrap_or_default();
-        let ids = fields.values("match").collect();
-        let query = if change.needs_open() { confirm::or_every_open(&query) } else { &visibility_query };
-        confirmed = Some((query.to_owned(), Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids }));
-        let count = confirm::count(api, namespace, change, &visibility_query).await?;
-        if count > agreed {
-            let why =
-                format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
-            return Err(Status::aborted(why));
-        }
     }
     #[expect(deprecated, reason = "workflows are named in this field")]
-    let request = StartBatchOperationRequest {
-        namespace: namespace.into(),
-        visibility_query,
-        executions,
-        job_id,
-        reason: reason.into(),
-        operation: Some(operation),
-        ..Default::default()
-    };
-    let takes_all = confirmed.is_none() || !change.needs_open();
-    if let Some((visibility_query, confirmation)) = confirmed {
-        let mut request = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
-        request.extensions_mut().insert(confirmation);
-        match api.services.workflows.start_batch_operation(request).await {
-            // Older data formats know only a cutoff for runs.
-            Err(status) if status.code() == Code::FailedPrecondition => {}
-            started => return once(started).map(|()| true),
-        }
-    }
-    once(api.start_batch_operation(request).await)?;
-    Ok(takes_all)
+    api.start_batch_operation(StartBatchOperationRequest { executions, ..request }).await?;
+    Ok(caveat)
 }
 
-/// Accepts a job that exists already. It has the form's request id, so the form was sent twice.
-fn once<T>(started: Result<T, Status>) -> Result<(), Status> {
-    started.err().filter(|status| status.code() != Code::AlreadyExists).map_or(Ok(()), Err)
+async fn start_for_matches(
+    api: &Api,
+    request: StartBatchOperationRequest,
+    change: Change,
+    fields: &Fields,
+) -> Result<String, Status> {
+    let (query, until, shown) = (fields.value("query"), fields.value("until"), executions(fields, "match"));
+    let time = until.parse().map_err(|_| Status::invalid_argument("The form has no valid time."))?;
+    let (limited, agreed) = (confirm::started_until(&query, &until), fields.get("count").parse().unwrap_or_default());
+    let count = confirm::count(api, &request.namespace, change, &limited).await?;
+    if count > agreed {
+        let why = format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
+        return Err(Status::aborted(why));
+    }
+    let ids =
+        shown.iter().map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id }).cloned().collect();
+    let visibility_query = if change.needs_open() { confirm::or_every_open(&query) } else { &limited }.into();
+    let mut confirmed = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
+    confirmed.extensions_mut().insert(Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids });
+    match api.services.workflows.start_batch_operation(confirmed).await {
+        // The count lacks the open workflows that have a new run, which the operation follows.
+        Ok(_) if change.needs_open() => Ok(String::new()),
+        Ok(_) => Ok(left_out(count, agreed)),
+        Err(status) if status.code() != Code::FailedPrecondition => Err(status),
+        // Older data formats know only named runs, and a cutoff.
+        Err(_) if !shown.is_empty() => start_for_runs(api, request, change, shown).await,
+        Err(_) => {
+            api.start_batch_operation(StartBatchOperationRequest { visibility_query: limited, ..request }).await?;
+            Ok(" It may miss workflows that get a new run meanwhile, because the cluster does not use data format 4 yet.".into())
+        }
+    }
+}
+
+fn left_out(count: i64, agreed: i64) -> String {
+    match agreed - count {
+        0 => String::new(),
+        changed => {
+            format!(" It leaves out {changed} of the {agreed}, which closed, changed or got a later run meanwhile.")
+        }
+    }
 }

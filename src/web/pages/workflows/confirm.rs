@@ -26,7 +26,7 @@ use crate::pages::{attention, chain};
 const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
 /// Up to this many matches, the form carries their ids, and the operation changes no other workflow.
-const FIXED_MAX: i32 = 1000;
+const FIXED_MAX: usize = 1000;
 const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
 
 /// The workflows that a change would affect.
@@ -54,7 +54,7 @@ pub(super) fn buttons(search: &Search) -> Markup {
 pub(super) async fn ask(api: &Api, namespace: &str, change: Change, fields: &Fields) -> Result<Page, Status> {
     let targets = match (fields.is_set("group"), fields.is_set("run")) {
         (true, _) => group(api, namespace, fields.get("group")).await?,
-        (false, true) => selected(api, namespace, change, executions(fields)).await?,
+        (false, true) => selected(api, namespace, change, executions(fields, "run")).await?,
         (false, false) => matches(api, namespace, change, &fields.value("query")).await?,
     };
     let to = workflows_link(namespace).page("change");
@@ -94,7 +94,7 @@ fn explanation(change: Change) -> Markup {
                 p { "The steps after the chosen point run again, in a new run. A run that is open is terminated first, and a run that has a later one is left alone." }
                 (choice("Reset to", "target", &RESET_TARGETS, "last"))
             }
-            Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first." },
+            Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first. Only these runs are deleted, and no later run of the same workflow." },
             Change::Retry => p { "Their activities of this type are tried now, as a first attempt. A later attempt that is running is given up." },
         }
     }
@@ -140,18 +140,23 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
     // Open workflows are counted without it, because their next runs stand for them.
     let limited = started_until(query, &until);
     let counted = if change.needs_open() { or_every_open(query) } else { &limited };
-    let request = ListWorkflowExecutionsRequest {
+    let mut request = ListWorkflowExecutionsRequest {
         namespace: namespace.into(),
         query: targeted(change, counted),
-        page_size: FIXED_MAX,
         ..Default::default()
     };
-    let newest = api.list_workflow_executions(request).await?;
-    let runs = Vec::from_iter(newest.executions.into_iter().filter_map(|info| info.execution));
-    let is_fixed = newest.next_page_token.is_empty();
+    let mut runs = Vec::new();
+    let is_fixed = loop {
+        request.page_size = (FIXED_MAX - runs.len()) as i32;
+        let page = api.list_workflow_executions(request.clone()).await?;
+        runs.extend(page.executions.into_iter().filter_map(|info| info.execution));
+        if page.next_page_token.is_empty() || runs.len() >= FIXED_MAX {
+            break page.next_page_token.is_empty();
+        }
+        request.next_page_token = page.next_page_token;
+    };
     let count = if is_fixed { runs.len() as i64 } else { count(api, namespace, change, counted).await? };
-    let ids =
-        runs.iter().filter(|_| is_fixed).map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id });
+    let fixed = runs.iter().filter(|_| is_fixed).map(row);
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
         count,
@@ -163,7 +168,7 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
             }
             @if !is_fixed && !query.is_empty() { p { "A workflow that changes, and so comes to match before the operation ends, may be included too." } }
         },
-        fields: html! { (hidden("query", query)) (hidden("until", &until)) @for id in ids { (hidden("match", id)) } },
+        fields: html! { (hidden("query", query)) (hidden("until", &until)) @for run in fixed { (hidden("match", &run)) } },
     })
 }
 
