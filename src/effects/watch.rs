@@ -88,6 +88,17 @@ impl Watch {
         self.registered.as_ref().map(|registered| *registered.progress.borrow()).unwrap_or_default()
     }
 
+    /// Like [`Self::changed`], but passes over the changes that are known to have left the run open.
+    pub async fn may_have_closed(&mut self) {
+        loop {
+            let before = self.progress();
+            self.changed().await;
+            if self.progress().closed || self.progress() == before {
+                return;
+            }
+        }
+    }
+
     /// Returns when the run has changed since the last call. May also return without a change: call it in a loop.
     pub async fn changed(&mut self) {
         match &mut self.registered {

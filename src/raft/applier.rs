@@ -216,7 +216,6 @@ impl Context {
         }
         recent.keep(writes);
         self.time.applied(time);
-
         // Publish effects first, so that a caller that waits for an entry finds caches and watchers up to date.
         if !results.effects.is_empty() {
             self.sink.applied(self.shard, self.is_leader.load(Ordering::Relaxed), results.effects);
@@ -273,7 +272,6 @@ impl Context {
                 let outcome = self.apply_proposal(txn, entry.log_id.index, command)?;
                 results.spent = results.spent.plus(outcome.spent);
                 results.effects.extend(outcome.effects);
-
                 Ok(Response(Some(outcome.answer)))
             }
         }

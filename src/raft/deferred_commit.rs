@@ -5,7 +5,7 @@
 //! to Raft it looks like a delayed message. Code that waits for the follower's rows holds a [`Reader`], which turns the
 //! delay off for the entries of its slot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +43,11 @@ pub(super) struct DeferredCommit(Arc<Mutex<State>>);
 struct State {
     /// Number of readers of each slot.
     readers: BTreeMap<Slots, usize>,
-    /// The ids of the ops that this node is forwarding. Their answers say that they are committed.
-    forwarding: BTreeSet<Bytes>,
-    /// Index of the latest entry that a leader has committed for this node.
-    last_own: u64,
+    /// The ops that this node is forwarding, each with its entry once that has arrived. Their answers say that they are
+    /// committed.
+    forwarding: BTreeMap<Bytes, Option<(Slots, u64)>>,
+    /// Index of the latest entry that a leader has committed for this node, by its slot.
+    last_own: BTreeMap<Slots, u64>,
     /// Index of the latest entry from other nodes, by its slot.
     last_foreign: BTreeMap<Slots, u64>,
     /// Index of the latest entry that concerns a reader.
@@ -73,7 +74,6 @@ impl DeferredCommit {
     /// without entries keeps its commit index, because the leader has nothing more to send.
     pub(super) fn defer(&self, request: &mut Request, bytes: usize) {
         let mut state = self.lock();
-
         request.entries.iter().for_each(|entry| state.receive(entry));
         state.batch_bytes += bytes;
         let age = state.batch_began.get_or_insert_with(Instant::now).elapsed();
@@ -86,20 +86,26 @@ impl DeferredCommit {
     }
 
     pub(super) fn forward(&self, op_id: Bytes) -> Forwarding {
-        self.lock().forwarding.insert(op_id.clone());
+        self.lock().forwarding.insert(op_id.clone(), None);
         Forwarding(self.clone(), op_id)
     }
 
     /// Records that the leader that appended this node's entry has also committed it.
     pub(super) fn note(&self, committed: RaftLogId, slots: Slots) -> Option<Request> {
         let mut state = self.lock();
-        state.last_own = state.last_own.max(committed.index);
+        raise(&mut state.last_own, slots, committed.index);
         state.hold(committed, RaftVote { leader_id: committed.leader_id, committed: true });
         state.has_readers(slots).then(|| state.wait_for(committed.index))?
     }
 
-    pub(super) fn last_own(&self) -> u64 {
-        self.lock().last_own
+    pub(super) fn last_own(&self, slots: Slots) -> u64 {
+        latest(&self.lock().last_own, slots)
+    }
+
+    /// Returns whether another node's entry for a slot has arrived, and is not known to be committed.
+    pub(super) fn is_undecided(&self, slot: u16) -> bool {
+        let state = self.lock();
+        state.last_foreign.get(&Some(slot)).is_some_and(|last| *last > state.passed)
     }
 
     /// Returns whether a reader waits for an entry that is not known to be committed.
@@ -115,9 +121,7 @@ impl DeferredCommit {
     pub(super) fn add_reader(&self, slots: Slots) -> (Reader, Option<Request>) {
         let mut state = self.lock();
         *state.readers.entry(slots).or_default() += 1;
-        let last_foreign = |slots| state.last_foreign.get(&slots).copied().unwrap_or_default();
-        let last = if slots.is_some() { last_foreign(slots).max(last_foreign(None)) } else { state.received };
-        let last = last.max(state.last_own);
+        let last = latest(&state.last_foreign, slots).max(latest(&state.last_own, slots));
         (Reader(self.clone(), slots), state.wait_for(last))
     }
 
@@ -133,12 +137,17 @@ impl State {
             EntryPayload::Normal(command) => prost::Message::decode(command.proposal.clone()).unwrap_or_default(),
             EntryPayload::Blank | EntryPayload::Membership(_) => Envelope::default(),
         };
-        if !self.forwarding.contains(&envelope.op_id) {
-            let slots = envelope.slot.and_then(|slot| u16::try_from(slot).ok());
-            self.last_foreign.insert(slots, self.received);
-            if self.has_readers(slots) {
-                self.awaited = self.awaited.max(self.received);
-            }
+        let slots = envelope.slot.and_then(|slot| u16::try_from(slot).ok());
+        match self.forwarding.get_mut(&envelope.op_id) {
+            Some(arrived) => *arrived = Some((slots, self.received)),
+            None => self.note_foreign(slots, self.received),
+        }
+    }
+
+    fn note_foreign(&mut self, slots: Slots, index: u64) {
+        raise(&mut self.last_foreign, slots, index);
+        if self.has_readers(slots) {
+            self.awaited = self.awaited.max(index);
         }
     }
 
@@ -180,6 +189,22 @@ impl Drop for Reader {
 
 impl Drop for Forwarding {
     fn drop(&mut self) {
-        self.0.lock().forwarding.remove(&self.1);
+        let mut state = self.0.lock();
+        let Some((slots, index)) = state.forwarding.remove(&self.1).flatten() else { return };
+        // Without an answer, only the leader's commit index tells the readers.
+        if index > latest(&state.last_own, slots) {
+            state.note_foreign(slots, index);
+        }
     }
+}
+
+fn raise(indexes: &mut BTreeMap<Slots, u64>, slots: Slots, index: u64) {
+    let last = indexes.entry(slots).or_default();
+    *last = index.max(*last);
+}
+
+/// Returns the highest index of an entry that may change these slots.
+fn latest(indexes: &BTreeMap<Slots, u64>, slots: Slots) -> u64 {
+    let last = if slots.is_some() { indexes.get(&slots).max(indexes.get(&None)) } else { indexes.values().max() };
+    last.copied().unwrap_or_default()
 }

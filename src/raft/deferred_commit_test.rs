@@ -85,6 +85,15 @@ async fn the_answer_to_a_forwarded_op_takes_the_place_of_a_commit_index() {
     assert!(!commit.is_awaited());
 }
 
+#[tokio::test(start_paused = true)]
+async fn readers_await_a_forwarded_op_whose_caller_has_left() {
+    let commit = DeferredCommit::default();
+    let (_reader, forwarding) = (commit.add_reader(Some(7)), commit.forward("own".into()));
+    receive(&commit, 5, Some(7), "own");
+    drop(forwarding);
+    assert!(commit.is_awaited() && commit.is_undecided(7));
+}
+
 /// Returns a cluster that node 1 leads, and the group of node 2. It sends no heartbeats, which would carry the commit index.
 async fn without_heartbeats() -> (Cluster, Arc<Group>) {
     let hour = Duration::from_secs(3600);

@@ -32,9 +32,8 @@ use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work}
 
 /// How long a new proposal waits for this replica to get past a failed entry before the proposal is refused.
 const FAILED_ENTRY_WAIT: Duration = Duration::from_secs(1);
-/// Limits on the time and on the missing entries for which [`Group::catch_up`] waits.
+/// How long [`Group::catch_up`] waits.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(20);
-const CATCH_UP_ENTRIES_MAX: u64 = 64;
 
 /// Result of a proposal that was committed and applied.
 #[derive(Debug, Clone)]
@@ -261,11 +260,21 @@ impl Group {
         self.pass_commit(self.deferred_commit.note(codec::log_id_from_store(LogId { term, leader, index }), slot));
     }
 
-    /// Waits briefly until this replica shows the proposals that this node has forwarded. Returns false if it does not.
-    pub async fn catch_up(&self) -> bool {
-        let index = self.deferred_commit.last_own();
-        let is_near = self.log.bounds().1.is_some_and(|last| index <= last.index + CATCH_UP_ENTRIES_MAX);
-        is_near && matches!(tokio::time::timeout(CATCH_UP_WAIT, self.wait_applied(index)).await, Ok(Ok(())))
+    /// Waits briefly until this replica shows the proposals that this node has forwarded for a slot. Returns false if it
+    /// does not.
+    pub async fn catch_up(&self, slot: Option<u16>) -> bool {
+        let applied = self.wait_applied(self.deferred_commit.last_own(slot));
+        matches!(tokio::time::timeout(CATCH_UP_WAIT, applied).await, Ok(Ok(())))
+    }
+
+    /// Returns whether [`Self::catch_up`] would wait neither for the network nor for the log's disk.
+    pub fn has_own_entries(&self, slot: Option<u16>) -> bool {
+        self.deferred_commit.last_own(slot) <= self.log.synced().unwrap_or_default()
+    }
+
+    /// Returns whether only the leader's next message can tell this follower what has become of a slot.
+    pub fn is_undecided(&self, slot: u16) -> bool {
+        !self.is_leader() && self.deferred_commit.is_undecided(slot)
     }
 
     /// Returns a consistent view of this replica's rows as of its last applied batch.

@@ -115,7 +115,7 @@ pub async fn get(
 }
 
 /// Waits a little for the close of a named run that this replica has as open, and returns the rows after it. They need no
-/// read barrier, because a run closes only once.
+/// read barrier, because a run closes only once. One that has closed before the call may have been deleted since.
 async fn await_early_close(
     frontend: &Frontend,
     namespace_id: &str,
@@ -126,16 +126,24 @@ async fn await_early_close(
         return None;
     };
     let key = RunKey::new(namespace_id, workflow_id, run_id)?;
-    let shard = frontend.router.directory.shard_of(Target::Workflow { namespace_id, workflow_id });
+    let (target, called) = (Target::Workflow { namespace_id, workflow_id }, everstep_cluster::now());
+    let (directory, draining) = (&frontend.router.directory, frontend.server.draining());
     let mut watch = frontend.watch(namespace_id, workflow_id, run_id);
-    let is_open = tables::run(&frontend.router.read_own_writes(shard).await?, key).ok()??.close_time == 0;
     let closed = async {
-        while is_open && !watch.progress().closed {
-            watch.changed().await;
+        let mut rows = frontend.router.read_own_writes(target).await?;
+        loop {
+            match tables::run(&rows, key).ok()??.close_time {
+                0 => drop(rows),
+                closed => return (closed > called).then_some(rows),
+            }
+            watch.may_have_closed().await;
+            rows = directory.local(directory.shard_of(target))?;
         }
     };
-    timeout_at(end.min(Instant::now() + EARLY_CLOSE_WAIT), closed).await.ok()?;
-    frontend.router.directory.local(shard).filter(|_| watch.progress().closed)
+    tokio::select! {
+        rows = timeout_at(end.min(Instant::now() + EARLY_CLOSE_WAIT), closed) => rows.ok()?,
+        () = draining.wait() => None,
+    }
 }
 
 pub async fn get_reverse(

@@ -73,7 +73,9 @@ impl ForwardedPolls {
     ) -> (Self, Vec<op::Reservation>) {
         let polls = match &call.hints {
             // The queue of a run's next task is read from this replica.
-            Some(hints) if hints.run.is_none() || group.catch_up().await => {
+            Some(hints)
+                if hints.run.is_none() || (group.has_own_entries(call.slot) && group.catch_up(call.slot).await) =>
+            {
                 reservations.reserve(call.shard, hints, call.format, &[])
             }
             Some(_) | None => Vec::new(),

@@ -313,12 +313,12 @@ impl Router {
         }
     }
 
-    /// Returns a read view with the writes that this node has acknowledged, unless its replica is behind. It may lack
-    /// those of other nodes.
+    /// Returns a read view with the writes to a target that this node has acknowledged. It may lack those of other nodes.
+    /// Returns `None` if this replica is known to be behind.
     #[boxed]
-    pub async fn read_own_writes(&self, shard: u32) -> Option<ReadView> {
-        let group = self.groups.group(shard)?;
-        group.catch_up().await.then(|| group.read_view())
+    pub async fn read_own_writes(&self, target: Target<'_>) -> Option<ReadView> {
+        let (group, slot) = (self.groups.group(self.directory.shard_of(target))?, target.slot()?);
+        (!group.is_undecided(slot) && group.catch_up(Some(slot)).await).then(|| group.read_view())
     }
 
     /// Passes one read barrier: gets the read index from the leader and waits until it is applied here.
