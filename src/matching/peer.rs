@@ -156,8 +156,7 @@ impl Matching {
         };
         Ok(match delivery {
             Delivery::Task(task) => {
-                let further =
-                    self.with_inner(|inner, now| inner.core.take_further(now, &task.queue, request.further_max));
+                let further = self.with_inner(|inner, now| inner.core.take_further(now, &task, request.further_max));
                 let further = further.iter().map(|task| wire::task(task, Reason::Ready)).collect();
                 peer::PollTaskResponse { task: Some(wire::task(&task, Reason::Ready)), further, ..Default::default() }
             }

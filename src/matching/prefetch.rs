@@ -11,12 +11,14 @@ use statemachine::{QueueKey, TaskType};
 use super::core::Core;
 use super::messages::{Delivery, PollerId};
 use super::types::{span, Task};
+use super::LaneKey;
 
 /// A queue is busy while its polls arrive at most this far apart, ns.
 const BUSY_INTERVAL: i64 = span::SECOND / 4;
 /// How long a task waits for a poll before it goes back to the home, ns. An activity worker may have no free slot.
 const WORKFLOW_TASK_WAIT: i64 = span::SECOND / 10;
 const ACTIVITY_WAIT: i64 = span::SECOND / 100;
+const CONTENTION_TIME: i64 = 2 * span::SECOND;
 /// Maximum number of tasks in a home's response.
 const TASKS_MAX: usize = 32;
 
@@ -26,6 +28,10 @@ pub(super) struct Prefetch {
     tasks: VecDeque<(i64, Task)>,
     pub(super) has_standing_poll: bool,
     busy_until: i64,
+    /// The lane of the latest task from the home's backlog.
+    lane: Option<LaneKey>,
+    /// Until this time, lanes compete at the home. A task that waited here would lose its lane's turn.
+    contended_until: i64,
 }
 
 /// What a standing poll asks for.
@@ -63,7 +69,6 @@ impl Core {
     /// Notes a poll of a queue whose home is elsewhere. Returns an id for a standing poll, if the queue needs one now.
     pub(super) fn begin_standing_poll(&mut self, now: i64, key: &QueueKey) -> Option<PollerId> {
         let is_busy = self.demand(now, key).is_some();
-
         let prefetch = &mut self.queues.get_mut(key)?.prefetch;
         prefetch.busy_until = now + BUSY_INTERVAL;
         (is_busy && !std::mem::replace(&mut prefetch.has_standing_poll, true)).then(|| PollerId(self.number()))
@@ -75,7 +80,10 @@ impl Core {
 
     /// Returns `None` if each poll must wait at the home by itself. A limit must not be spent on a poll that may not come.
     pub(super) fn demand(&self, now: i64, key: &QueueKey) -> Option<Demand> {
-        let queue = self.queues.get(key).filter(|queue| now < queue.prefetch.busy_until)?;
+        let queue = self
+            .queues
+            .get(key)
+            .filter(|queue| (queue.prefetch.contended_until..queue.prefetch.busy_until).contains(&now))?;
         if self.draining || queue.worker_gone || queue.rate_limits.is_limited() || key.task_type == TaskType::Nexus {
             return None;
         }
@@ -90,10 +98,16 @@ impl Core {
         Some(Demand { tasks: tasks as u32, expects_backlog: queue.home_has_backlog })
     }
 
-    /// At the home, takes the tasks that follow one that a standing poll has got. A query, which may be large, goes alone.
-    pub(super) fn take_further(&mut self, now: i64, key: &QueueKey, max: u32) -> Vec<Task> {
+    /// At the home, takes the next tasks of the lane that a standing poll was served from. A query may be large, and goes alone.
+    pub(super) fn take_further(&mut self, now: i64, first: &Task, max: u32) -> Vec<Task> {
+        let (key, lane) = (&first.queue, first.lane());
         let next = || {
-            self.queues.get(key)?.backlog.upcoming().next().filter(|task| task.query.is_none())?;
+            self.queues
+                .get(key)?
+                .backlog
+                .upcoming()
+                .next()
+                .filter(|task| task.query.is_none() && task.lane() == lane)?;
             self.take_next(now, key, i32::MAX).map(|task| *task)
         };
         std::iter::from_fn(next).take((max as usize).min(TASKS_MAX - 1)).collect()
@@ -106,9 +120,16 @@ impl Core {
         let Some(queue) = self.queues.get_mut(&task.queue) else { return Err(Box::new(task)) };
         queue.home_has_backlog = task.backlog > 0;
         queue.home_is_behind = task.backlog > 0 && task.is_aged(now + self.skew);
+        if task.backlog > 0
+            && task.query.is_none()
+            && queue.prefetch.lane.replace(task.lane()).is_some_and(|lane| lane != task.lane())
+        {
+            queue.prefetch.contended_until = now + CONTENTION_TIME;
+        }
+        let may_wait = queue.prefetch.has_standing_poll && now >= queue.prefetch.contended_until;
         if let Some(poller) = waits.then_some(poller).or_else(|| queue.first_local()) {
             self.serve(now, poller, Delivery::Task(Box::new(task)));
-        } else if queue.prefetch.has_standing_poll && queue.prefetch.tasks.len() < TASKS_MAX {
+        } else if may_wait && queue.prefetch.tasks.len() < TASKS_MAX {
             let key = task.queue.clone();
             let wait = if key.task_type == TaskType::Workflow { WORKFLOW_TASK_WAIT } else { ACTIVITY_WAIT };
             queue.prefetch.tasks.push_back((now + wait, task));
