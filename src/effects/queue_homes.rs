@@ -83,6 +83,10 @@ impl Topology for QueueHomes {
         self.directory.leader_of(shard)
     }
 
+    fn has_standing_polls(&self) -> bool {
+        self.directory.format().has(Rule::RemotePolls)
+    }
+
     fn leaders(&self) -> BTreeSet<u64> {
         self.directory.data_shards().into_iter().filter_map(|shard| self.leader_of(shard)).collect()
     }

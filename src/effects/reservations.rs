@@ -174,6 +174,14 @@ impl Reservations for PollerReservations {
         }
     }
 
+    fn end_polls(&self, ids: &[u64]) {
+        self.matching.end_reserved_polls(ids);
+    }
+
+    fn return_unfulfilled(&self, shard: u32, answer: op::ReservationAnswer) {
+        self.matching.return_unfulfilled(Started::new(shard, answer, Default::default()));
+    }
+
     fn outcome_unknown(&self, ids: Vec<u64>) {
         self.matching.outcome_unknown(ids);
     }

@@ -46,7 +46,7 @@ pub(super) struct Core {
     pub(super) queues: HashMap<QueueKey, Queue>,
     pub(super) pollers: HashMap<PollerId, ParkedPoller>,
     pub(super) reservations: HashMap<u64, Reserved>,
-    /// The latest reservations that have ended without an outcome.
+    /// The counters of the latest reservations that were given up.
     pub(super) abandoned: BTreeSet<u64>,
     /// Random number that identifies this server process and forms the upper half of its reservation ids. Every replica
     /// sees a task start, and uses the epoch to tell whether the reservation is its own.

@@ -44,7 +44,7 @@ pub(super) struct StandingPoll {
 impl Matching {
     /// Returns the standing poll that covers a poll that has just arrived. Starts one if the queue has become busy.
     pub(super) fn standing_poll(&self, poll: &Poll) -> Option<Arc<StandingPoll>> {
-        let home = self.home_elsewhere(&poll.queue)?;
+        let home = self.home_elsewhere(&poll.queue).filter(|_| self.shared.topology.has_standing_polls())?;
         self.with_inner(|inner, now| {
             if let Some(id) = inner.core.begin_standing_poll(now, &poll.queue) {
                 let standing = Arc::new(StandingPoll::default());

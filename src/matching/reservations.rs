@@ -130,10 +130,15 @@ impl Core {
     }
 
     /// Releases a reservation whose proposal was not committed. Returns the backlog task that the proposal was to
-    /// start, if any, which the caller must offer again.
+    /// start, if any, which the caller must offer again. If a task starts after all, it is returned.
     pub(super) fn give_up(&mut self, now: i64, reservation: u64) -> Option<Task> {
-        let waiting = self.reservations.get_mut(&reservation).and_then(|reserved| reserved.waiting.take());
+        let waiting = self.reservations.get_mut(&reservation)?.waiting.take();
         self.release(now, reservation);
+        // Another leader may still commit an entry that this one has dropped.
+        if self.abandoned.len() >= self.limits.pollers {
+            self.abandoned.pop_first();
+        }
+        self.abandoned.insert(reservation % EXPECTED);
         waiting.map(|task| *task)
     }
 
@@ -193,7 +198,9 @@ impl Core {
             }
             return Ok(());
         }
-        if !self.reservations.contains_key(&started.answer.id) && !self.abandoned.remove(&started.answer.id) {
+        if !self.reservations.contains_key(&started.answer.id)
+            && !self.abandoned.remove(&(started.answer.id % EXPECTED))
+        {
             // The answer to a forwarded proposal brings the same task as this replica.
             return Ok(());
         }
@@ -243,16 +250,10 @@ impl Core {
         }
     }
 
-    /// Ends a reservation whose proposal has an unknown outcome. If its task starts after all, it is returned.
-    pub(super) fn abandon(&mut self, now: i64, reservation: u64) {
-        if self.reservations.contains_key(&reservation) {
-            self.end_reserved_poll(now, reservation);
-            self.unreserve(now, reservation);
-            if self.abandoned.len() >= self.limits.pollers {
-                self.abandoned.pop_first();
-            }
-            self.abandoned.insert(reservation);
-        }
+    /// Like [`Self::give_up`], for a proposal whose outcome is unknown.
+    pub(super) fn abandon(&mut self, now: i64, reservation: u64) -> Option<Task> {
+        self.end_reserved_poll(now, reservation);
+        self.give_up(now, reservation)
     }
 
     /// Begins this node's shutdown: stops expecting polls and returns all held tasks. Returns the sticky queues of the

@@ -307,16 +307,30 @@ impl Matching {
     /// Handles reservations whose proposal has an unknown outcome. The polls return empty, so that their workers
     /// are free for other tasks. If this node soon applies the proposal, another poll gets the task.
     pub fn outcome_unknown(&self, reservations: Vec<u64>) {
-        self.with_inner(|inner, now| reservations.iter().for_each(|id| inner.core.end_reserved_poll(now, *id)));
+        self.end_reserved_polls(&reservations);
         let matching = self.clone();
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RESERVED_GRACE).await;
-            matching.with_inner(|inner, now| {
-                for reservation in reservations {
-                    inner.core.abandon(now, reservation);
-                }
-            });
+            let waiting = matching
+                .with_inner(|inner, now| reservations.iter().filter_map(|id| inner.core.abandon(now, *id)).collect());
+            matching.offer_each(waiting, Reason::Returned);
         });
+    }
+
+    /// Makes the polls of these reservations return empty. Other polls get their tasks.
+    pub fn end_reserved_polls(&self, reservations: &[u64]) {
+        self.with_inner(|inner, now| reservations.iter().for_each(|id| inner.core.end_reserved_poll(now, *id)));
+    }
+
+    /// Returns a started task to its queue, unless [`Self::fulfil`] has had it.
+    pub fn return_unfulfilled(&self, started: Started) {
+        let returned = self.with_inner(|inner, now| {
+            inner.core.give_up(now, started.answer.id);
+            inner.core.fulfil(now, started)
+        });
+        if let Err(started) = returned {
+            self.give_back_started(*started);
+        }
     }
 
     /// Tells the queue's home that a dispatched task turned out not to exist, so that the home refunds its rate limit

@@ -30,6 +30,11 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns the node that leads a shard, or `None` while it is unknown.
     fn leader_of(&self, shard: u32) -> Option<u64>;
 
+    /// Returns false while a home may be too old to answer one poll with several tasks.
+    fn has_standing_polls(&self) -> bool {
+        true
+    }
+
     /// Returns the nodes that lead data shards.
     fn leaders(&self) -> BTreeSet<u64>;
 

@@ -267,9 +267,9 @@ impl Group {
         matches!(tokio::time::timeout(CATCH_UP_WAIT, applied).await, Ok(Ok(())))
     }
 
-    /// Returns whether [`Self::catch_up`] would wait neither for the network nor for the log's disk.
+    /// Returns whether [`Self::catch_up`] needs no further entries from the leader.
     pub fn has_own_entries(&self, slot: Option<u16>) -> bool {
-        self.deferred_commit.last_own(slot) <= self.log.synced().unwrap_or_default()
+        self.deferred_commit.last_own(slot) <= self.log.bounds().1.map_or(0, |last| last.index)
     }
 
     /// Returns whether only the leader's next message can tell this follower what has become of a slot.

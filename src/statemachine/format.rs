@@ -234,6 +234,8 @@ rules! {
     ConditionalReset since V4;
     /// A batch operation can be limited to the workflows that a person has confirmed.
     ConfirmedBatch since V4;
+    /// A leader starts tasks for the polls of the forwarding node, and a queue's home serves standing polls.
+    RemotePolls since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -153,7 +153,7 @@ pub(crate) struct Proposer {
     /// The limits to put into each proposal. `None` stands for the defaults, which every replica knows.
     limits: Option<op::Limits>,
     pub(crate) hooks: Arc<dyn LeaderHooks>,
-    pub(super) reservations: Arc<dyn Reservations>,
+    reservations: Arc<dyn Reservations>,
     pub(crate) calls: Calls,
 }
 

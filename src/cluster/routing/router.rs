@@ -28,7 +28,7 @@ use tonic::Status;
 use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
-use super::reservations::ForwardedPolls;
+use super::reservations::PollForwarder;
 use super::retries::{another_leader, Retries};
 use crate::tasks::Tasks;
 use crate::{
@@ -60,6 +60,7 @@ pub struct Router {
     pub directory: Arc<Directory>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) proposer: Proposer,
+    polls: Arc<PollForwarder>,
     proposal_client: ProposalClient,
     barriers: Barriers,
     diagnosis: Box<dyn Diagnosis>,
@@ -80,6 +81,7 @@ pub(crate) enum Attempt<T> {
 impl Router {
     pub(crate) fn new(options: RouterOptions, diagnosis: Box<dyn Diagnosis>) -> Arc<Self> {
         Arc::new(Self {
+            polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
             proposer: Proposer::new(&options.limits, options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),
             barriers: Barriers::new(options.tasks.clone()),
@@ -253,9 +255,9 @@ impl Router {
     }
 
     async fn forward(&self, group: Arc<Group>, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
-        let (reserved, polls) = ForwardedPolls::reserve(self.proposer.reservations.clone(), &group, call).await;
+        let (reserved, polls) = self.polls.reserve(&group, call).await;
         let _forwarding = group.forward(call.op_id.clone());
-        let mut attempt = self.send(leader, call.shard, || call.to_peer(term, polls.clone())).await;
+        let mut attempt = reserved.wait_for(self.send(leader, call.shard, || call.to_peer(term, polls.clone()))).await;
         if let Attempt::Done(committed) = &attempt {
             group.note_committed(term, leader, committed.index, call.slot);
         }

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use statemachine::QueueKey;
+use statemachine::{op, QueueKey};
 use tokio::time::{sleep, Instant};
 
 use super::support::{queue, sticky_queue, task};
 use super::three_nodes::{cluster, moment, take, Cluster};
-use crate::Limits;
+use crate::{Limits, Started};
 
 /// Serves polls at the second node with that node's own tasks, one in each millisecond.
 async fn work(cluster: &Cluster, queue: &QueueKey, polls: usize) {
@@ -73,4 +73,25 @@ async fn a_poll_that_outlasts_the_load_waits_at_the_home() {
         cluster.nodes[0].offer(vec![task(&q, "late", 3, cluster.time())]);
     };
     assert_eq!(tokio::join!(take(&cluster.nodes[1], &q, "busy", 21), offer).0.as_deref(), Some("late"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_the_replica_brings_too_late_is_returned_once() {
+    let q = sticky_queue("q");
+    let cluster = busy(&q).await;
+    let node = &cluster.nodes[1];
+    let [prompt, late, dropped] = [(); 3].map(|()| node.reserve(&q).expect("polls are expected").id);
+    let started = |id, run| {
+        let task = Some(task(&q, run, 3, cluster.time()).task);
+        let workflow_task = Some(Box::new(op::WorkflowTaskStarted { task, ..Default::default() }));
+        Started::new(1, op::ReservationAnswer { id, workflow_task, ..Default::default() }, Default::default())
+    };
+    node.fulfil(started(prompt, "prompt"));
+    node.return_unfulfilled(started(prompt, "prompt"));
+    node.return_unfulfilled(started(late, "late"));
+    node.fulfil(started(late, "late"));
+    node.give_up(dropped);
+    node.fulfil(started(dropped, "dropped"));
+    let returned = Vec::from_iter(cluster.tables[1].returned.lock().iter().map(|task| task.run_id.clone()));
+    assert_eq!(returned, ["late", "dropped"]);
 }
