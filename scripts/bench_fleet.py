@@ -21,6 +21,10 @@ from processes import free_port, running, wait_until
 
 SHAPES = "hello:1,hello:32,services:32,updates:8,children:4,agent:4"
 COUNTS = ["entries", "forwards", "appends", "commits", "heartbeats", "reads", "matching", "fsyncs", "applies"]
+LOADS = {
+    "go": [f"{os.environ['EVERSTEP_CACHE']}/sdkload"],
+    "python": [sys.executable, "-B", str(pathlib.Path(__file__).with_name("python_load.py"))],
+}
 THREE = "three nodes"
 COLOURS = ["#2563eb", "#93c5fd", "#9ca3af", "#4b5563"]
 
@@ -34,6 +38,8 @@ class Server:
     addresses: str
     pids: str
     metrics: str = ""
+    data: str = ""
+    ca: str = ""
 
 
 @contextlib.contextmanager
@@ -44,21 +50,37 @@ def everstep(binary: str, nodes: int, flags: Sequence[str]) -> Iterator[Server]:
         command = [binary, "dev", "--nodes", nodes, "--db", data, "--headless", "--no-restart", *flags]
         with running([*command, "--port", port, "--http-port", free_port()], stdout=subprocess.DEVNULL) as process:
             status = [binary, "cluster", "status", "--address", f"127.0.0.1:{port + 1}"]
+            ca = f"{data}/tls/ca.pem" if "--tls" in flags else ""
+            if ca:
+                status += [
+                    "--tls-ca",
+                    ca,
+                    "--tls-cert",
+                    f"{data}/tls/node-1.pem",
+                    "--tls-key",
+                    f"{data}/tls/node-1.key",
+                ]
             wait_until(lambda: subprocess.run(status, capture_output=True, check=False).returncode == 0, 60, process)
             members = json.loads(pathlib.Path(data, "dev.json").read_text())["nodes"]
-            yield Server(*(",".join(str(node[key] or "") for node in members) for key in ("api", "pid", "metrics")))
+            api, pids, metrics = (",".join(str(n[key] or "") for n in members) for key in ("api", "pid", "metrics"))
+            yield Server(api, pids, metrics, data, ca)
 
 
-def measure(server: Server, shape: str, connections: int, flags: Sequence[str]) -> dict[str, float]:
+def measure(server: Server, shape: str, connections: int, flags: Sequence[str], sdk: str = "go") -> dict[str, float]:
     name, load = shape.split(":")
     addresses = (server.addresses.split(",") * connections)[:connections]
-    command = [f"{os.environ['EVERSTEP_CACHE']}/sdkload", "-shape", name, "-address", ",".join(addresses), *flags]
+    command = [*LOADS[sdk], "-shape", name, "-address", ",".join(addresses), *flags]
     command += ["-rate" if load.endswith("/s") else "-in-flight", load.removesuffix("/s")]
-    return dict(json.loads(subprocess.check_output([*command, "-pids", server.pids, "-metrics", server.metrics])))
+    command += ["-pids", server.pids, "-metrics", server.metrics, *(["-tls"] if server.ca else [])]
+    return dict(json.loads(subprocess.check_output(command, env=os.environ | {"SSL_CERT_FILE": server.ca})))
 
 
 def median(rounds: Rounds, key: str) -> float:
-    return statistics.median(report.get(key, 0) for report in rounds)
+    return statistics.median(report[key] for report in rounds)
+
+
+def cell(rounds: Rounds, key: str) -> str:
+    return f"{median(rounds, key):.1f}" if all(key in report for report in rounds) else "-"
 
 
 def ratio(rounds: Rounds, others: Rounds, key: str) -> str:
@@ -74,13 +96,13 @@ def tables(results: Results) -> str:
     cells = [(shape, name, rounds) for shape, servers in results.items() for name, rounds in servers.items()]
     compared = ["per_s", "server_cpu_ms", "p50_ms"]
     keys = [*compared, "p99_ms", "segments", "wakeups"]
-    figures = ([shape, name, *(f"{median(rounds, key):.1f}" for key in keys)] for shape, name, rounds in cells)
+    figures = ([shape, name, *(cell(rounds, key) for key in keys)] for shape, name, rounds in cells)
     ratios = (
         [shape, name, *(ratio(results[shape][THREE], rounds, key) for key in compared)]
         for shape, name, rounds in cells
         if name != THREE
     )
-    counts = ([shape, *(f"{median(of[THREE], key):.1f}" for key in COUNTS)] for shape, of in results.items())
+    counts = ([shape, *(cell(of[THREE], key) for key in COUNTS)] for shape, of in results.items())
     return "\n".join(
         [
             table(["shape", "server", "per second", "CPU ms", "p50 ms", "p99 ms", "TCP segments", "wake-ups"], figures),
@@ -111,7 +133,10 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     other = "a running server with the namespace `default`, and its processes; lists have commas"
     add("--other", nargs=3, action="append", default=[], metavar=("NAME", "ADDRESSES", "PIDS"), help=other)
-    add("--before", metavar="BINARY", help="also measure three nodes of this build")
+    add("--before", metavar="BINARY", help="also measure this build")
+    add("--only-three", action="store_true", help="leave out the single nodes")
+    add("--sdk", choices=list(LOADS), default="go", help="python runs only hello:IN_FLIGHT, without TLS")
+    add("--tls", action="store_true", help="use TLS on all of Everstep's ports")
     add("--shapes", default=SHAPES, help=f"SHAPE:IN_FLIGHT or, at a constant rate, SHAPE:N/s (default: {SHAPES})")
     add("--connections", type=int, default=3)
     add("--round-trip", metavar="TIME", help="simulate this round trip between the three nodes, such as 1ms")
@@ -133,10 +158,11 @@ def main() -> None:
     times = ["-duration", args.duration, "-warm-up", args.warm_up]
     results: Results = {shape: {} for shape in args.shapes.split(",")}
     with contextlib.ExitStack() as stack:
-        servers = {THREE: stack.enter_context(everstep(binary, 3, far))}
-        servers["one node"] = stack.enter_context(everstep(binary, 1, []))
-        if args.before:
-            servers[f"{THREE} before"] = stack.enter_context(everstep(args.before, 3, far))
+        servers, tls = {}, ["--tls"] if args.tls else []
+        for suffix, build in [("", binary), (" before", args.before)][: 2 if args.before else 1]:
+            servers[THREE + suffix] = stack.enter_context(everstep(build, 3, far + tls))
+            if not args.only_three:
+                servers[f"one node{suffix}"] = stack.enter_context(everstep(build, 1, tls))
         for name, addresses, pids in args.other:
             if name in servers:
                 sys.exit(f"the name {name!r} is taken")
@@ -145,7 +171,7 @@ def main() -> None:
             print(f"round {number} of {args.rounds}", file=sys.stderr)
             for shape, of_shape in results.items():
                 for name, server in servers.items():
-                    of_shape.setdefault(name, []).append(measure(server, shape, args.connections, times))
+                    of_shape.setdefault(name, []).append(measure(server, shape, args.connections, times, args.sdk))
             (args.out / "fleet.json").write_text(json.dumps(results))
             (args.out / "fleet.md").write_text(tables(results))
             (args.out / "fleet.svg").write_text(chart(results))

@@ -204,6 +204,17 @@ start_three() {
   await_server "$ADDRESS" "$SERVER_PID" "$dir/server.log"
 }
 
+# run_with_sdkload PROGRAM ARGUMENTS…: builds the release binary and benches/sdkload, and becomes this Python program.
+run_with_sdkload() {
+  python_environment
+  if [[ " $* " != *" --help "* ]]; then
+    build_server release
+    go build -C "$ROOT/benches/sdkload" -o "$EVERSTEP_CACHE/sdkload" .
+  fi
+  export EVERSTEP
+  exec "$PYTHON" -B "$ROOT/scripts/$1" "${@:2}"
+}
+
 # Runs the greeting workflow on the server at ADDRESS, and checks its result.
 run_greeting() {
   local said

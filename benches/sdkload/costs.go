@@ -30,8 +30,12 @@ func costs(pids, metrics []string) map[string]float64 {
 	spent := map[string]float64{
 		"server_cpu_ms": cpuMillis(pids), "sdk_cpu_ms": cpuMillis([]string{"self"}), "wakeups": wakeups(pids), "segments": segments(),
 	}
+	scheme := "http://"
+	if *useTLS {
+		scheme = "https://"
+	}
 	for _, address := range metrics {
-		response, err := http.Get("http://" + address + "/metrics")
+		response, err := http.Get(scheme + address + "/metrics")
 		if err != nil {
 			log.Fatal(err)
 		}

@@ -95,11 +95,11 @@ var shapes = map[string]shape{
 	"updates":  {"Entity", 20, 64},
 }
 
-func runOne(ctx context.Context, c client.Client, queue string, s shape) error {
+func runOne(ctx context.Context, c client.Client, id, queue string, s shape) error {
 	random := make([]byte, s.payload/2)
 	_, _ = rand.Read(random)
 	text := hex.EncodeToString(random) // compresses to about half, like ordinary JSON
-	run, err := c.ExecuteWorkflow(ctx, client.StartWorkflowOptions{TaskQueue: queue}, s.workflow, s.count, text)
+	run, err := c.ExecuteWorkflow(ctx, client.StartWorkflowOptions{ID: id, TaskQueue: queue}, s.workflow, s.count, text)
 	if err != nil {
 		return err
 	}
