@@ -3,19 +3,16 @@
 //! tonic's built-in compression is not used: it has a fixed level of 6, also runs on data that does not shrink, and
 //! blocks a runtime thread that may have heartbeats to send.
 
-use std::io::{self, Write};
+use std::cell::RefCell;
 
 use bytes::Bytes;
 use everstep_base::blocking;
-use flate2::write::GzEncoder;
-use flate2::Compression;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use libdeflater::{CompressionLvl, Compressor};
 use tonic::body::Body;
 
-/// gzip level. On JSON, level 2 takes a third of the time of level 6, and its output is a seventh larger.
-const LEVEL: Compression = Compression::new(2);
 /// Smaller messages are never compressed: they fit into one packet.
 const MESSAGE_BYTES_MIN: usize = 1400;
 /// Messages above this size are compressed only if a sample of them shrinks. Encrypted payloads do not shrink, and take
@@ -55,13 +52,14 @@ fn compressed(data: &[u8]) -> Option<Bytes> {
     if u32::from_be_bytes(*length) as usize != message.len() || !may_shrink(message) {
         return None;
     }
-    let mut smaller = Vec::with_capacity(PREFIX_BYTES + message.len() / 2);
-    smaller.extend_from_slice(&[1, 0, 0, 0, 0]);
-    let work = || gzip(message, smaller);
-    let mut smaller = if message.len() > INLINE_BYTES_MAX { blocking::in_place(work) } else { work() }.ok()?;
-    let length = u32::try_from(smaller.len() - PREFIX_BYTES).ok()?;
-    smaller[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
-    (smaller.len() < data.len()).then(|| smaller.into())
+    let mut smaller = vec![0; data.len()];
+    let mut work = || gzip(message, &mut smaller[PREFIX_BYTES..]);
+    let length = if message.len() > INLINE_BYTES_MAX { blocking::in_place(work) } else { work() }?;
+    smaller[0] = 1;
+    smaller[1..PREFIX_BYTES].copy_from_slice(&u32::try_from(length).ok()?.to_be_bytes());
+    smaller.truncate(PREFIX_BYTES + length);
+    smaller.shrink_to_fit();
+    Some(smaller.into())
 }
 
 fn may_shrink(message: &[u8]) -> bool {
@@ -69,14 +67,15 @@ fn may_shrink(message: &[u8]) -> bool {
         return message.len() >= MESSAGE_BYTES_MIN;
     }
     let sample = &message[message.len() / 2..][..SAMPLE_BYTES];
-    gzip(sample, Vec::new()).is_ok_and(|smaller| smaller.len() < SAMPLE_BYTES * 9 / 10)
+    gzip(sample, &mut [0; SAMPLE_BYTES * 9 / 10]).is_some()
 }
 
-/// Appends the compressed `data` to `output`.
-fn gzip(data: &[u8], output: Vec<u8>) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(output, LEVEL);
-    encoder.write_all(data)?;
-    encoder.finish()
+/// Compresses `data` into `output`. Returns the compressed length, or `None` if it does not fit.
+fn gzip(data: &[u8], output: &mut [u8]) -> Option<usize> {
+    thread_local! {
+        static COMPRESSOR: RefCell<Compressor> = RefCell::new(Compressor::new(CompressionLvl::new(1).unwrap_or_default()));
+    }
+    COMPRESSOR.with_borrow_mut(|compressor| compressor.gzip_compress(data, output).ok())
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use everstep_base::boxed;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{timeout, Instant};
 
 use super::types::{RaftLogId, TypeConfig};
