@@ -37,15 +37,11 @@ pub(super) struct HeldElsewhere(VecDeque<Held>);
 impl HeldElsewhere {
     pub(super) fn note(&mut self, epoch: u32, started: Started) {
         let Some(answer) = started.answer.workflow_task else { return };
-        let Some(task) = answer.task else { return };
-        self.keep(Held { epoch, shard: started.shard, started_time: answer.started_time, task });
-    }
-
-    fn keep(&mut self, held: Held) {
         if self.0.len() >= TASKS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(held);
+        let (shard, started_time) = (started.shard, answer.started_time);
+        self.0.extend(answer.task.map(|task| Held { epoch, shard, started_time, task }));
     }
 
     /// Removes and returns the tasks of the shards that this node leads now. `time` is shard time.
@@ -65,9 +61,7 @@ impl Matching {
         let epoch = |reply| if let Reply::DescribeQueue(response) = reply { Some(response.epoch) } else { None };
         let running: BTreeSet<u32> =
             self.call_others(Call::DescribeQueue(request)).await.into_iter().filter_map(epoch).collect();
-        let (alive, stranded): (Vec<_>, _) = inherited.into_iter().partition(|held| running.contains(&held.epoch));
-        self.with_inner(|inner, _| alive.into_iter().for_each(|held| inner.core.held_elsewhere.keep(held)));
-        for Held { shard, task, .. } in stranded {
+        for Held { shard, task, .. } in inherited.into_iter().filter(|held| !running.contains(&held.epoch)) {
             if self.shared.source.is_started(shard, &task) {
                 metrics::counter!("everstep_matching_stranded_tasks_total").increment(1);
                 self.shared.source.return_task(shard, task);

@@ -25,9 +25,11 @@ use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::recent_commits::RecentCommits;
 use super::shard_time::ShardTime;
-use super::transfer::{OutboundRequests, SlowVoters};
+use super::transfer::SlowVoters;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
-use super::{codec, metric, ChangeError, GroupStatus, LogHold, ProposeError, RaftConfig, ReadError, ReadView};
+use super::{
+    codec, metric, ChangeError, GroupStatus, LogHold, OutboundRequests, ProposeError, RaftConfig, ReadError, ReadView,
+};
 use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
 
 /// How long a new proposal waits for this replica to get past a failed entry before the proposal is refused.

@@ -4,14 +4,12 @@
 //! keeps up with the log: one that answers heartbeats may still get no entries.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{timeout, Instant};
 
 use super::types::{RaftLogId, TypeConfig};
@@ -19,28 +17,6 @@ use super::{ChangeError, Group};
 
 /// How long a voter counts as slow, so that the next transfers go to others.
 const SLOW_FOR: Duration = Duration::from_secs(3);
-/// How long a planned transfer waits for outbound requests.
-const OUTBOUND_WAIT: Duration = Duration::from_secs(3);
-
-/// The callbacks and Nexus requests that a leader has under way, and that the next leader would send again.
-#[derive(Clone, Default)]
-pub struct OutboundRequests(Arc<RwLock<()>>);
-
-impl OutboundRequests {
-    /// Returns a guard that a request holds until its result is committed.
-    pub async fn begin(&self) -> OwnedRwLockReadGuard<()> {
-        self.0.clone().read_owned().await
-    }
-
-    /// Holds back new requests until the guard is dropped. Returns `None` if those under way do not end in time.
-    pub async fn pause(&self) -> Option<OwnedRwLockWriteGuard<()>> {
-        timeout(OUTBOUND_WAIT, self.0.clone().write_owned()).await.ok()
-    }
-
-    pub fn is_pausing(&self) -> bool {
-        self.0.try_read().is_err()
-    }
-}
 
 /// The times at which voters were too far behind to take over.
 #[derive(Default)]

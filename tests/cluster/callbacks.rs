@@ -1,8 +1,8 @@
 //! Tests that completion callbacks are delivered even if the shard's leader is killed between a workflow's close and
-//! the delivery.
+//! the delivery, and only once if the leader changes as planned.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use tokio::time::{sleep, Instant};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::dev::Cluster;
+use crate::process::everstep;
 
 /// Enough workflows to put some on every shard.
 const WORKFLOWS: usize = 12;
@@ -34,6 +35,9 @@ const LOOK: Duration = Duration::from_millis(100);
 #[derive(Default)]
 struct Receiver {
     open: AtomicBool,
+    /// The time that an accepted request takes.
+    delay: Duration,
+    accepted: AtomicUsize,
     refused: Mutex<BTreeMap<String, usize>>,
     taken: Mutex<BTreeMap<String, (HeaderMap, Bytes)>>,
 }
@@ -46,6 +50,8 @@ async fn receive(
 ) -> StatusCode {
     if receiver.open.load(Ordering::SeqCst) {
         receiver.taken.lock().insert(workflow, (headers, body));
+        receiver.accepted.fetch_add(1, Ordering::SeqCst);
+        sleep(receiver.delay).await;
         return StatusCode::OK;
     }
     *receiver.refused.lock().entry(workflow).or_default() += 1;
@@ -147,4 +153,20 @@ async fn callbacks_are_delivered_after_the_leader_is_killed() {
         let failure: serde_json::Value = serde_json::from_slice(body).expect("JSON");
         assert_eq!(failure["message"], "operation terminated");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_repeats_no_callback() {
+    let receiver = Arc::new(Receiver { open: true.into(), delay: Duration::from_millis(1500), ..Default::default() });
+    let (url, cluster) = (listen(receiver.clone()).await, Cluster::start().await);
+    let client = Client::connect(format!("http://{}", cluster.address())).await.expect("it listens");
+    let leader = cluster.status().await.expect("a node answers").shards[1].leader;
+    let workflows: Vec<_> = (0..WORKFLOWS).map(|number| format!("w{number}")).collect();
+    futures::future::join_all(workflows.iter().map(|workflow| start_and_end(&client, workflow, &url))).await;
+    everstep(&["drain", &leader.to_string()], &cluster);
+    for workflow in &workflows {
+        let state = async || state_of(&client, workflow).await.0;
+        testkit::until_seen("it is delivered", TIMEOUT, state, |state| *state == CallbackState::Succeeded).await;
+    }
+    assert_eq!(receiver.accepted.load(Ordering::SeqCst), WORKFLOWS);
 }

@@ -130,14 +130,14 @@ async fn await_early_close(
     let (directory, draining) = (&frontend.router.directory, frontend.server.draining());
     let mut watch = frontend.watch(namespace_id, workflow_id, run_id);
     let closed = async {
-        let mut rows = frontend.router.read_own_writes(target).await?;
+        let close_time = |rows: &ReadView| Some(tables::run(rows, key).ok()??.close_time);
+        close_time(&frontend.router.read_own_writes(target).await?).filter(|closed| *closed == 0)?;
         loop {
-            match tables::run(&rows, key).ok()??.close_time {
-                0 => drop(rows),
-                closed => return (closed > called).then_some(rows),
-            }
             watch.may_have_closed().await;
-            rows = directory.local(directory.shard_of(target))?;
+            let rows = directory.local(directory.shard_of(target))?;
+            if let closed @ 1.. = close_time(&rows)? {
+                return (closed > called).then_some(rows);
+            }
         }
     };
     tokio::select! {

@@ -89,10 +89,11 @@ pub async fn balance(server: Arc<Server>) {
         }
         let Some((shard, to)) = choose(this_node, &shards) else { continue };
         let Some(group) = server.groups.group(shard) else { continue };
-        let Some(_paused) = group.outbound.pause().await else {
+        let _paused = group.outbound.pause().await;
+        if group.outbound.are_slow() {
             busy_until.insert(shard, Instant::now() + BUSY_TIME);
             continue;
-        };
+        }
         match tokio::time::timeout(BALANCE_INTERVAL, group.transfer_leader(to)).await {
             Ok(Ok(())) => tracing::info!(shard, to, "leadership transferred to balance the nodes"),
             Ok(Err(error)) => tracing::debug!(shard, to, %error, "leadership transfer failed"),
@@ -120,7 +121,7 @@ fn read_shards(server: &Server, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shar
             shard: status.shard,
             term: status.term,
             leader: status.leader,
-            followers: followers.filter(|_| !is_preferred).collect(),
+            followers: followers.filter(|_| !is_preferred && !group.outbound.are_slow()).collect(),
             wanted: callers.get(&status.shard).and_then(|caller| caller.wanted(server.directory.this_node())),
         }
     })

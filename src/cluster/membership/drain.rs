@@ -44,18 +44,19 @@ impl Server {
 }
 
 /// Transfers all of this node's leaderships concurrently to voters that have caught up. Returns when all are
-/// transferred, when no voter can take the rest, or after `time_limit`.
+/// transferred, when no voter can take the rest, or `time_limit` after the wait for outbound requests.
 #[boxed]
 pub async fn drain(server: &Arc<Server>, time_limit: Duration) {
     server.draining.0.send_replace(true);
-    let deadline = Instant::now() + time_limit;
+
     let led = || server.groups.groups().into_iter().filter(|group| group.is_leader()).collect::<Vec<_>>();
     if led().iter().all(|group| group.status().voters.len() < 2) {
         return;
     }
+    let _paused = join_all(server.groups.groups().iter().map(|group| group.outbound.pause())).await;
+    let deadline = Instant::now() + time_limit;
     let possible_leaders = possible_leaders(server).await;
-    let groups = led();
-    let _paused = timeout(time_limit / 2, join_all(groups.iter().map(|group| group.outbound.pause()))).await;
+
     let mut refused: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     while Instant::now() < deadline {
         let plan = plan(server, &led(), &possible_leaders, &refused);

@@ -216,7 +216,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
                 called => break (due, time_limit, called),
             }
             let has_had_its_turn = turn_began.elapsed() >= timeout && permit.is_scarce();
-            if has_had_its_turn || self.router.directory.outbound(shard).is_pausing() {
+            if has_had_its_turn || self.router.directory.outbound(shard).is_paused() {
                 return Ok(false);
             }
         };

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_cluster::{Router, Target};
+use everstep_raft::UnderWay;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use permits::PermitResult;
@@ -121,7 +122,7 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
         Ok(())
     }
 
-    /// Starts requests for destinations after `after`. Returns `false` if the node has no permit left.
+    /// Starts requests for destinations after `after`. Returns `false` if no further request may begin.
     fn start_requests_after(&mut self, mut after: Option<String>) -> Result<bool, Fault> {
         let (mut served, permits) = (after.clone(), self.sender.permits().clone());
         loop {
@@ -133,6 +134,12 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
                 if self.known.contains(&key) {
                     continue;
                 }
+                let directory = &self.router.directory;
+                let Some(under_way) = directory.outbound(self.shard).begin().filter(|_| directory.leads(self.shard))
+                else {
+                    self.is_waiting = true;
+                    return Ok(false);
+                };
                 let acquired = match self.under_way.len() < UNDER_WAY_MAX {
                     true => permits.acquire(S::counted_as(&key.destination)),
                     false => PermitResult::NodeBusy,
@@ -140,7 +147,7 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
                 match acquired {
                     PermitResult::Permit(permit) => {
                         served = Some(key.destination.clone());
-                        self.start(key, permit);
+                        self.start(key, permit, under_way);
                     }
                     PermitResult::DestinationBusy | PermitResult::BreakerOpen => self.is_waiting = true,
                     PermitResult::NodeBusy => {
@@ -156,12 +163,11 @@ impl<const TABLE: u8, S: Sender<TABLE>> Queue<TABLE, S> {
         }
     }
 
-    fn start(&mut self, key: OutboundKey<TABLE>, permit: Permit) {
+    fn start(&mut self, key: OutboundKey<TABLE>, permit: Permit, under_way: UnderWay) {
         self.known.insert(key.clone());
-        let (shard, sender, directory) = (self.shard, self.sender.clone(), self.router.directory.clone());
+        let (shard, sender) = (self.shard, self.sender.clone());
         let request = async move {
-            let under_way = directory.outbound(shard).begin().await;
-            let sent = if directory.leads(shard) { sender.send(shard, &key, permit).await } else { Ok(false) };
+            let sent = sender.send(shard, &key, permit).await;
             drop(under_way);
             let is_settled = sent.unwrap_or_else(|fault| {
                 tracing::error!(shard, %fault, "cannot read a callback or a Nexus request");
