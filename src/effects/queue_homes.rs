@@ -83,8 +83,8 @@ impl Topology for QueueHomes {
         self.directory.leader_of(shard)
     }
 
-    fn has_standing_polls(&self) -> bool {
-        self.directory.format().has(Rule::RemotePolls)
+    fn has(&self, rule: Rule) -> bool {
+        self.directory.format().has(rule)
     }
 
     fn leaders(&self) -> BTreeSet<u64> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::everstep::peer::v1 as peer;
-use statemachine::QueueKey;
+use statemachine::{QueueKey, Rule};
 use tokio::sync::{oneshot, Notify};
 use tokio::time::{sleep, timeout, Instant};
 use tokio_util::sync::CancellationToken;
@@ -44,7 +44,7 @@ pub(super) struct StandingPoll {
 impl Matching {
     /// Returns the standing poll that covers a poll that has just arrived. Starts one if the queue has become busy.
     pub(super) fn standing_poll(&self, poll: &Poll) -> Option<Arc<StandingPoll>> {
-        let home = self.home_elsewhere(&poll.queue).filter(|_| self.shared.topology.has_standing_polls())?;
+        let home = self.home_elsewhere(&poll.queue).filter(|_| self.shared.topology.has(Rule::RemotePolls))?;
         self.with_inner(|inner, now| {
             if let Some(id) = inner.core.begin_standing_poll(now, &poll.queue) {
                 let standing = Arc::new(StandingPoll::default());

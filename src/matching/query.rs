@@ -10,9 +10,9 @@ use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
 use proto::temporal::api::nexus::v1::Request as NexusRequest;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
-use statemachine::QueueKey;
+use statemachine::{QueueKey, Rule};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, sleep_until, timeout_at, Instant};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at, Instant};
 
 use super::calls::{Call, Reply};
 use super::messages::{Offered, Reason};
@@ -30,6 +30,7 @@ const STICKY_WAIT_MIN: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is full, unknown or unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time before the deadline at which a query fails if no worker polls (Temporal: returnEmptyTaskTimeBudget).
 const NO_POLLER_MARGIN: Duration = Duration::from_secs(1);
 
@@ -146,6 +147,21 @@ impl Matching {
         self.shared.runtime.spawn(async move { matching.complete_nexus_task(asking_node, id, reply).await });
     }
 
+    /// Returns false if a worker has got this Nexus task before, or if its sender no longer waits. There can be several copies,
+    /// because a task is offered again when its queue's home moves. A claim is a `CompleteQuery` without an answer.
+    #[boxed]
+    pub async fn claim_nexus_task(&self, asking_node: u64, id: u64) -> bool {
+        let claim = Box::new(peer::CompleteQueryRequest { id, answer: None, nexus: None });
+        if asking_node == self.shared.topology.this_node() {
+            return self.complete_query_here(claim);
+        }
+        if !self.shared.topology.has(Rule::NexusTaskClaims) {
+            return true;
+        }
+        let reply = timeout(CLAIM_TIMEOUT, self.call(asking_node, Call::CompleteQuery(claim))).await;
+        !matches!(reply, Ok(Some(Reply::CompleteQuery(response))) if !response.found)
+    }
+
     async fn complete_at(&self, asking_node: u64, answer: Box<peer::CompleteQueryRequest>) -> bool {
         if asking_node == self.shared.topology.this_node() {
             return self.complete_query_here(answer);
@@ -155,8 +171,13 @@ impl Matching {
     }
 
     pub(super) fn complete_query_here(&self, answer: Box<peer::CompleteQueryRequest>) -> bool {
-        let sender = self.shared.queries.lock().waiting.remove(&answer.id);
-        sender.is_some_and(|sender| sender.send(answer).is_ok())
+        let mut queries = self.shared.queries.lock();
+        let Some(caller) = queries.waiting.get_mut(&answer.id) else { return false };
+        match &answer.nexus {
+            None if answer.answer.is_none() => !std::mem::replace(&mut caller.is_claimed, true),
+            Some(reply) if reply.is_too_late && caller.is_claimed => false,
+            _ => queries.waiting.remove(&answer.id).is_some_and(|caller| caller.sender.send(answer).is_ok()),
+        }
     }
 
     /// Returns whether the queue was polled within the window, on this node or at its home. Returns `true` if unknown.
@@ -237,7 +258,7 @@ impl Matching {
         }
         queries.next += 1;
         let id = queries.next;
-        queries.waiting.insert(id, sender);
+        queries.waiting.insert(id, Caller { sender, is_claimed: false });
         Ok(PendingQuery { id, receiver, matching: self.clone() })
     }
 }
@@ -270,7 +291,12 @@ pub(super) struct Queries {
 #[derive(Default)]
 struct Waiting {
     next: u64,
-    waiting: HashMap<u64, oneshot::Sender<Box<peer::CompleteQueryRequest>>>,
+    waiting: HashMap<u64, Caller>,
+}
+
+struct Caller {
+    sender: oneshot::Sender<Box<peer::CompleteQueryRequest>>,
+    is_claimed: bool,
 }
 
 impl Queries {

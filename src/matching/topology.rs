@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::BoxFuture;
 use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::TaskRef;
-use statemachine::QueueKey;
+use statemachine::{QueueKey, Rule};
 
 use super::backlog::Page;
 use super::calls::{Call, Reply};
@@ -30,8 +30,8 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns the node that leads a shard, or `None` while it is unknown.
     fn leader_of(&self, shard: u32) -> Option<u64>;
 
-    /// Returns false while a home may be too old to answer one poll with several tasks.
-    fn has_standing_polls(&self) -> bool {
+    /// Returns false while some node may not know this rule.
+    fn has(&self, _: Rule) -> bool {
         true
     }
 

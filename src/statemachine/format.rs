@@ -236,6 +236,8 @@ rules! {
     ConfirmedBatch since V4;
     /// A leader starts tasks for the polls of the forwarding node, and a queue's home serves standing polls.
     RemotePolls since V4;
+    /// A node claims a Nexus task from its sender before a worker gets it.
+    NexusTaskClaims since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -79,8 +79,11 @@ impl Answer for service::PollNexusTaskQueueResponse {
         _: Instant,
     ) -> Result<Option<Self>, ApiError> {
         let is_late = task.is_too_late(everstep_base::clock::now());
-        if let Some(request) = task.query.as_ref().filter(|_| is_late) {
+        let Some(request) = &task.query else { return Ok(None) };
+        if is_late {
             frontend.matching.answer_too_late(request);
+        }
+        if is_late || !frontend.matching.claim_nexus_task(request.asking_node, request.id).await {
             task.refused();
             return Ok(None);
         }

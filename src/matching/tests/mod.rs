@@ -5,6 +5,7 @@ mod concurrency;
 mod core;
 mod expected_polls;
 mod lane_pages;
+mod nexus_claims;
 mod pages;
 mod queries;
 mod rates;
