@@ -27,6 +27,8 @@ pub enum Note {
     Standby,
     /// The cluster that has taken the place of this standby's primary.
     Rival,
+    /// Whether this standby has claimed its primary's place.
+    Claimed,
     /// Another cluster has called this node as its member.
     Called,
     /// The request id of the `everstep init` that has restored this directory.
@@ -34,7 +36,8 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 6] = [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Called, Self::RestoredBy];
+    const ALL: [Self; 7] =
+        [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Claimed, Self::Called, Self::RestoredBy];
 
     fn file(self) -> &'static str {
         match self {
@@ -42,6 +45,7 @@ impl Note {
             Self::Started => "started",
             Self::Standby => "has-standby",
             Self::Rival => "rival",
+            Self::Claimed => "claimed",
             Self::Called => "called",
             Self::RestoredBy => "restored-by",
         }

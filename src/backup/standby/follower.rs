@@ -63,8 +63,8 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     let (claims, own) = (Claims { storage, primary: &primary.uuid }, promotion::own_claim(server)?);
     let had_claimed = server.fencing().has_claimed;
     let (rival, standbys) = tokio::try_join!(claims.rival(Some(&own)), claims.standbys())?;
-    if rival.is_none() && !server.fencing().rival.is_empty() {
-        // A directory that is not mounted is empty, and shows no rival either.
+    if rival.is_none() && (had_claimed || !server.fencing().rival.is_empty()) {
+        // A directory that is not mounted is empty, and shows no claim either.
         read_progress(storage, primary).await?;
     }
     let learned = |known: &mut FencingStatus| {

@@ -39,7 +39,8 @@ pub(crate) struct FailoverState {
 impl FailoverState {
     pub(crate) fn load(directory: &Path) -> Result<Self, StoreError> {
         let (has_standby, rival) = (remembers_standby(directory)?, Note::Rival.read(directory)?.unwrap_or_default());
-        Ok(Self { fencing: FencingStatus { has_standby, rival, ..Default::default() }, ..Self::default() })
+        let has_claimed = Note::Claimed.read(directory)?.is_some_and(|text| text == "true");
+        Ok(Self { fencing: FencingStatus { has_standby, has_claimed, rival, ..Default::default() }, ..Self::default() })
     }
 }
 
@@ -157,14 +158,15 @@ impl Server {
         }
     }
 
-    /// Publishes what this node has learned. A standby and a rival are remembered across restarts.
+    /// Publishes what this node has learned. A standby, a claim and a rival are remembered across restarts.
     pub async fn update_fencing(&self, change: impl FnOnce(&mut FencingStatus)) {
         let before = self.fencing();
         change(&mut self.failover.lock().fencing);
         let after = self.fencing();
         let standby = (after.has_standby != before.has_standby).then(|| (Note::Standby, after.has_standby.to_string()));
+        let claim = (after.has_claimed != before.has_claimed).then(|| (Note::Claimed, after.has_claimed.to_string()));
         for (note, text) in
-            standby.into_iter().chain((after.rival != before.rival).then_some((Note::Rival, after.rival)))
+            standby.into_iter().chain(claim).chain((after.rival != before.rival).then_some((Note::Rival, after.rival)))
         {
             if let Err(error) = self.write_note(note, text).await {
                 tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
