@@ -50,6 +50,9 @@ struct Cli {
     /// Print the version.
     #[arg(long, short = 'v', short_alias = 'V', alias = "V")]
     version: bool,
+    /// Exit at once when the process that has started this one is gone.
+    #[arg(long, hide = true)]
+    exit_on_stdin_eof: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -135,6 +138,9 @@ pub fn main() -> ExitCode {
         }
     }
     let cli = Cli::parse();
+    if cli.exit_on_stdin_eof {
+        stop::on_stdin_eof(|| everstep_storage::fatal::exit(1));
+    }
     let command = if cli.version { Some(Command::Version(Output::default())) } else { cli.command };
     let Some(command) = command else {
         eprintln!("everstep: missing command, such as `server` or `dev` (see --help)");

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use everstep_base::config::{duration, Bootstrap, Config};
-use everstep_base::telemetry;
-use everstep_base::version;
+use everstep_base::{telemetry, version};
 use everstep_node as node;
 use everstep_node::managed;
 
@@ -96,7 +95,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let stop = stop::on_signals(Hangup::Ignored)?;
     if args.stop_on_stdin_eof {
-        stop::on_stdin_eof(&stop);
+        let stop = stop.clone();
+        stop::on_stdin_eof(move || stop.cancel());
     }
     let Kubernetes { managed, probe, probe_metrics, quorum_wait, .. } = args.kubernetes;
     match managed {

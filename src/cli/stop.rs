@@ -48,15 +48,12 @@ pub(super) fn on_signals(hangup: Hangup) -> anyhow::Result<CancellationToken> {
     Ok(stop)
 }
 
-/// Cancels `stop` when standard input is closed. The read runs on a dedicated thread, because a blocked read would keep
-/// the Tokio runtime from shutting down.
-pub(super) fn on_stdin_eof(stop: &CancellationToken) {
-    let stop = stop.clone();
+/// Calls `stop` when standard input ends or fails. The read runs on a dedicated thread, because a blocked read would
+/// keep the Tokio runtime from shutting down.
+pub(super) fn on_stdin_eof(stop: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
-        if std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink()).is_err() {
-            tracing::debug!("cannot read standard input");
-        }
-        stop.cancel();
+        std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink()).ok();
+        stop();
     });
 }
 

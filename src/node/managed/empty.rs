@@ -121,10 +121,13 @@ impl EmptyNode<'_> {
     async fn restore(&self, restore: Restore) -> anyhow::Result<String> {
         tracing::info!(storage = restore.storage, "restoring a backup");
         let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
+        command.arg("--exit-on-stdin-eof");
         command.args(if restore.standby { ["standby", "create"] } else { ["backup", "restore"] });
         command.arg("--config").arg(self.file).args(flags(&restore));
-        let output =
-            command.stdin(Stdio::null()).kill_on_drop(true).output().await.context("cannot run the restore")?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn().context("cannot run the restore")?;
+        let _lifeline = child.stdin.take();
+        let output = child.wait_with_output().await?;
         let errors = String::from_utf8_lossy(&output.stderr);
         let lines: Vec<&str> = errors.lines().collect();
         let last = lines[lines.len().saturating_sub(ERROR_LINES)..].join("\n");
