@@ -161,7 +161,12 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
             return Some(place(shard, &voters, 0));
         }
     }
-    let planned = plan(plan_input);
+    // A planned voter that has its vote already keeps it while it is down.
+    let mut plan_input = plan_input.clone();
+    for (shard, kept) in &mut plan_input.voters_now {
+        kept.extend(&voters_of(&rows.placements[shard]) & &voters(*shard).unwrap_or_default());
+    }
+    let planned = plan(&plan_input);
     for (&shard, voters) in &planned {
         let placement = &rows.placements[&shard];
         let before = voters_of(placement);
@@ -242,6 +247,15 @@ mod tests {
         assert_eq!(settle(&mut rows), ["1 [2, 3, 4]", "4 joined"]);
         rows.members.extend([member(2, MemberState::Leaving, 4)]);
         assert_eq!(settle(&mut rows), ["0 [1, 3, 4]", "1 [1, 3, 4]", "2 [1, 3, 4]", "2 left"]);
+    }
+
+    #[test]
+    fn a_founder_that_is_down_before_the_first_placement_has_settled_keeps_its_vote() {
+        let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
+        settle(&mut rows);
+        rows.placements.values_mut().for_each(|place| place.settled = 0);
+        let three_is_down = rows.plan_input(BTreeMap::new(), BTreeSet::from([1, 2]));
+        assert_eq!(next_op(&rows, &three_is_down, &|_| Some(rows.nodes.clone())), None);
     }
 
     #[test]
