@@ -48,7 +48,6 @@ impl Server {
 #[boxed]
 pub async fn drain(server: &Arc<Server>, time_limit: Duration) {
     server.draining.0.send_replace(true);
-
     let led = || server.groups.groups().into_iter().filter(|group| group.is_leader()).collect::<Vec<_>>();
     if led().iter().all(|group| group.status().voters.len() < 2) {
         return;
@@ -56,7 +55,6 @@ pub async fn drain(server: &Arc<Server>, time_limit: Duration) {
     let _paused = join_all(server.groups.groups().iter().map(|group| group.outbound.pause())).await;
     let deadline = Instant::now() + time_limit;
     let possible_leaders = possible_leaders(server).await;
-
     let mut refused: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     while Instant::now() < deadline {
         let plan = plan(server, &led(), &possible_leaders, &refused);
