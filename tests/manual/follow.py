@@ -135,7 +135,7 @@ class Journey:
     def recover(self):
         """Two nodes are lost, and the last one goes on alone."""
         self.run(1, "membership.md", "everstep cluster remove 4")
-        self.machines[4].stop()
+        assert self.machines[4].process.wait(30) == 78, "a removed node stops by itself"
         self.machines[2].stop(kill=True)
         self.machines[1].stop()
         self.run(1, "repair.md", "everstep inspect /var/lib/everstep")
