@@ -276,9 +276,22 @@ def test_a_workflow_that_takes_the_place_of_a_match_is_left_alone(page, cluster)
     cluster.run(cluster.client.workflow_service.delete_workflow_execution(delete))
     cluster.run(unnamed.terminate())
     send.click()
+    expect(page.locator("#messages")).to_contain_text("It leaves out 1 of the 2")
     expect_completed_batch(page, cluster)
     assert cluster.run(cluster.client.count_workflows(f"WorkflowId STARTS_WITH '{name}'")).count == 1
     assert cluster.run(unnamed.describe()).id == unnamed.id
+
+
+def test_a_reset_of_all_matches_says_that_it_leaves_out_a_run_with_a_later_one(page, cluster):
+    name = new_id("followed")
+    first, _ = [cluster.start(Order.run, False, f"{name}-{number}") for number in range(2)]
+    cluster.run(first.terminate())
+    page.goto(f"{WORKFLOWS}?query={name}")
+    send = open_dialog(page, "Reset", reason="a test")
+    cluster.start(Order.run, False, first.id)
+    send.click()
+    expect(page.locator("#messages")).to_contain_text("It leaves out 1 of the 2")
+    expect_completed_batch(page, cluster)
 
 
 def test_resume_all_leaves_alone_what_was_paused_before(page, cluster):

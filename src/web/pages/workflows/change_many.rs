@@ -186,15 +186,19 @@ async fn start_for_matches(
         let why = format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
         return Err(Status::aborted(why));
     }
+    let remaining = match shown.as_slice() {
+        // The count lacks the open workflows that have a new run, which the operation follows.
+        _ if change.needs_open() => agreed,
+        [] => count,
+        shown => confirm::count_remaining(api, &request.namespace, change, &limited, shown).await?,
+    };
     let ids =
         shown.iter().map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id }).cloned().collect();
     let visibility_query = if change.needs_open() { confirm::or_every_open(&query) } else { &limited }.into();
     let mut confirmed = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
     confirmed.extensions_mut().insert(Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids });
     match api.services.workflows.start_batch_operation(confirmed).await {
-        // The count lacks the open workflows that have a new run, which the operation follows.
-        Ok(_) if change.needs_open() => Ok(String::new()),
-        Ok(_) => Ok(left_out(count, agreed)),
+        Ok(_) => Ok(left_out(remaining, agreed)),
         Err(status) if status.code() != Code::FailedPrecondition => Err(status),
         // Older data formats know only named runs, and a cutoff.
         Err(_) if !shown.is_empty() => start_for_runs(api, request, change, shown).await,
@@ -208,8 +212,6 @@ async fn start_for_matches(
 fn left_out(count: i64, agreed: i64) -> String {
     match agreed - count {
         0 => String::new(),
-        changed => {
-            format!(" It leaves out {changed} of the {agreed}, which closed, changed or got a later run meanwhile.")
-        }
+        changed => format!(" It leaves out {changed} of the {agreed}, which closed, changed or got a later run."),
     }
 }

@@ -134,27 +134,42 @@ pub(super) async fn count(api: &Api, namespace: &str, change: Change, query: &st
         .count)
 }
 
+/// Returns up to [`FIXED_MAX`] matches, and whether these are all.
+async fn list(api: &Api, namespace: &str, query: String) -> Result<(Vec<WorkflowExecution>, bool), Status> {
+    let mut request = ListWorkflowExecutionsRequest { namespace: namespace.into(), query, ..Default::default() };
+    let mut runs = Vec::new();
+    loop {
+        request.page_size = (FIXED_MAX - runs.len()) as i32;
+        let page = api.list_workflow_executions(request.clone()).await?;
+        runs.extend(page.executions.into_iter().filter_map(|info| info.execution));
+        if page.next_page_token.is_empty() || runs.len() >= FIXED_MAX {
+            return Ok((runs, page.next_page_token.is_empty()));
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+/// Counts the runs of a confirmation that still match, and to which the change applies.
+pub(super) async fn count_remaining(
+    api: &Api,
+    namespace: &str,
+    change: Change,
+    query: &str,
+    shown: &[WorkflowExecution],
+) -> Result<i64, Status> {
+    let (mut runs, _) = list(api, namespace, query.into()).await?;
+    runs.retain(|run| shown.contains(run));
+    Ok(affected(api, namespace, change, runs).await?.len() as i64)
+}
+
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {
     // Fix the cutoff time here, so that workflows that start while the user reads the confirmation are not affected.
     let until = DateTime::from_timestamp_nanos(now()).to_rfc3339_opts(SecondsFormat::Nanos, true);
     // Open workflows are counted without it, because their next runs stand for them.
     let limited = started_until(query, &until);
     let counted = if change.needs_open() { or_every_open(query) } else { &limited };
-    let mut request = ListWorkflowExecutionsRequest {
-        namespace: namespace.into(),
-        query: targeted(change, counted),
-        ..Default::default()
-    };
-    let mut runs = Vec::new();
-    let is_fixed = loop {
-        request.page_size = (FIXED_MAX - runs.len()) as i32;
-        let page = api.list_workflow_executions(request.clone()).await?;
-        runs.extend(page.executions.into_iter().filter_map(|info| info.execution));
-        if page.next_page_token.is_empty() || runs.len() >= FIXED_MAX {
-            break page.next_page_token.is_empty();
-        }
-        request.next_page_token = page.next_page_token;
-    };
+    let (runs, is_fixed) = list(api, namespace, targeted(change, counted)).await?;
+    let workflows = BTreeSet::from_iter(runs.iter().map(|run| &run.workflow_id)).len();
     let count = if is_fixed { runs.len() as i64 } else { count(api, namespace, change, counted).await? };
     let fixed = runs.iter().filter(|_| is_fixed).map(row);
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
@@ -166,6 +181,7 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
                 @for run in runs.iter().take(NAMED_MAX) { li { (run.workflow_id) } }
                 @if count > NAMED_MAX as i64 { li { "and " (count - NAMED_MAX as i64) " more" } }
             }
+            @if workflows < runs.len() { p { "A workflow with several matching runs is counted once for each." } }
             @if !is_fixed && !query.is_empty() { p { "A workflow that changes, and so comes to match before the operation ends, may be included too." } }
         },
         fields: html! { (hidden("query", query)) (hidden("until", &until)) @for run in fixed { (hidden("match", &run)) } },
