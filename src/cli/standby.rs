@@ -129,10 +129,9 @@ impl Promote {
         let (mut client, status) = self.nodes.first_within(PROMOTION_TIMEOUT).await?;
         if self.force && failover::following(&status).is_some() {
             let state = to_text(&status).unwrap_or_default();
-            let fencing = match failover::known_claims(&status).map(|known| known.primary_has_lease).min() {
+            let fencing = match has_lease(&status) {
                 Some(true) if !self.ignore_storage => {
-                    "The primary has `backup.lease`. If the storage answers, the promotion waits 66 seconds for the lease's end.\n\
-                     If only the primary reaches the storage, BOTH clusters write."
+                    "If the primary is silent, the promotion waits 66 seconds for the end of its lease."
                 }
                 _ => {
                     "No lease stops the primary, so continue only if it is STOPPED.\n\
@@ -190,6 +189,11 @@ impl Promote {
     }
 }
 
+/// Returns whether all nodes of a standby know that its primary has a lease.
+fn has_lease(status: &ClusterStatusResponse) -> Option<bool> {
+    failover::known_claims(status).map(|known| known.primary_has_lease).min()
+}
+
 fn to_text(status: &ClusterStatusResponse) -> Option<String> {
     let standby = status.standby.as_ref()?;
     let (row, primary) = standby.row.as_ref().and_then(|row| Some((row, row.primary.as_ref()?)))?;
@@ -203,6 +207,11 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
     if standby.is_primary_sealed && row.stage() == Stage::Following && failover::standby_error(status).is_none() {
         text += "Sealed:   the primary was sealed at that moment\n";
     }
+    text += match has_lease(status) {
+        Some(true) => "Lease:    a forced promotion stops the primary, even if that is cut off\n",
+        Some(false) => "Lease:    none is known; stop the primary before a forced promotion\n",
+        None => "",
+    };
     if status.awaits_nodes {
         text += &format!("Waits:    {}\n", ReadOnly::AwaitsNodes.explain());
     }
@@ -222,6 +231,7 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
         "moment": format_time(row.reached),
         "lag_seconds": standby.lag as f64 / 1e9,
         "primary_sealed": standby.is_primary_sealed,
+        "primary_has_lease": has_lease(status),
         "promoted": (row.stage() == Stage::Promoted).then(|| format_time(row.promoted)),
         "fenced": row.is_fenced,
         "error": failover::standby_error(status),

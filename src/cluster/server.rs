@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use tokio::sync::watch;
 
-use crate::admin::failover::FailoverState;
+use crate::admin::failover::{remembers_standby, FailoverState};
 use crate::health::links::Links;
+use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
 use crate::membership::Founders;
 use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
@@ -30,6 +31,7 @@ pub struct Server {
     pub(crate) founders: Mutex<Founders>,
     pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
+    pub(crate) uptimes: Uptimes,
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
@@ -40,12 +42,17 @@ impl Server {
     pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Result<Arc<Self>, StoreError> {
         let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
         let failover = FailoverState::load(&metadata.data_dir)?;
+        if metadata.wants_lease && remembers_standby(&metadata.data_dir)? {
+            options.directory.require_lease();
+        }
+        let uptimes = Uptimes::load(&metadata.data_dir, metadata.started)?;
         Ok(Arc::new_cyclic(|server: &Weak<Self>| Self {
             directory: options.directory.clone(),
             groups: options.groups.clone(),
             tasks: options.tasks.clone(),
             router: Router::new(options, Box::new(server.clone())),
             metadata,
+            uptimes,
             draining: Draining::default(),
             alarms: watch::Sender::default(),
             round_trips: RoundTrips::default(),

@@ -308,6 +308,8 @@ impl Listeners {
             data_dir: config.data_dir.clone(),
             chaos,
             configured_nodes,
+            names_no_member: others == 0 && config.join.is_empty(),
+            wants_lease: config.backup.lease && config.backup.storage.is_some(),
             node,
             placement,
         })
@@ -349,9 +351,6 @@ impl Backend {
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone());
         directory.set_unchecked(config.backup.storage.is_some());
-        if config.backup.lease && config.backup.storage.is_some() {
-            directory.require_lease();
-        }
         let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
         let homes = QueueHomes::new(directory.clone());
         let (requests, requested) = mpsc::channel(TASK_REQUESTS_MAX);

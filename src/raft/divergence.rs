@@ -4,6 +4,8 @@
 //! leader with another history. openraft would follow it: the rows would mix both histories, or a snapshot would replace
 //! the only copy of acknowledged writes. So each of a leader's messages is checked before openraft sees it.
 
+use std::sync::atomic::Ordering;
+
 use everstep_base::simulation::{self, Safeguard};
 use openraft::raft::AppendEntriesRequest;
 use proto::everstep::peer::v1::SnapshotManifest;
@@ -13,7 +15,21 @@ use super::types::{RaftVote, TypeConfig};
 use super::{codec, Group, Groups};
 use crate::storage::LogId;
 
+impl Group {
+    /// Returns the last entry that may have been acknowledged before this node crashed, unless the entry's fate is known by
+    /// now. A leader answers before its commit index is on disk.
+    pub fn unconfirmed(&self) -> Option<LogId> {
+        let is_open = |last: &LogId, known: LogId| known.index < last.index && !exclude_each_other(known, *last);
+        self.last_at_start.filter(|last| self.log.committed().is_none_or(|known| is_open(last, known)))
+    }
+}
+
 impl Groups {
+    /// Makes [unconfirmed](Group::unconfirmed) entries count as committed, because some voter has forgotten entries.
+    pub fn keep_unconfirmed_entries(&self) {
+        self.keeps_unconfirmed.store(true, Ordering::Relaxed);
+    }
+
     /// Stops the process because a replica has diverged in the way that `what` says. The node does not start again.
     pub fn stop_diverged(&self, what: &str) -> ! {
         self.log_store().stop_diverged(&format!(
@@ -44,13 +60,20 @@ impl Groups {
     /// Checks entries of the log of the leader with this `vote`.
     fn check(&self, group: &Group, vote: &RaftVote, mut entries: impl Iterator<Item = LogId>) {
         let applied = *group.applied.borrow();
-        let Some(committed) = group.log.committed().into_iter().chain(applied).max_by_key(|id| id.index) else {
+        let unconfirmed = self.keeps_unconfirmed.load(Ordering::Relaxed).then(|| group.unconfirmed()).flatten();
+        let Some(committed) =
+            [unconfirmed, group.log.committed(), applied].into_iter().flatten().max_by_key(|id| id.index)
+        else {
             return;
         };
         // The vote is read last, because it only grows.
         if entries.any(|entry| exclude_each_other(entry, committed)) && is_binding(group, vote) {
+            let why = match unconfirmed == Some(committed) {
+                true => "which may have been acknowledged, and a voter has lost entries",
+                false => "which is committed here, so a voter has lost entries",
+            };
             self.stop_diverged(&format!(
-                "node {} leads shard {} without entry {}, which is committed here, so a voter has lost entries",
+                "node {} leads shard {} without entry {}, {why}",
                 vote.leader_id.node_id, group.shard, committed.index
             ));
         }

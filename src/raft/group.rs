@@ -61,6 +61,8 @@ pub struct Group {
     pub(super) log: Arc<ShardLog>,
     /// Records on disk how far the log has reached, so that the next start detects lost entries.
     pub(super) log_watermark: LogWatermark,
+    /// The log's last entry when the group started.
+    pub(super) last_at_start: Option<LogId>,
     /// The shard's rows and snapshots.
     pub(super) store: Arc<StateStore>,
     /// The last entry whose rows can be read.
@@ -425,12 +427,17 @@ impl Group {
 
     /// Makes a snapshot, so that old log entries can be purged.
     pub(super) async fn make_snapshot(&self) {
-        let next = self.log.appended_bytes().saturating_add(self.config.snapshot_log_bytes);
+        let next = self.log.appended_bytes().saturating_add(bytes_until_snapshot(&self.config, self.node, self.shard));
         self.snapshot_due_at.store(next, Ordering::Relaxed);
         if let Err(fatal) = self.raft.trigger().snapshot().await {
             tracing::debug!(shard = self.shard, %fatal, "cannot make a snapshot: the group has stopped");
         }
     }
+}
+
+/// Varies `snapshot_log_bytes`, because all replicas' logs grow alike, and they should not take their snapshots together.
+pub(super) fn bytes_until_snapshot(config: &RaftConfig, node: u64, shard: u32) -> u64 {
+    config.snapshot_log_bytes - config.snapshot_log_bytes / 400 * super::maintenance::jitter((node, shard))
 }
 
 fn unknown(why: impl ToString) -> ProposeError {

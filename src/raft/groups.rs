@@ -56,6 +56,7 @@ pub struct Groups {
     /// Common start time of all groups' heartbeat timers, so that one wakeup serves them all.
     opened_at: tokio::time::Instant,
     log_hold: Mutex<LogHoldOptions>,
+    pub(super) keeps_unconfirmed: AtomicBool,
     _maintenance: DropGuard,
 }
 
@@ -97,9 +98,12 @@ impl Groups {
             starting: tokio::sync::Mutex::default(),
             opened_at: tokio::time::Instant::now(),
             log_hold: Mutex::default(),
+            keeps_unconfirmed: AtomicBool::new(false),
             _maintenance: stop.clone().drop_guard(),
         });
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reclaim::run(Arc::downgrade(&groups))));
+        tokio::spawn(
+            stop.clone().run_until_cancelled_owned(reclaim::run(Arc::downgrade(&groups), groups.identity.node)),
+        );
         tokio::spawn(maintenance::run(Arc::downgrade(&groups), stop));
         Ok(groups)
     }
@@ -161,6 +165,7 @@ impl Groups {
             return Ok(group);
         }
         let Stores { log, store, log_watermark, inherited, bytes_since_snapshot } = self.open_stores(shard).await?;
+        let last_at_start = log.bounds().1;
         let is_leader = Arc::new(AtomicBool::new(false));
         let time = tables::shard_time(&store.read_view()).map_err(|fault| OpenError::Raft(fault.to_string()))?;
         let time = Arc::new(ShardTime::new(time));
@@ -196,6 +201,7 @@ impl Groups {
             raft,
             log,
             log_watermark,
+            last_at_start,
             store,
             applied,
             leadership,
@@ -206,7 +212,10 @@ impl Groups {
             deferred_commit: DeferredCommit::default(),
             disk: self.disk.clone(),
             peers: self.peers.clone(),
-            snapshot_due_at: AtomicU64::new(self.config.snapshot_log_bytes.saturating_sub(bytes_since_snapshot)),
+            snapshot_due_at: AtomicU64::new(
+                group::bytes_until_snapshot(&self.config, self.identity.node, shard)
+                    .saturating_sub(bytes_since_snapshot),
+            ),
             log_hold: Default::default(),
             unwanted_log: AtomicU64::new(0),
             is_stepping_down: AtomicBool::new(false),

@@ -2,6 +2,7 @@
 //! purged, advances each log's watermark, adapts compactions to the free disk space, notes commit indexes, and updates
 //! gauges.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -56,6 +57,11 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
 
         metrics::gauge!(storage::metric::DISK_FULL).set(f64::from(u8::from(disk != DiskState::Enough)));
     }
+}
+
+/// Returns a percentage that spreads work over time. It follows from the key, so that simulations repeat.
+pub(super) fn jitter(key: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(key) % 100
 }
 
 /// Makes a stall show while nothing is written.

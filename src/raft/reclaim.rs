@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::maintenance::jitter;
 use super::{purge, Group, Groups};
 use crate::periodic;
 use crate::storage::blocking;
@@ -23,32 +24,40 @@ pub(super) struct Reclaimer {
     applied: BTreeMap<u32, u64>,
     /// True if the previous round released log entries, whose files the next round compacts away.
     has_purged: bool,
+    steps: usize,
 }
 
 /// Runs until the groups are dropped.
-pub(super) async fn run(groups: Weak<Groups>) {
+pub(super) async fn run(groups: Weak<Groups>, node: u64) {
     let mut reclaimer = Reclaimer::default();
     loop {
-        periodic::wait(ROUND_INTERVAL).await;
+        // Replicas delete the same rows at the same time. If a majority compacted together, commits would wait for its disks.
+        let Some(count) = groups.upgrade().map(|groups| groups.groups().len().max(1)) else { return };
+        let percent = 50 + jitter((node, reclaimer.steps));
+        periodic::wait(ROUND_INTERVAL.mul_f64(percent as f64 / 100.0 / count as f64)).await;
         let Some(groups) = groups.upgrade() else { return };
-        reclaimer.round(&groups).await;
+        reclaimer.step(&groups).await;
     }
 }
 
 impl Reclaimer {
-    pub(super) async fn round(&mut self, groups: &Arc<Groups>) {
-        if std::mem::take(&mut self.has_purged) {
+    /// Reclaims the space of the next shard. A round has one step for each shard.
+    pub(super) async fn step(&mut self, groups: &Arc<Groups>) {
+        let all = groups.groups();
+        let turn = self.steps % all.len().max(1);
+        self.steps += 1;
+        if turn == 0 && std::mem::take(&mut self.has_purged) {
             let log = groups.log_store().clone();
             if let Ok(Err(error)) = blocking::spawn(move || log.compact()).await {
                 tracing::warn!(%error, "cannot compact the log");
             }
         }
-        for group in groups.groups() {
-            let is_compacted = compact(&group, groups.disk_free_bytes()).await;
+        if let Some(group) = all.get(turn) {
+            let is_compacted = compact(group, groups.disk_free_bytes()).await;
             let applied = group.store.progress().applied.map_or(0, |applied| applied.index);
             let old = self.applied.insert(group.shard, applied).unwrap_or_default();
             // If the log is larger than the store, a snapshot is the cheaper way to catch up a lagging follower.
-            let is_log_large = purge::log_bytes_after(&group, 0).await > group.store.file_bytes().max(BYTES_MIN);
+            let is_log_large = purge::log_bytes_after(group, 0).await > group.store.file_bytes().max(BYTES_MIN);
             if is_log_large {
                 self.has_purged = true;
                 group.unwanted_log.store(old, Ordering::Relaxed);

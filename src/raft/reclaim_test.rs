@@ -43,13 +43,13 @@ async fn deleted_rows_and_their_log_leave_the_disk_within_four_rounds() {
     assert!(used_bytes(directory) > 120 * MIB);
 
     let mut reclaimer = Reclaimer::default();
-    reclaimer.round(&node.groups).await;
+    reclaimer.step(&node.groups).await;
     until(|| node.group.status().snapshot >= Some(deleted)).await;
-    reclaimer.round(&node.groups).await;
+    reclaimer.step(&node.groups).await;
     until(|| node.group.status().purged >= Some(deleted)).await;
     cluster.propose("four").await;
-    reclaimer.round(&node.groups).await;
-    reclaimer.round(&node.groups).await;
+    reclaimer.step(&node.groups).await;
+    reclaimer.step(&node.groups).await;
     until(|| used_bytes(&directory.join("1/state")) < 10 * MIB).await;
     // The payload file that is being written stays.
     until(|| used_bytes(&directory.join("1/log")) < 40 * MIB).await;
@@ -64,7 +64,7 @@ async fn few_large_entries_among_small_ones_are_purged() {
         last = node.group.propose(Bytes::from(vec![0xff; bytes])).await.expect("it is answered").index;
     }
     let mut reclaimer = Reclaimer::default();
-    reclaimer.round(&node.groups).await;
-    reclaimer.round(&node.groups).await;
+    reclaimer.step(&node.groups).await;
+    reclaimer.step(&node.groups).await;
     until(|| node.group.status().purged >= Some(last)).await;
 }

@@ -33,11 +33,21 @@ pub enum Note {
     Called,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,
+    /// When this node and the others have run.
+    Uptime,
 }
 
 impl Note {
-    const ALL: [Self; 7] =
-        [Self::Founders, Self::Started, Self::Standby, Self::Rival, Self::Claimed, Self::Called, Self::RestoredBy];
+    const ALL: [Self; 8] = [
+        Self::Founders,
+        Self::Started,
+        Self::Standby,
+        Self::Rival,
+        Self::Claimed,
+        Self::Called,
+        Self::RestoredBy,
+        Self::Uptime,
+    ];
 
     fn file(self) -> &'static str {
         match self {
@@ -48,6 +58,7 @@ impl Note {
             Self::Claimed => "claimed",
             Self::Called => "called",
             Self::RestoredBy => "restored-by",
+            Self::Uptime => "uptime",
         }
     }
 

@@ -72,6 +72,13 @@ impl StoppedNode {
         stored.map_err(|error| StoreError::io("reading the log", error))?.map(|value| decode_log_id(&value)).transpose()
     }
 
+    pub fn last_entry(&self, shard: u32) -> Result<Option<LogId>, StoreError> {
+        let key = entry_key(shard, self.log(shard)?.last);
+        let stored = self.log.get_cf(family(&self.log, ENTRIES)?, key);
+        let stored = stored.map_err(|error| StoreError::io("reading the log", error))?;
+        stored.map(|value| Ok(decode_entry(&key, &value)?.id)).transpose()
+    }
+
     /// Returns the rows of a shard, as far as they were flushed.
     pub fn rows(&self, shard: u32) -> Result<ReadView, StoreError> {
         let directory = self.directory.join("state").join(shard.to_string());

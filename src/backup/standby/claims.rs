@@ -189,8 +189,6 @@ impl Claims<'_> {
         if !has_lease {
             return self.storage.delete(&path).await;
         }
-        // The primary remembers the probe, and so takes no lease from a folder that is not mounted.
-        self.check_storage().await?;
         self.storage.write(&path, Claim::Unsealed.encode()).await
     }
 

@@ -97,8 +97,7 @@ impl Fence {
             if self.is_in_charge() || self.server.directory.lease_left().is_some_and(|left| left < LEASE / 2) {
                 self.check().await;
             } else {
-                let has_standby = self.has_standby();
-                self.server.update_fencing(|own| (own.has_standby, own.error) = (has_standby, String::new())).await;
+                self.report(String::new()).await;
             }
         }
     }
@@ -135,7 +134,8 @@ impl Fence {
         if self.server.fencing().error.is_empty() && !error.is_empty() {
             tracing::error!(error, "cannot check whether a standby was promoted");
         }
-        self.server.update_fencing(|own| own.error = error).await;
+        let has_standby = self.has_standby();
+        self.server.update_fencing(|own| (own.has_standby, own.error) = (has_standby, error)).await;
     }
 
     async fn seal_if_succeeded(&self) -> anyhow::Result<()> {
@@ -156,7 +156,6 @@ impl Fence {
             self.server.update_fencing(|own| own.has_standby = true).await;
             return sealed;
         }
-        self.server.update_fencing(|own| own.has_standby |= has_standby).await;
         // A directory that is not mounted is empty, and shows no promotion either.
         ensure!(
             has_standby || !had_standby,
@@ -165,6 +164,7 @@ impl Fence {
             self.storage,
             claims.probe());
         directory.extend_lease(lease_end);
+        self.server.update_fencing(|own| own.has_standby |= has_standby).await;
         if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
             claims.announce_lease(wanted).await.context("cannot tell standbys of `backup.lease`")?;
         }

@@ -71,7 +71,7 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
         known.rival = rival.map(|rival| rival.to_string()).unwrap_or_default();
         let has_just_claimed = known.has_claimed && !had_claimed;
         known.has_claimed = has_just_claimed || standbys.successor.map(Claim::Successor) == Some(own);
-        known.primary_has_lease = standbys.has_lease;
+        known.primary_has_lease = standbys.has_lease || (known.primary_has_lease && !standbys.has_standby);
     };
     server.update_fencing(learned).await;
     Ok(())

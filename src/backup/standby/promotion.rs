@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
 use everstep_base::simulation::{self, Safeguard};
-use everstep_cluster::failover::standby_error;
+use everstep_cluster::failover::{known_claims, standby_error};
 use everstep_cluster::{ReadOnly, Server, Target, SYSTEM_SHARD};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
@@ -144,7 +144,14 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
             "{error:#}. The storage may have later writes, or name another standby that was promoted: try again, or add \
              --ignore-storage"
         ),
-        Err(_) => refuse_known_rival(server).await.map(|()| None)?,
+        Err(error) => {
+            refuse_known_rival(server).await?;
+            ensure!(
+                is_hasty || !known_claims(&server.status().await).any(|known| known.primary_has_lease),
+                "{error:#}. Only the storage can end the primary's lease: try again, or stop the primary and add --ignore-storage"
+            );
+            None
+        }
     };
     let taken = take_log(server, before, claimed);
     if is_hasty {

@@ -21,8 +21,8 @@ setting::section! {
         log_bytes_max: u64 as "setting::amount" = 1 << 30;
         /// Backup retention: the cluster can be restored to any moment within this period.
         keep: Duration as "setting::duration" = Duration::from_secs(7 * 24 * 3600);
-        /// Accept writes only for a minute after the storage has last said that no standby was promoted
+        /// Once the cluster has a standby, accept writes only for a minute after the storage has last said that none was promoted
         /// ([lease](standby.md#rule-out-two-writers)). A longer outage of the storage then stops the cluster.
-        lease: bool = false;
+        lease: bool = true;
     }
 }

@@ -22,7 +22,7 @@ setting::section! {
         append_bytes_max: usize as "setting::amount" = 4 << 20, min 1;
         /// No effect. A follower gets a snapshot once the log no longer holds the entries it needs.
         lag_entries_max: u64 = 1_000_000;
-        /// Take a snapshot after this much new log.
+        /// Take a snapshot after at most this much new log.
         snapshot_log_bytes: u64 as "setting::amount" = 64 << 20, min 1;
         /// Log entries kept after a snapshot, for followers that were away.
         log_entries_kept: u64 = 100_000;

@@ -172,6 +172,9 @@ impl Server {
                 tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
             }
         }
+        if after.has_standby && self.metadata.wants_lease {
+            self.directory.require_lease();
+        }
     }
 }
 

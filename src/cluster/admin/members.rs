@@ -33,6 +33,7 @@ impl AdminService {
         if self.server.directory.peers.node(node).is_some() {
             self.server.links.note_start(node, request.started);
         }
+        self.server.note_uptime_from(&request.origin, node, request.uptime.as_ref());
         let cluster = self.server.directory.cluster();
         let hashes = |shard| {
             Some((shard, admin::AppliedHashes { entries: self.server.groups.group(shard)?.all_applied_hashes() }))
@@ -50,6 +51,7 @@ impl AdminService {
             origin: origin.to_string(),
             own_incarnation: self.server.metadata.incarnation.clone(),
             founders: self.server.founders.lock().0.clone(),
+            uptime: Some(self.server.uptimes.own()),
             lacks_leader: self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none(),
         })
     }

@@ -3,6 +3,7 @@
 //! ```text
 //!   monitor, every 2 s ─► links: asks each node for its status, and finds relays around broken links
 //!                      ─► divergence: compares what the replicas have applied
+//!                      ─► rollback: notices a disk that is older than what its node has reported
 //!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
 //!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
@@ -15,6 +16,7 @@ pub(crate) mod links;
 pub(crate) mod liveness;
 mod monitor;
 pub(crate) mod problems;
+pub(crate) mod rollback;
 pub(crate) mod round_trips;
 pub(crate) mod status;
 pub mod survival;

@@ -34,6 +34,10 @@ pub struct NodeMetadata {
     pub started: i64,
     /// Number of nodes that the configuration names: this one and its `peers`.
     pub configured_nodes: u32,
+    /// The configuration has neither other `peers` nor `join`.
+    pub names_no_member: bool,
+    /// `backup.lease`, which takes effect once the cluster has a standby.
+    pub wants_lease: bool,
     pub node: state::Node,
     pub placement: everstep_base::config::Placement,
 }
@@ -78,8 +82,10 @@ impl Server {
             location: metadata.node.location.clone(),
             standby_error: self.standby_error(),
             fencing: Some(self.fencing()),
+            uptime: Some(self.uptimes.own()),
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
+            names_no_member: metadata.names_no_member,
             heartbeat_micros: micros(self.groups.config().heartbeat),
             ..self.own_condition()
         }
@@ -149,6 +155,7 @@ impl Server {
         let status = match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
+                self.note_uptime(node.node_id, status.uptime.as_ref());
                 if let Some(left @ 1..) = status.fencing.as_ref().and_then(|fencing| fencing.lease_left) {
                     self.directory.extend_lease(asked + std::time::Duration::from_nanos(left));
                 }

@@ -81,6 +81,10 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);
     health::watch(server);
+    if server.groups.has_data(SYSTEM_SHARD) {
+        server.write_uptime().await;
+    }
+    server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
     // The admission check must finish before any local replica can vote.
     let plan = &check_admission(server, plan, earlier).await?;
     if !plan.join.is_empty() && !origin::has_joined(server).await? {

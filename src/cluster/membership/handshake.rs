@@ -50,6 +50,7 @@ pub(super) async fn greet_and<T>(
 ) -> T {
     let answers = join_all(addresses.iter().map(|address| ask_again(address, server))).await;
     let answers: Vec<_> = answers.into_iter().flatten().collect();
+    answers.iter().for_each(|answer| server.note_uptime_from(&answer.origin, answer.node_id, answer.uptime.as_ref()));
     let own = ThisNode {
         node_id: server.directory.this_node(),
         cluster_id,
@@ -106,6 +107,7 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
         started: server.metadata.started,
         origin: server.directory.peers.identity().origin().to_string(),
         wants_hashes: false,
+        uptime: Some(server.uptimes.own()),
     };
     match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
         Ok(Ok(answer)) => Answer::Greeting(Box::new(answer.into_inner())),

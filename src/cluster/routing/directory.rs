@@ -4,6 +4,7 @@
 //! the router itself depends on.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -32,9 +33,9 @@ pub struct Directory {
     system_reader: OnceLock<Reader>,
     /// From when on this node is [`ReadOnly::Unchecked`].
     pub(super) unchecked_from: RwLock<Option<tokio::time::Instant>>,
-    pub(super) was_checked: std::sync::atomic::AtomicBool,
-    /// `None` without `backup.lease`.
-    pub(super) lease_end: RwLock<Option<tokio::time::Instant>>,
+    pub(super) was_checked: AtomicBool,
+    pub(super) needs_lease: AtomicBool,
+    pub(super) lease_end: RwLock<tokio::time::Instant>,
 }
 
 /// Rows of the system shard, as last read by this node.
@@ -65,7 +66,8 @@ impl Directory {
             map: RwLock::default(),
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
-            lease_end: RwLock::default(),
+            needs_lease: AtomicBool::new(false),
+            lease_end: RwLock::new(tokio::time::Instant::now()),
             was_checked: false.into(),
         })
     }

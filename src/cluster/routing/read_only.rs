@@ -102,19 +102,26 @@ impl Directory {
 
     /// Makes this node accept writes only while the cluster has a lease from its backup storage.
     pub fn require_lease(&self) {
-        *self.lease_end.write() = Some(Instant::now());
+        if !self.needs_lease.swap(true, Ordering::Relaxed) {
+            self.row_versions.cluster_changed();
+        }
     }
 
     pub fn extend_lease(&self, until: Instant) {
-        let before = self.lease_end.write().as_mut().map(|end| std::mem::replace(end, until.max(*end)));
-        if before.is_some_and(|end| (end..until).contains(&Instant::now())) {
+        let mut end = self.lease_end.write();
+        let had_ended = (*end..until).contains(&Instant::now());
+        *end = until.max(*end);
+        drop(end);
+        if had_ended {
             self.row_versions.cluster_changed();
         }
     }
 
     /// Returns `None` if this node needs no lease.
     pub fn lease_left(&self) -> Option<Duration> {
-        self.lease_end.read().map(|end| end.saturating_duration_since(Instant::now()))
+        self.needs_lease
+            .load(Ordering::Relaxed)
+            .then(|| self.lease_end.read().saturating_duration_since(Instant::now()))
     }
 
     pub fn has_lease_ended(&self) -> bool {

@@ -19,6 +19,8 @@ fn site(directory: &Path, name: &str) -> Config {
     let mut config = config(directory.join(name));
     config.backup.storage = Some(directory.join("backup").to_string_lossy().into());
     config.backup.log_every = Duration::from_secs(1);
+    // A lease takes a minute to end, so the cluster simulation tests it.
+    config.backup.lease = false;
     config
 }
 

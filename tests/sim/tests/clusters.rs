@@ -38,6 +38,11 @@ fn an_old_disk_image_leaves_no_different_replicas() {
 }
 
 #[test]
+fn a_write_acknowledged_just_before_a_crash_outlasts_an_old_image() {
+    passes(&["47"], "faults");
+}
+
+#[test]
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
 }

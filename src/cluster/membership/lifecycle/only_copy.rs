@@ -12,6 +12,7 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::GreetRequest;
 
 use super::Neighbours;
+use crate::health::rollback;
 
 /// Fails if the data directory has a committed entry that its cluster lacks. Returns false if no member can tell yet.
 #[boxed]
@@ -21,13 +22,17 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     let answers = join_all(neighbours.others().map(String::as_str).map(ask)).await.into_iter().flatten();
     let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
     let mut is_confirmed = !answers.is_empty();
+    let own = rollback::stored(directory)?;
+    let is_rolled_back = answers
+        .iter()
+        .any(|answer| answer.uptime.iter().any(|its| rollback::forgotten(answer.node_id, its, &own).is_some()));
     // A log that cannot be read is the copy of nothing.
-    for (shard, committed) in blocking::in_place(|| committed(directory)).unwrap_or_default() {
+    for (shard, committed) in blocking::in_place(|| committed(directory, is_rolled_back)).unwrap_or_default() {
         let mut applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);
         is_confirmed &= applied.clone().any(|entry| entry.index >= committed.index);
         ensure!(
             !applied.any(|entry| exclude_each_other(id(entry), committed)),
-            "this node was removed, but its cluster lacks entry {} of shard {shard}, which is committed here. This node may \
+            "this node was removed, but its cluster lacks entry {} of shard {shard}, which may be committed. This node may \
              have the only copy of acknowledged writes: keep its data directory, and see docs/repair.md#a-node-has-diverged",
             committed.index
         );
@@ -36,7 +41,9 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     Ok(is_confirmed || answers.iter().any(|answer| answer.own_incarnation.is_empty()))
 }
 
-fn committed(directory: &Path) -> Result<Vec<(u32, LogId)>, StoreError> {
+/// After a rollback, any entry may have been committed.
+fn committed(directory: &Path, is_rolled_back: bool) -> Result<Vec<(u32, LogId)>, StoreError> {
     let node = StoppedNode::open(directory)?;
-    Ok(node.shards()?.into_iter().filter_map(|shard| Some((shard, node.committed(shard).ok()??))).collect())
+    let last = |shard| is_rolled_back.then(|| node.last_entry(shard).ok()?).flatten().or(node.committed(shard).ok()?);
+    Ok(node.shards()?.into_iter().filter_map(|shard| Some((shard, last(shard)?))).collect())
 }

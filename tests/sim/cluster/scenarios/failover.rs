@@ -22,7 +22,7 @@ const CLOCK_ERROR: Duration = Duration::from_millis(100);
 
 pub async fn run() {
     let (primary, standby) = (Site::new(1..=3, Some(pick(&[1, 1, 5]))), Site::new(101..=pick(&[101, 103]), None));
-    let primary = primary.with_lease(percent(40));
+    let primary = primary.with_lease(percent(70));
     bring_up(&primary).await;
     let load = Load::start(&primary.nodes, 1500);
     restore(&standby, true).await;
@@ -102,9 +102,15 @@ async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
 }
 
 async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Duration> {
+    let has_lease = primary.config(primary.nodes[0]).backup.lease;
+    if has_lease {
+        seconds(20).await;
+        faults::inject(standby.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Refuses))).await;
+        require(promote(standby, true).await.is_err(), "safety", || "promoted while the primary has its lease".into());
+        faults::heal();
+    }
     faults::inject([faults::of_bucket(&primary.nodes), slow_bucket(standby)].concat()).await;
     sleep(world::up_to(10_000)).await;
-    let has_lease = primary.config(primary.nodes[0]).backup.lease;
     if has_lease && percent(30) {
         seconds(90).await;
         let is_connected = primary.nodes.iter().any(|node| can_read_bucket(*node));

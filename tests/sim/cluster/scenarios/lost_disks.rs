@@ -1,19 +1,18 @@
 //! Changing majorities of the nodes run, and between two of them one node's disk forgets.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 
-use crate::load::Load;
+use crate::faults::Fault;
+use crate::load::{self, Load};
 use crate::machines::{self, data_dir, exit_of};
 use crate::operator::{self, bring_up, seconds, serving};
 use crate::site::Site;
+use crate::workers::client;
 use crate::world::{self, percent, pick, require};
 use crate::{checks, faults};
 
-/// Runs a random majority, or sometimes all nodes, for a while. Then all crash. Returns the last second before that:
-/// the replicas cannot know that its writes were committed.
-async fn run_some(site: &Site, load: &Load) -> std::ops::Range<Duration> {
+/// Runs a random majority, or sometimes all nodes, for a while. Then all crash.
+async fn run_some(site: &Site, load: &Load) {
     let (mut nodes, count) =
         (site.nodes.clone(), if percent(20) { site.nodes.len() } else { site.nodes.len() / 2 + 1 });
     nodes.sort_by_cached_key(|_| world::random(sim::Random::word));
@@ -22,12 +21,9 @@ async fn run_some(site: &Site, load: &Load) -> std::ops::Range<Duration> {
         site.start(node).await;
     }
     sleep(world::up_to(pick(&[1500, 15_000, 15_000]))).await;
-
-    let calm = world::now().saturating_sub(Duration::from_secs(1));
     load.pause.set(0);
     faults::inject(site.running().into_iter().map(faults::crash)).await;
     faults::heal();
-    calm..world::now()
 }
 
 /// One disk is emptied, perhaps while the cluster is being founded. Nothing may be lost.
@@ -88,10 +84,10 @@ pub async fn set_back() {
     let (disk, image) = (data_dir(victim), data_dir(victim).with_extension("image"));
     run_some(&site, &load).await;
     machines::copy(&disk, &image);
-    let first_end = run_some(&site, &load).await;
+    run_some(&site, &load).await;
     world::note(format!("the disk of n{victim} is set back"));
     machines::copy(&image, &disk);
-    let second_end = run_some(&site, &load).await;
+    run_some(&site, &load).await;
     site.start_all().await;
     seconds(checks::GRACE).await;
     let exits = Vec::from_iter(site.nodes.iter().filter_map(|&node| Some((node, exit_of(node)?))));
@@ -105,8 +101,7 @@ pub async fn set_back() {
     });
     if checks::working_majority(&site).await.is_some() {
         checks::replicas_are_equal(&site.running()).await;
-        let mut lost = checks::lost_signals(site.running()[0], &load).await;
-        lost.retain(|(_, time)| !first_end.contains(time) && !second_end.contains(time));
+        let lost = checks::lost_signals(site.running()[0], &load).await;
         require(lost.is_empty() || !exits.is_empty(), "safety", || format!("lost in silence: {lost:?}"));
     }
 }
@@ -133,4 +128,32 @@ async fn replaced_only_copy() {
     seconds(10).await;
     world::count("replaced nodes that returned");
     require(exit_of(1).is_some_and(|why| why.contains("only copy")), "safety", || format!("n1 says {:?}", exit_of(1)));
+}
+
+/// A leader loses power just after it has acknowledged a write, and the only follower with that write is set back.
+pub async fn last_write_set_back() {
+    let site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    seconds(20).await;
+    let status = operator::status(1).await.expect("the cluster is up");
+    let (shard, image) = (&status.shards[1], data_dir(1).with_extension("image"));
+    let (leader, follower, absent) = (shard.leader, shard.leader % 3 + 1, (shard.leader + 1) % 3 + 1);
+    faults::inject([faults::crash(follower)]).await;
+    machines::copy(&data_dir(follower), &image);
+    faults::heal();
+    bring_up(&site).await;
+    seconds(20).await;
+    faults::inject([Fault::PoweredOff(absent)]).await;
+    let started = load::start_order(client(leader), "last", "nobody").await;
+    faults::inject([leader, follower].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image, &data_dir(follower));
+    for node in [follower, absent] {
+        site.start(node).await;
+    }
+    seconds(10).await;
+    site.start(leader).await;
+    seconds(10).await;
+    let has_stopped = exit_of(leader).is_some_and(|why| why.contains("only copy"));
+    require(started.is_err() || has_stopped, "safety", || "the last write is lost in silence".into());
 }
