@@ -23,7 +23,7 @@ use crate::{Server, SYSTEM_SHARD};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
-pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and keeps the primary sealed: \
+pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and tells the primary to seal itself: \
                                                run `everstep standby promote` again, unless that command is still waiting";
 
 /// What this node has learned from the backup storage.

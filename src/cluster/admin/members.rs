@@ -52,6 +52,7 @@ impl AdminService {
             own_incarnation: self.server.metadata.incarnation.clone(),
             founders: self.server.founders.lock().0.clone(),
             uptime: Some(self.server.uptimes.own()),
+            is_alone: self.server.directory.peers.nodes().len() <= 1,
             lacks_leader: self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none(),
         })
     }

@@ -153,6 +153,13 @@ impl AdminService {
         let (is_sealed, successor) = (number % 2 == 1, self.server.successor());
         if request.undo && is_sealed {
             match self.failover.withdraw_seal(number, request.force).await {
+                Err(error) if request.force && self.server.directory.lease_left().is_some() => {
+                    return Err(refused(format!(
+                        "{}. A standby could still be promoted under this seal. To go on without the storage, stop all \
+                         standbys, and restart the nodes without `backup.storage`",
+                        error.message()
+                    )));
+                }
                 Err(error) if request.force => tracing::warn!(why = error.message(), "unsealing by force"),
                 withdrawn => withdrawn?,
             }
@@ -166,7 +173,7 @@ impl AdminService {
         let note = match request.undo {
             true if !is_sealed => "it was not sealed",
             true if successor.is_some() => {
-                "its standby was promoted, and runs the same workflows until you seal or stop it"
+                "a standby has claimed its place; if that was promoted, it runs the same workflows until you seal or stop it"
             }
             true if request.force && has_backup => {
                 "a standby that was promoted runs the same workflows; promote no other before it has caught up"

@@ -38,7 +38,12 @@ pub(super) async fn run(server: Arc<Server>) {
         others.iter().filter_map(|node| node.backup.as_ref()).for_each(|backup| server.release_logs(backup));
         server.update_alarms(&find_alarms(&server, &own, &others));
         report_node(&server, &own);
-        report_cluster(&server.merge(others.into_iter().chain([own]).collect(), 0));
+        let knows_rollback = !own.rolled_back.is_empty();
+        let status = server.merge(others.into_iter().chain([own]).collect(), 0);
+        if knows_rollback && crate::problems(&status).is_empty() {
+            server.uptimes.rolled_back.lock().clear();
+        }
+        report_cluster(&status);
     }
 }
 

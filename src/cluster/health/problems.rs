@@ -77,6 +77,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         }));
         problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
     }
+    problems.extend(only_copy(status));
     problems.extend(long_round_trips(status));
     problems.extend(status.nodes.iter().filter(|node| node.up && !liveness::votes_in_time(node)).map(slow_syncs));
     problems.extend(broken_links(status));
@@ -117,6 +118,15 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
         [_, _] => vec!["the cluster has two nodes, and needs both: add a third".into()],
         _ => status.shards.iter().filter_map(|shard| weak_shard(status, shard)).collect(),
     }
+}
+
+fn only_copy(status: &ClusterStatusResponse) -> Option<String> {
+    let old = status.nodes.iter().find_map(|node| node.rolled_back.first())?;
+    let down = status.nodes.iter().find(|node| !node.up && node.node_id != *old)?.node_id;
+    Some(format!(
+        "node {old} was started from an older image of its disk, so node {down} may have the only copy of some writes: keep \
+         its data directory, and see docs/repair.md#a-node-has-diverged"
+    ))
 }
 
 fn slow_syncs(node: &NodeStatus) -> String {

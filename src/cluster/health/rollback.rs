@@ -28,6 +28,8 @@ pub(crate) struct Uptimes {
     others: Mutex<BTreeMap<u64, Uptime>>,
     /// The rollbacks that are logged: each node, and the end of its downtime.
     logged: Mutex<BTreeSet<(u64, i64)>>,
+    /// The nodes that were rolled back since the cluster last had no problem.
+    pub(super) rolled_back: Mutex<BTreeSet<u64>>,
     other_started: Notify,
 }
 
@@ -37,6 +39,7 @@ impl Uptimes {
             own: Mutex::new(restarted(stored(directory)?, started)),
             others: Mutex::default(),
             logged: Mutex::default(),
+            rolled_back: Mutex::default(),
             other_started: Notify::new(),
         })
     }
@@ -92,6 +95,7 @@ impl Server {
         let Some(downtime) = forgotten(node, uptime, witness) else { return };
         self.groups.keep_unconfirmed_entries();
         if self.uptimes.logged.lock().insert((node, downtime.until)) {
+            self.uptimes.rolled_back.lock().insert(node);
             tracing::error!(
                 node,
                 "a node was started from an older image of its disk; if it has taken part in an election since, \

@@ -83,6 +83,7 @@ impl Server {
             standby_error: self.standby_error(),
             fencing: Some(self.fencing()),
             uptime: Some(self.uptimes.own()),
+            rolled_back: self.uptimes.rolled_back.lock().iter().copied().collect(),
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
             names_no_member: metadata.names_no_member,

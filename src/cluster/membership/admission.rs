@@ -51,7 +51,7 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
              needs its own node_id and a new data_dir"
         ));
     }
-    let answers = answers.iter().filter(|answer| !is_about_to_join(own, answer));
+    let answers = answers.iter().filter(|answer| !is_about_to_join(own, answer) && !has_founded_again(own, answer));
     let (ours, others): (Vec<_>, Vec<_>) = answers.partition(|answer| may_be_ours(own, answer));
     if let Some(refused) = refuse_other_clusters(own, &others) {
         return refused;
@@ -104,6 +104,13 @@ fn is_about_to_join(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
     own.origin.uuid.is_some() && own.origin.founders.is_empty() && other.uuid.is_none() && !other.founders.is_empty()
 }
 
+/// Returns true for the node from which this cluster has grown, if it has lost its disk and runs alone. It is no rival,
+/// because it stops as soon as a member calls it.
+fn has_founded_again(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
+    let is_founder = |origin: &Origin| origin.founders.iter().eq([&answer.node_id]);
+    answer.is_alone && is_founder(own.origin) && is_founder(&Origin::parse(&answer.origin)) && !may_be_ours(own, answer)
+}
+
 /// Returns whether the responding node may belong to this node's cluster. A node without a cluster may join any
 /// cluster, but founds a new one only with nodes that have the same `peers` list.
 fn may_be_ours(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
@@ -138,7 +145,7 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
 /// name count as rivals.
 pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<String> {
     let is_rival = |answer: &&GreetResponse| answer.cluster_id == own.cluster_id && !may_be_ours(own, answer);
-    let rivals = || answers.iter().filter(is_rival);
+    let rivals = || answers.iter().filter(is_rival).filter(|answer| !has_founded_again(own, answer));
     lacks_majority(own, &rivals().map(|answer| answer.node_id).collect())
         .or_else(|| rivals().find_map(|answer| is_replaced(own, answer)))
         .or_else(|| is_restored_over(rivals()))

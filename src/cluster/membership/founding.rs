@@ -146,8 +146,8 @@ pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), Boot
     };
     server.write_note(Note::Called, String::new()).await?;
     Err(BootstrapError::Refused(format!(
-        "node {caller} calls this node as a member of an existing cluster, which this data directory does not know: move \
-         it aside, and start with another node_id and `join`. To run alone, stop that cluster, or remove this node from it"
+        "node {caller} calls this node as a member of an existing cluster, which this data directory does not know. Only this \
+         directory has what was written here since: move it aside, and start with another node_id and `join`. To run alone, stop that cluster, or remove this node from it"
     )))
 }
 

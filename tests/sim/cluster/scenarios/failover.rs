@@ -96,6 +96,15 @@ async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject([slow_bucket(primary), slow_bucket(standby), vec![faults::crash(primary.nodes[0])]].concat()).await;
     let seal = async || within(30, admin(primary.nodes[1]).seal_cluster(SealClusterRequest::default())).await;
     eventually(60, "progress", async || seal().await.map_err(|error| error.to_string())).await;
+    if status(primary.nodes[1]).await.is_ok_and(|it| it.nodes[1].fencing.iter().any(|its| its.lease_left.is_some())) {
+        faults::heal();
+        faults::inject(primary.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Refuses))).await;
+        let undone =
+            within(60, admin(primary.nodes[1]).seal_cluster(SealClusterRequest { undo: true, force: true })).await;
+        require(undone.is_err(), "safety", || "the primary is unsealed, and its standby cannot know".into());
+        faults::heal();
+        faults::inject([slow_bucket(primary), slow_bucket(standby)].concat()).await;
+    }
     let promoted = eventually(300, "progress", async || promote(standby, false).await).await;
     require(promoted.is_complete && !writes(primary).await, "safety", || "a planned switch is not clean".into());
     None

@@ -28,9 +28,6 @@ async fn run_some(site: &Site, load: &Load) {
 
 /// One disk is emptied, perhaps while the cluster is being founded. Nothing may be lost.
 pub async fn emptied() {
-    if percent(15) {
-        return emptied_first_node().await;
-    }
     let mut site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
     let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
     if percent(40) {
@@ -55,16 +52,21 @@ pub async fn emptied() {
 }
 
 /// The node from which the cluster has grown loses its disk. Its configuration names no other node.
-async fn emptied_first_node() {
+pub async fn emptied_first_node() {
     let mut site = Site::new(1..=1, None);
     site.nodes.extend([2, 3]);
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
-    faults::inject([faults::crash(1)]).await;
+    let are_all_down = percent(50);
+    load.pause.set(if are_all_down { 0 } else { 300 });
+    seconds(2).await;
+    faults::inject((1..=if are_all_down { 3 } else { 1 }).map(faults::crash)).await;
     faults::heal();
     sleep(world::up_to(30_000)).await;
     machines::remove(&data_dir(1));
     site.start(1).await;
+    seconds(10).await;
+    site.start_all().await;
     seconds(10).await;
     require(exit_of(1).is_some(), "safety", || "the emptied node has founded another cluster".into());
     operator::replace(&mut site, 1).await;
@@ -152,8 +154,12 @@ pub async fn last_write_set_back() {
         site.start(node).await;
     }
     seconds(10).await;
+    let said = operator::status(absent).await.map(|status| everstep_cluster::problems(&status).concat());
+    require(said.as_ref().is_ok_and(|said| said.contains("only copy")), "truth", || {
+        format!("the status says {said:?}")
+    });
     site.start(leader).await;
     seconds(10).await;
-    let has_stopped = exit_of(leader).is_some_and(|why| why.contains("only copy"));
+    let has_stopped = site.nodes.iter().filter_map(|&node| exit_of(node)).any(|why| why.contains("only copy"));
     require(started.is_err() || has_stopped, "safety", || "the last write is lost in silence".into());
 }

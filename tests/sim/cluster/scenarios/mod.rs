@@ -14,6 +14,7 @@ pub async fn of_seed(seed: u64) {
         4 => mishaps::run(&[4, 60, 400]).await,
         5 if seed % 100 == 15 => mishaps::slow_link_in_the_only_majority().await,
         5 => mishaps::slow_disks_everywhere().await,
+        6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 => lost_disks::emptied().await,
         7 if seed % 50 == 47 => lost_disks::last_write_set_back().await,
         7 => lost_disks::set_back().await,
